@@ -77,7 +77,7 @@ class Access:
         """Check that the principal may call the route.
 
         Raises:
-            NotItsOwn: The path names another agent.
+            OtherAgentPath: The path names another agent.
             InsufficientScope: The principal has none of the scopes.
         """
         if self.own_agent_only and not (
@@ -90,11 +90,16 @@ class Access:
                     return
             elif principal.allowed_projects(scope):
                 return
-        missing = self.scope_names()[0]
-        raise InsufficientScope(missing.replace("<project>", path.get("project", "<project>")))
+        first = self.scopes[0]
+        if isinstance(first, TenantScope):
+            raise InsufficientScope(first.value)
+        if "project" in path:
+            raise InsufficientScope(f"agent:{path['project']}:{first}")
+        tenant_scope = next((s for s in self.scopes if isinstance(s, TenantScope)), None)
+        raise principal.build_action_error(first, tenant_scope)
 
     def scope_names(self) -> list[str]:
-        """Return the accepted scopes as strings, with `<project>` as a placeholder."""
+        """Return the accepted scopes for the API reference, with `<project>` as a placeholder."""
         return [
             s.value if isinstance(s, TenantScope) else f"agent:<project>:{s.value}"
             for s in self.scopes
@@ -242,7 +247,10 @@ def check_signature(
 def check_unsigned(request: Request, principal: Principal) -> None:
     """Raise SignatureMissing if the tenant requires this request to be signed."""
     if principal.must_sign and request.method not in SAFE_METHODS:
-        error = SignatureMissing()
+        error = SignatureMissing(
+            "This tenant requires signed write requests (RFC 9421). Create a key with "
+            f"POST /api/v1/agents/{principal.public_id}/signing-keys, then sign the request."
+        )
         _audit_signature_failure(request, principal, error)
         raise error
 
@@ -330,13 +338,13 @@ def _build_denial(error: RestanteError, request: Request) -> DeniedRequest | Non
         from_doctor = request.headers.get("Authorization") == f"Bearer {INVALID_TOKEN}"
         if not error.presented or error.reason == EXPIRED or from_doctor:
             return None
-        kind = reason = f"the token does not hold ({error.reason})"
+        kind = reason = f"invalid access token ({error.reason})"
         if error.bearer is None:
             kind = "token"  # One kind, so that varying a forged token adds no entries.
     elif isinstance(error, InsufficientScope):
         kind, reason = "scope", error.detail
     elif isinstance(error, OtherAgentPath):
-        kind = reason = "another's address"
+        kind = reason = "the URL belongs to another agent"
     else:
         return None
     principal = get_caller(request)

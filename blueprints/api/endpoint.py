@@ -16,7 +16,7 @@ from datetime import datetime
 from time import perf_counter
 from typing import Any
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Request, Response, request
 from pydantic import BaseModel, ValidationError
 
 from blueprints.api.auth import (
@@ -33,6 +33,7 @@ from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import NO_STORE, Affects, ApiRequest, ApiResponse
 from blueprints.api.cloud_events import BodyParser, negotiate_cloud_events
 from blueprints.api.fields import QueryModel
+from blueprints.api.named_project import peek_project
 from blueprints.api.parsing import (
     check_unused_body,
     has_no_body,
@@ -47,7 +48,7 @@ from restante.coordination.memory import MAX_VALUE_BYTES
 from restante.errors import InsufficientScope, RestanteError, Unauthenticated, ValidationFailed
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.notifications.console_feed import Topic
-from restante.permissions.principal import PrincipalKind
+from restante.permissions.principal import ActionNotAllowed, Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
 from restante.storage.mysql.group_commit import GroupingKey
 from restante.storage.transaction import Session
@@ -211,7 +212,7 @@ def _build_view(
             # The tenant may have just made signatures optional.
             _, principal = authenticate_claims(http_request, claims, reload=True)
             check_unsigned(http_request, principal)
-        access.authorize(principal, path)
+        _authorize(http_request, access, principal, path)
         state.rate_limiter.acquire(principal.id)
         if access.own_agent_only:
             state.presence.record(principal.id)
@@ -240,6 +241,19 @@ def _build_view(
         return response.to_flask()
 
     return view
+
+
+def _authorize(
+    http_request: Request, access: Access, principal: Principal, path: dict[str, str]
+) -> None:
+    """Apply the access rule. A 403 names the scope for the request's project, if it has one."""
+    try:
+        access.authorize(principal, path)
+    except ActionNotAllowed as error:
+        slug = peek_project(http_request)
+        if slug is None:
+            raise
+        raise InsufficientScope(f"agent:{slug}:{error.action}") from None
 
 
 def _reload_for_new_projects(endpoint: Endpoint, req: ApiRequest) -> None:

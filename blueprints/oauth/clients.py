@@ -93,7 +93,9 @@ def install_error_handlers(blueprint: Blueprint) -> None:
     @blueprint.errorhandler(HTTPException)
     def _handle_http_exception(error: HTTPException) -> Response:
         if isinstance(error, InternalServerError):
-            return oauth_error("server_error", "Something went wrong here.", 500)
+            return oauth_error(
+                "server_error", "The server failed with an unexpected error. Retry later.", 500
+            )
         return oauth_error("invalid_request", error.name, error.code or 400)
 
 
@@ -123,7 +125,12 @@ class ClientCredentials:
 def reject_invalid_form(*required: str) -> Response | None:
     """Return an error response unless the request POSTs a valid form with these parameters."""
     if request.method != "POST":
-        return oauth_error("invalid_request", "This address takes POST.", 405, Allow="POST")
+        return oauth_error(
+            "invalid_request",
+            f"This endpoint does not support {request.method}. Use POST.",
+            405,
+            Allow="POST",
+        )
     description = find_form_error(request, *required)
     return oauth_error("invalid_request", description) if description else None
 
@@ -131,16 +138,16 @@ def reject_invalid_form(*required: str) -> Response | None:
 def find_form_error(http_request: Request, *required: str) -> str | None:
     """Return a description of what is wrong with the form, or None. Credentials are not verified."""
     if http_request.query_string:
-        return "Parameters belong into the body; this address takes no query."
+        return "This endpoint does not accept a query string. Send the parameters in the body."
     if http_request.mimetype != _FORM:
-        return f"The body must be {_FORM}."
+        return f"The Content-Type header must be {_FORM}."
     if http_request.headers.get("Content-Encoding", "identity") != "identity":
-        return "The body must come as it is, without Content-Encoding."
+        return "This endpoint does not support Content-Encoding. Send the body uncompressed."
     if any(len(values) > 1 for _, values in read_form(http_request, MAX_FORM_BYTES).lists()):
-        return "A parameter is repeated."
+        return "The request repeats a parameter. Send each parameter once."
     for name in required:
         if not http_request.form.get(name):
-            return f"{name} is missing."
+            return f"The required parameter {name} is missing."
     return _find_credentials_error(http_request)
 
 
@@ -148,29 +155,32 @@ def _find_credentials_error(http_request: Request) -> str | None:
     authorization = http_request.headers.get("Authorization", "")
     form_credentials = _CREDENTIAL_PARAMETERS & http_request.form.keys()
     if "," in authorization:
-        return "More than one Authorization field."
+        return "The request has more than one Authorization header. Send only one."
     has_both = {"client_secret", "client_assertion"} <= form_credentials
     if (authorization and form_credentials) or has_both:
-        return "The client authenticates in more than one way."
+        return (
+            "The request uses more than one client authentication method. Use either the "
+            "Authorization header or client_assertion."
+        )
     if (
         "client_assertion_type" in form_credentials
         and http_request.form["client_assertion_type"] != ASSERTION_TYPE
     ):
-        return f"client_assertion_type must be {ASSERTION_TYPE}."
+        return f"The client_assertion_type parameter must be {ASSERTION_TYPE}."
     if form_credentials - {"client_secret"} and len(form_credentials) == 1:
-        return "client_assertion and client_assertion_type go together."
+        return "Send both client_assertion and client_assertion_type, or neither."
     credentials = read_credentials(http_request)
     if (
         credentials.form_client_id is not None
         and len(credentials.form_client_id) > MAX_CLIENT_ID_LENGTH
     ):
-        return "client_id is too long."
+        return f"The client_id parameter must be at most {MAX_CLIENT_ID_LENGTH} characters long."
     if (
         credentials.form_client_id
         and not credentials.is_public
         and credentials.claimed_id not in (None, credentials.form_client_id)
     ):
-        return "client_id names another client than the one that authenticates."
+        return "The client_id parameter does not match the client in the credentials."
     return None
 
 

@@ -52,7 +52,9 @@ def _start_login(client: str) -> dict[str, Any]:
     except InvalidScope as error:
         raise InvalidScopeError(error.detail) from None
     if login is None:
-        raise InvalidClientError("The client could not be authenticated.", status_code=401)
+        raise InvalidClientError(
+            "Client authentication failed. Check the client ID and credentials.", status_code=401
+        )
     verification_url = f"{app_state().settings.public_url}/device"
     return {
         "device_code": login.device_code,

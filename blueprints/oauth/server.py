@@ -76,7 +76,10 @@ class _Server(AuthorizationServer[OAuthClient, Any]):
             audiences=(issuer, issuer + TOKEN_PATH),
         )
         if client is None:
-            raise InvalidClientError("The client could not be authenticated.", status_code=401)
+            raise InvalidClientError(
+                "Client authentication failed. Check the client ID and credentials.",
+                status_code=401,
+            )
         oauth_request.client = client
         return client
 
@@ -84,7 +87,9 @@ class _Server(AuthorizationServer[OAuthClient, Any]):
         supported = [grant.GRANT_TYPE for grant, _ in self._token_grants]
         if oauth_request.payload.grant_type not in supported:
             error = UnsupportedGrantTypeError(oauth_request.payload.grant_type)
-            error.description = f"Supported: {', '.join(supported)}."
+            error.description = (
+                f"The grant type is not supported. Use one of: {', '.join(supported)}."
+            )
             raise error
         return super().get_token_grant(oauth_request)
 
@@ -116,7 +121,7 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
 def _handle_oauth_error(error: OAuth2Error) -> Response:
     """Convert an OAuth error to a response, counting and auditing it as its type requires."""
     session, attempt = current_session(), build_attempt(request)
-    text = error.description or "The request is refused."
+    text = error.description or "The server rejected the request."
     if error.error == "invalid_client":
         record_failed_client(session, attempt)
         return oauth_error(error.error, text, 401, WWW_Authenticate=BASIC_CHALLENGE)

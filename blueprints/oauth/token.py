@@ -41,18 +41,24 @@ from restante.permissions.scopes import Scope
 from restante.permissions.token_scopes import InvalidScope, scopes_for_token, split_scopes
 from restante_server.extensions import app_state
 
-_INVALID_GRANT_MESSAGE = "The grant is unknown, over, used, revoked or of another client."
+_INVALID_GRANT_MESSAGE = (
+    "The refresh token or device code is invalid, expired, already used or revoked, or it "
+    "belongs to another client. Start a new login."
+)
 _POLL_ERRORS: dict[DevicePollError, tuple[type[OAuth2Error], str]] = {
-    DevicePollError.PENDING: (AuthorizationPendingError, "The operator has not decided yet."),
+    DevicePollError.PENDING: (
+        AuthorizationPendingError,
+        "An operator has not approved the login yet. Keep polling.",
+    ),
     DevicePollError.SLOW_DOWN: (
         SlowDownError,
-        "Asked too soon: wait 5 seconds longer between two requests.",
+        "The device is polling too often. Increase the polling interval by 5 seconds.",
     ),
     DevicePollError.DENIED: (
         AccessDeniedError,
-        "The login was refused, or its approval was cancelled. Start a new login.",
+        "An operator denied the login, or its approval was cancelled. Start a new login.",
     ),
-    DevicePollError.EXPIRED: (ExpiredTokenError, "The code is too old: begin anew."),
+    DevicePollError.EXPIRED: (ExpiredTokenError, "The device code has expired. Start a new login."),
     DevicePollError.INVALID: (InvalidGrantError, _INVALID_GRANT_MESSAGE),
 }
 

@@ -78,11 +78,14 @@ def check_capabilities(capabilities: Sequence[str]) -> list[str]:
     for index, text in enumerate(capabilities):
         if not _CAPABILITY.fullmatch(text):
             raise ValidationFailed.at(
-                f"/capabilities/{index}", "must be 1 to 128 letters, digits or any of . _ : / -"
+                f"/capabilities/{index}",
+                "must be 1 to 128 characters long and contain only letters, digits and . _ : / -",
             )
     unique = sorted(set(capabilities))
     if len(unique) > MAX_CAPABILITIES:
-        raise ValidationFailed.at("/capabilities", f"at most {MAX_CAPABILITIES}")
+        raise ValidationFailed.at(
+            "/capabilities", f"must have at most {MAX_CAPABILITIES} items, but has {len(unique)}"
+        )
     return unique
 
 
@@ -179,7 +182,7 @@ def pause_agent(
 def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
     if not changes:
         raise ValidationFailed.at(
-            "", "names nothing to change; give capabilities, max_in_flight or max_pending"
+            "", "must include at least one of capabilities, max_in_flight and max_pending"
         )
     checked = dict(changes)
     if "capabilities" in checked:
@@ -188,7 +191,7 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
         value = checked.get(name)
         if value is not None and not 1 <= value <= maximum:
             raise ValidationFailed.at(
-                f"/{name}", f"must be 1 to {maximum}, or null for the server's"
+                f"/{name}", f"must be between 1 and {maximum}, or null to use the server's default"
             )
     return checked
 

@@ -181,7 +181,7 @@ def lock_live_client(
 
 def removed_error(kind: PrincipalKind) -> NotFound:
     """Return the error for an attempt to change a removed client."""
-    return NotFound(f"The {kind} is removed, for good: make another one.")
+    return NotFound(f"The {kind} was permanently removed. Create a new {kind} instead.")
 
 
 def read_client(

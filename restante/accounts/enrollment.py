@@ -83,8 +83,8 @@ def require_fresh_token(session: Session, issued_at: int) -> None:
     age = int(database_now(session).replace(tzinfo=UTC).timestamp()) - issued_at
     if age > FRESH_TOKEN_SECONDS:
         raise TokenTooOld(
-            f"The access token is {age} seconds old, and this request needs one from the last "
-            f"{FRESH_TOKEN_SECONDS} seconds. Get a new token and repeat the request."
+            f"The access token is {age} seconds old, but this request requires a token issued in "
+            f"the last {FRESH_TOKEN_SECONDS} seconds. Get a new token and retry."
         )
 
 
@@ -193,7 +193,9 @@ def enroll_client(
     )
     if existing.first() is not None:
         article = "an agent" if kind is PrincipalKind.AGENT else "a service"
-        raise ValidationFailed.at("/name", f"the tenant has {article} named {name!r} already")
+        raise ValidationFailed.at(
+            "/name", f"must be unique, but {article} named {name!r} already exists"
+        )
     principal_id = new_id()
     try:
         session.connection().execute(
@@ -212,7 +214,7 @@ def enroll_client(
     client = EnrolledClient(principal_id, kind, add_client_secret(session, principal_id))
     target = client.public_id
     action = Action.AGENT_CREATE if kind is PrincipalKind.AGENT else Action.SERVICE_CREATE
-    granted = ", ".join(map(str, grants)) or "nothing"
+    granted = ", ".join(map(str, grants)) or "no scopes"
     record(
         session,
         AuditEntry(tenant_id, audit, action, target, reason=name),

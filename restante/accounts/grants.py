@@ -51,21 +51,24 @@ def check_grants(
         if scope is None:
             raise ValidationFailed.at(
                 item_pointer,
-                f"{text!r} is no scope; write agent:<project>:read, :claim, :publish, :memory, :callback "
-                "or :peer_memory, or for a service tenant:events:publish and the like; "
-                "/api/docs lists them all",
+                f"{text[:80]!r} is not a valid scope. Use a project scope such as "
+                "agent:shop:read, or a tenant scope such as tenant:events:publish. /api/docs "
+                "lists all scopes",
             )
         if isinstance(scope, TenantScope) and kind is not PrincipalKind.SERVICE:
-            raise ValidationFailed.at(item_pointer, f"{text} can be granted to services only")
+            raise ValidationFailed.at(item_pointer, f"{text} can be granted only to services")
         if isinstance(scope, ProjectScope) and scope.project != "*" and scope.project not in slugs:
             raise ValidationFailed.at(
                 item_pointer,
-                f"the tenant has no project {scope.project!r}; create it first, or use * for all",
+                f"the project {scope.project!r} does not exist. Create it first, or use * for all "
+                "projects",
             )
         scopes[scope] = None
     if len(scopes) > MAX_GRANTS:
         raise ValidationFailed.at(
-            pointer, f"at most {MAX_GRANTS} grants; one with * covers every project"
+            pointer,
+            f"must have at most {MAX_GRANTS} scopes, but has {len(scopes)}. Use * to cover all "
+            "projects with one scope",
         )
     return list(scopes)
 
@@ -128,11 +131,11 @@ def replace_grants(
         )
     add_grants(session, agent.id, given)
     reasons = [
-        *_format_audit_reasons("withdrawn: ", withdrawn),
-        *_format_audit_reasons("given: ", given),
+        *_format_audit_reasons("removed: ", withdrawn),
+        *_format_audit_reasons("added: ", given),
     ]
     if reasons and reason is not None:
-        reasons.append(f"why: {reason}")
+        reasons.append(f"reason: {reason}")
     record(
         session,
         *(
@@ -177,7 +180,7 @@ class ScopeChange:
         """Return the scope, or raise ValidationFailed if it is not a project scope."""
         scope = parse_scope(f"agent:{self.project}:{self.verb}")
         if not isinstance(scope, ProjectScope):
-            raise ValidationFailed.at("/change", "names no scope of an agent")
+            raise ValidationFailed.at("/change", "must be a project scope, such as agent:shop:read")
         return scope
 
     def __str__(self) -> str:
@@ -211,9 +214,11 @@ def change_grants(
     """
     admin.require(Permission.GRANTS_WRITE)
     if not reason.strip() or len(reason) > MAX_REASON_LENGTH:
-        raise ValidationFailed.at("/reason", f"must say why, in {MAX_REASON_LENGTH} characters")
+        raise ValidationFailed.at("/reason", f"must be 1 to {MAX_REASON_LENGTH} characters long")
     if not 1 <= len(changes) <= MAX_CHANGES:
-        raise ValidationFailed.at("/changes", f"must be 1 to {MAX_CHANGES}")
+        raise ValidationFailed.at(
+            "/changes", f"must have 1 to {MAX_CHANGES} items, but has {len(changes)}"
+        )
     by_agent: defaultdict[str, set[ScopeChange]] = defaultdict(set)
     for change in changes:
         by_agent[change.agent].add(change)

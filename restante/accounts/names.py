@@ -19,12 +19,12 @@ MAX_NAME_LENGTH = 190
 NO_CONTROLS_PATTERN = r"^[^\x00-\x1f\x7f-\x9f]*$"
 """The pattern for names and keys, which are displayed, logged and compared. JSON Schemas use it too."""
 
-NO_CONTROLS_MESSAGE = "must have no control characters (U+0000 to U+001F, U+007F to U+009F)"
+NO_CONTROLS_MESSAGE = "must not contain control characters (U+0000 to U+001F, U+007F to U+009F)"
 _CONTROLS = r"\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f"
 REASON_PATTERN = rf"^[^{_CONTROLS}]*[^\s{_CONTROLS}][^{_CONTROLS}]*$"
 """The pattern for a reason: not blank, and no control characters except tabs and line breaks."""
 
-REASON_MESSAGE = "must say why, with no control characters but tabs and the ends of lines"
+REASON_MESSAGE = "must not be blank or contain control characters other than tabs and line breaks"
 _LOOKS_LIKE_AN_ID = re.compile(r"[a-z]{2,4}_[0-9a-f]{32}")
 
 
@@ -37,10 +37,11 @@ def check_name(name: str) -> str:
     if not 1 <= len(name) <= MAX_NAME_LENGTH or not name.isprintable() or name != name.strip():
         raise ValidationFailed.at(
             "/name",
-            f"must be 1 to {MAX_NAME_LENGTH} printable characters without spaces around them",
+            f"must be 1 to {MAX_NAME_LENGTH} printable characters, with no leading or trailing "
+            "spaces",
         )
     if _LOOKS_LIKE_AN_ID.fullmatch(name):
-        raise ValidationFailed.at("/name", "has the form of an id; take another")
+        raise ValidationFailed.at("/name", "must not look like an ID. Choose another name")
     return name
 
 
@@ -59,7 +60,7 @@ def check_slug(slug: str) -> str:
 
 
 _CALLBACK_NAME = (
-    select("callback of " + principal.c.name)
+    select("webhook of " + principal.c.name)
     .where(principal.c.principal_id == callback.c.agent_id)
     .scalar_subquery()
 )

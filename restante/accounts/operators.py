@@ -22,7 +22,7 @@ from restante.accounts.approved_logins import cancel_unused_approvals
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, Actor, ActorKind, AuditContext, AuditEntry
 from restante.errors import InsufficientScope, NotFound, ValidationFailed
-from restante.permissions.principal import Principal
+from restante.permissions.principal import NoSingleScope, Principal
 from restante.permissions.roles import (
     RULES,
     Permission,
@@ -89,7 +89,7 @@ class Operator:
 
 
 class AmbiguousOperator(NotFound):
-    """That e-mail is an operator's in more than one tenant: name the tenant."""
+    """Operators in several tenants have this email address. Specify the tenant."""
 
 
 def invite_operator(
@@ -108,11 +108,11 @@ def invite_operator(
     """
     email = check_email(email)
     if tenant_id is None and role is not Role.PLATFORM_ADMIN:
-        raise ValidationFailed.at("/tenant", f"the role {role} is one in a tenant: name it")
+        raise ValidationFailed.at("/tenant", f"is required for the {role} role")
     if tenant_id is not None and role is Role.PLATFORM_ADMIN:
-        raise ValidationFailed.at("/tenant", f"the role {role} is above tenants: name none")
+        raise ValidationFailed.at("/tenant", f"must be omitted for the {role} role")
     if _find_by_email(session, email, operator.c.tenant_id == tenant_id):
-        raise ValidationFailed.at("/email", f"{email} is an operator here already")
+        raise ValidationFailed.at("/email", f"must be unique, but {email} is already an operator")
     operator_id = new_id()
     try:
         session.connection().execute(
@@ -141,7 +141,7 @@ def check_email(text: str) -> str:
     Only ASCII letters are lowercased, so that the Kelvin sign, for example, does not become `k`.
     """
     if not (len(text) <= MAX_EMAIL_LENGTH and text.isprintable() and _EMAIL.fullmatch(text)):
-        raise ValidationFailed.at("/email", "must be an e-mail address")
+        raise ValidationFailed.at("/email", "must be a valid email address")
     return text.translate(_ASCII_LOWERCASE)
 
 
@@ -155,7 +155,7 @@ def find_operator(session: Session, email: str, tenant_id: bytes | None = None) 
     conditions = () if tenant_id is None else (operator.c.tenant_id == tenant_id,)
     matches = _find_by_email(session, email.translate(_ASCII_LOWERCASE), *conditions)
     if not matches:
-        raise NotFound(f"There is no operator with the e-mail {email!r}.")
+        raise NotFound(f"No operator has the email address {email[:MAX_EMAIL_LENGTH]!r}.")
     if len(matches) > 1:
         raise AmbiguousOperator
     return matches[0]
@@ -229,7 +229,11 @@ def unbind_operator(
     )
     connection.execute(delete(operator_session).where(operator_session.c.operator_id == account.id))
     entry = AuditEntry(
-        account.tenant_id, audit, Action.OPERATOR_UPDATE, account.public_id, reason="unbound"
+        account.tenant_id,
+        audit,
+        Action.OPERATOR_UPDATE,
+        account.public_id,
+        reason="unlinked from the identity provider",
     )
     record(session, entry)
 
@@ -245,7 +249,7 @@ def change_role(
     connection.execute(delete(operator_session).where(operator_session.c.operator_id == account.id))
     if not role_allows(role, Permission.DEVICES_APPROVE):
         cancel_unused_approvals(session, account.id)
-    reason = f"{account.role} is now {role}"
+    reason = f"role changed from {account.role} to {role}"
     record(
         session,
         AuditEntry(
@@ -329,8 +333,11 @@ class Administrator:
             scopes = [
                 scope for permission in permissions for scope in scopes_for_permission(permission)
             ]
+            if not scopes:
+                description = RULES[permissions[0]].description
+                raise NoSingleScope(f"Only an operator can {description}. Use the console.")
             if self.scopes.isdisjoint(scopes):
-                raise InsufficientScope(scopes[0] if scopes else "none: no service may")
+                raise InsufficientScope(scopes[0])
             return
         matching = [
             RULES[permission] for permission in permissions if self.role in RULES[permission].roles

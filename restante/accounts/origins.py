@@ -20,7 +20,7 @@ from restante.storage.tables.accounts import tenant
 from restante.storage.transaction import Database
 
 MAX_ORIGINS = 50
-_FORMAT_HINT = "write it as browsers send it, for instance https://app.example.com"
+_FORMAT_HINT = "Use a scheme, a host and an optional port, such as https://app.example.com"
 _NO_TENANTS: frozenset[bytes] = frozenset()
 
 
@@ -38,10 +38,14 @@ def check_origins(texts: Sequence[str], *, pointer: str) -> list[str]:
     They must use https, except on loopback hosts.
     """
     if len(texts) > MAX_ORIGINS:
-        raise ValidationFailed.at(pointer, f"at most {MAX_ORIGINS} origins")
+        raise ValidationFailed.at(
+            pointer, f"must have at most {MAX_ORIGINS} origins, but has {len(texts)}"
+        )
     seen: dict[str, None] = {}
     for index, text in enumerate(texts):
-        error = _origin_error(text) or ("is given twice: give it once" if text in seen else None)
+        error = _origin_error(text) or (
+            "is a duplicate. List each origin once" if text in seen else None
+        )
         if error is not None:
             raise ValidationFailed.at(f"{pointer}/{index}", error)
         seen[text] = None
@@ -50,16 +54,19 @@ def check_origins(texts: Sequence[str], *, pointer: str) -> list[str]:
 
 def _origin_error(text: str) -> str | None:
     if "*" in text:
-        return "must be one origin: * stands for none, list each"
+        return "must not contain the wildcard *. List each origin separately"
     try:
         target = parse_url(text)
     except EgressRefused as error:
-        return f"is no origin ({error.note}); {_FORMAT_HINT}"
+        return f"is not a valid origin ({error.note}). {_FORMAT_HINT}"
     if target.scheme == "http" and not _is_loopback(target):
-        return "must begin with https://; http:// is for pages of this machine only, as http://localhost:3000"
+        return (
+            "must start with https://. Only loopback origins, such as http://localhost:3000, can "
+            "use http://"
+        )
     origin = f"{target.scheme}://{target.authority}"
     if text != origin:
-        return f"must be an origin as browsers send it, and nothing after it: write {origin}"
+        return f"must match the Origin header that browsers send, with no path. Use {origin}"
     return None
 
 

@@ -57,7 +57,9 @@ def create_project(
     """Create a project, without a permission check. Raises ValidationFailed if the slug is taken."""
     check_slug(slug)
     if slug in load_projects(session, tenant_id):
-        raise ValidationFailed.at("/slug", f"the tenant has a project {slug!r} already")
+        raise ValidationFailed.at(
+            "/slug", f"must be unique, but the project {slug!r} already exists"
+        )
     created = Project(new_id(), slug)
     try:
         session.connection().execute(
@@ -251,9 +253,7 @@ def change_project(
     """
     admin.require(Permission.AGENTS_WRITE)
     if not changes:
-        raise ValidationFailed.at(
-            "", f"names nothing to change; give {' or '.join(_SETTING_NAMES)}"
-        )
+        raise ValidationFailed.at("", f"must include at least one of {', '.join(_SETTING_NAMES)}")
     settings = _find_settings(session, admin, slug, _SELECT_SETTINGS.with_for_update())
     changed = {name: changes[name] for name in _SETTING_NAMES if name in changes}
     changed = {name: value for name, value in changed.items() if value != getattr(settings, name)}
@@ -290,7 +290,7 @@ def _column_value(
     if name == "unread_after_seconds":
         if value is not None and not 1 <= value <= MAX_UNREAD_SECONDS:
             raise ValidationFailed.at(
-                f"/{name}", f"must be 1 to {MAX_UNREAD_SECONDS}, or null for no limit"
+                f"/{name}", f"must be between 1 and {MAX_UNREAD_SECONDS}, or null for no limit"
             )
         return value
     if name != "unread_escalate_to":

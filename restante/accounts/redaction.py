@@ -27,7 +27,9 @@ TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"?|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0
 def check_rules(rules: Sequence[str], *, pointer: str) -> tuple[str, ...]:
     """Return the rules sorted and without duplicates, or raise ValidationFailed."""
     if len(rules) > MAX_RULES:
-        raise ValidationFailed.at(pointer, f"at most {MAX_RULES} paths")
+        raise ValidationFailed.at(
+            pointer, f"must have at most {MAX_RULES} paths, but has {len(rules)}"
+        )
     for index, rule in enumerate(rules):
         if (
             not re.fullmatch(r"(/([^~/\0]|~[01])+)+", rule)

@@ -64,7 +64,7 @@ class TemplateRule:
         return fnmatchcase(project, self.pattern)  # Unlike a plain regex, this never backtracks.
 
     def __str__(self) -> str:
-        return f"{self.pattern}: {', '.join(self.verbs) or 'nothing'}"
+        return f"{self.pattern}: {', '.join(self.verbs) or 'no scopes'}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +153,11 @@ def add_template(
     in_tenant = scope_template.c.tenant_id == admin.tenant_id
     count = select(func.count()).select_from(scope_template).where(in_tenant)
     if connection.execute(count).scalar_one() >= MAX_TEMPLATES:
-        raise ValidationFailed.at("/name", f"there are {MAX_TEMPLATES}, as many as may be")
+        raise ValidationFailed.at(
+            "/name",
+            f"cannot be added, because the tenant already has the maximum of {MAX_TEMPLATES} "
+            "templates. Delete a template first",
+        )
     template = ScopeTemplate(
         new_id(),
         name,
@@ -172,7 +176,9 @@ def add_template(
     try:
         connection.execute(insert(scope_template), row)
     except IntegrityError:
-        raise ValidationFailed.at("/name", "is taken by another template") from None
+        raise ValidationFailed.at(
+            "/name", f"must be unique, but a template named {name!r} already exists"
+        ) from None
     _record_audit(session, admin, Action.SCOPE_TEMPLATE_CREATE, template)
     return template
 
@@ -191,16 +197,17 @@ def remove_template(session: Session, admin: Administrator, public_id: str) -> N
 
 def _check_rules(rules: Sequence[TemplateRule]) -> None:
     if not 1 <= len(rules) <= MAX_RULES:
-        raise ValidationFailed.at("/rules", f"must be 1 to {MAX_RULES} projects or patterns")
+        raise ValidationFailed.at("/rules", f"must have 1 to {MAX_RULES} projects or patterns")
     seen: set[str] = set()
     for index, rule in enumerate(rules):
         if not _PATTERN.fullmatch(rule.pattern):
             raise ValidationFailed.at(
                 f"/rules/{index}",
-                f"{rule.pattern[:64]!r} is no project: 1 to 64 letters, digits, - or _; * stands for any",
+                f"{rule.pattern[:64]!r} is not a valid project pattern. Use 1 to 64 letters, "
+                "digits, hyphens or underscores, with * as a wildcard",
             )
         if rule.pattern in seen:
-            raise ValidationFailed.at(f"/rules/{index}", f"names {rule.pattern} a second time")
+            raise ValidationFailed.at(f"/rules/{index}", f"{rule.pattern} is listed more than once")
         seen.add(rule.pattern)
 
 

@@ -34,9 +34,7 @@ def create_service(
         ValidationFailed: The name is invalid or taken, or `scopes` is empty or invalid.
     """
     if not scopes:
-        raise ValidationFailed.at(
-            "/scopes", "name at least one; a service without a scope can do nothing"
-        )
+        raise ValidationFailed.at("/scopes", "must have at least one scope")
     granted = check_grants(
         scopes, PrincipalKind.SERVICE, slugs=load_projects(session, tenant_id), pointer="/scopes"
     )
@@ -71,8 +69,8 @@ def _require_own_scopes(admin: Administrator, requested: Sequence[Scope]) -> Non
         if isinstance(scope, ProjectScope) and scope.project == "*":
             raise ValidationFailed.at(
                 f"/scopes/{index}",
-                "a service can give only what it holds, and * is in no token: name the projects, or have an "
-                "operator make the service",
+                "must not use *, because a service can grant only the scopes in its own token. "
+                "List each project, or ask an operator to create the service",
             )
         if not _has_scope(admin, scope):
             raise InsufficientScope(str(scope))

@@ -44,7 +44,9 @@ def create_tenant(
     """Create a tenant, without a permission check. Raises ValidationFailed if the name is taken."""
     check_name(name)
     if _find_by_id_or_name(session, name) is not None:
-        raise ValidationFailed.at("/name", f"a tenant named {name!r} exists already")
+        raise ValidationFailed.at(
+            "/name", f"must be unique, but a tenant named {name!r} already exists"
+        )
     created = Tenant(new_id(), name, require_signatures)
     session.connection().execute(
         insert(tenant).values(
@@ -56,7 +58,7 @@ def create_tenant(
     )
     target, signed = (
         encode_id(Prefix.TENANT, created.id),
-        "" if require_signatures else ", unsigned ok",
+        "" if require_signatures else ", signatures optional",
     )
     record(session, AuditEntry(None, audit, Action.TENANT_CREATE, target, reason=f"{name}{signed}"))
     return created
@@ -66,7 +68,7 @@ def find_tenant(session: Session, text: str) -> Tenant:
     """Return the tenant with this public id or name, or raise NotFound."""
     found = _find_by_id_or_name(session, text)
     if found is None:
-        raise NotFound(f"There is no tenant with the id or name {text!r}.")
+        raise NotFound(f"No tenant has the ID or name {text!r}.")
     return found
 
 
@@ -269,7 +271,7 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
     if not changes:
         raise ValidationFailed.at(
             "",
-            "names nothing to change; give require_signatures, allowed_origins, max_pending or "
+            "must include at least one of require_signatures, allowed_origins, max_pending and "
             "redacted_paths",
         )
     checked = dict(changes)
@@ -283,7 +285,7 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
     max_pending = checked.get("max_pending")
     if max_pending is not None and not 1 <= max_pending <= MAX_PENDING:
         raise ValidationFailed.at(
-            "/max_pending", f"must be 1 to {MAX_PENDING}, or null for no limit of the tenant's own"
+            "/max_pending", f"must be between 1 and {MAX_PENDING}, or null for no tenant-wide limit"
         )
     return checked
 

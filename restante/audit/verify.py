@@ -119,13 +119,16 @@ def verify_batch(
 def _check_entry(row: RowMapping, progress: VerificationProgress) -> ChainBreak | None:
     expected = progress.number + 1
     if row["number"] != expected:
-        return ChainBreak(progress.chain_id, expected, "it is missing")
+        return ChainBreak(progress.chain_id, expected, "the entry is missing")
     entry_id = encode_id(Prefix.AUDIT, row["entry_id"])
     if entry_hash(row) != row["entry_hash"]:
-        return ChainBreak(progress.chain_id, expected, "it was changed", entry_id)
+        return ChainBreak(progress.chain_id, expected, "the entry was modified", entry_id)
     if row["previous_hash"] != progress.last_hash:
         return ChainBreak(
-            progress.chain_id, expected, "it does not follow the one before it", entry_id
+            progress.chain_id,
+            expected,
+            "the entry does not link to the previous entry's hash",
+            entry_id,
         )
     return None
 
@@ -146,15 +149,25 @@ def _check_chain_end(session: Session, progress: VerificationProgress) -> Verifi
         return progress  # Entries were added after the batch was read.
     if (newest or 0) > last:
         return _finish_with_break(
-            progress, ChainBreak(progress.chain_id, last + 1, "it is beyond the chain's end")
+            progress,
+            ChainBreak(
+                progress.chain_id,
+                last + 1,
+                "the entry comes after the recorded end of the audit log",
+            ),
         )
     if progress.number < last:
         return _finish_with_break(
-            progress, ChainBreak(progress.chain_id, progress.number + 1, "it is missing")
+            progress, ChainBreak(progress.chain_id, progress.number + 1, "the entry is missing")
         )
     if end is not None and end.last_hash != progress.last_hash:
         return _finish_with_break(
-            progress, ChainBreak(progress.chain_id, last, "it is not the chain's end")
+            progress,
+            ChainBreak(
+                progress.chain_id,
+                last,
+                "the entry does not match the recorded last hash of the audit log",
+            ),
         )
     return replace(progress, in_chain=False)
 
@@ -180,9 +193,9 @@ def _find_missing_chain(session: Session) -> ChainBreak | None:
     missing_platform_chain = tenants.where(~_has_chain(literal(PLATFORM_CHAIN_ID, Id)))
     connection = session.connection()
     if connection.execute(missing_platform_chain.limit(1)).scalar() is not None:
-        return ChainBreak(PLATFORM_CHAIN_ID, 1, "its chain is missing")
+        return ChainBreak(PLATFORM_CHAIN_ID, 1, "the whole audit log is missing")
     lost = connection.execute(missing_own_chain.order_by(tenant.c.tenant_id).limit(1)).scalar()
-    return None if lost is None else ChainBreak(lost, 1, "its chain is missing")
+    return None if lost is None else ChainBreak(lost, 1, "the whole audit log is missing")
 
 
 def _has_chain(chain_id: ColumnElement[bytes]) -> Exists:

@@ -31,9 +31,9 @@ def decode_base64url(part: str) -> bytes:
     try:
         content = urlsafe_b64decode(part + "=" * (-len(part) % 4))
     except binascii.Error:
-        raise ValueError("base64url") from None
+        raise ValueError("invalid base64url") from None
     if urlsafe_b64encode(content).rstrip(b"=").decode() != part:
-        raise ValueError("base64url")
+        raise ValueError("invalid base64url")
     return content
 
 
@@ -51,7 +51,7 @@ def parse_json_object(content: bytes) -> dict[str, Any]:
 def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     fields = dict(pairs)
     if len(fields) != len(pairs):
-        raise ValueError("a member twice")
+        raise ValueError("duplicate JSON field")
     return fields
 
 
@@ -168,14 +168,14 @@ def _verify_signature(token: str, keys: Mapping[str, OKPKey]) -> tuple[str, dict
     encoded_header, _body, signature = token.split(".")
     header = parse_json_object(decode_base64url(encoded_header))
     if set(header) != {"alg", "typ", "kid"}:
-        raise ValueError("header")
+        raise ValueError("unexpected header fields")
     kid = _require_string(header["kid"])
     if kid not in keys:
         raise UnknownTokenKey("unknown_key", presented=True)
     if _require_string(header["typ"]).lower() not in _TOKEN_TYPES or header["alg"] != ALGORITHM:
-        raise ValueError("typ or alg")
+        raise ValueError("wrong typ or alg")
     if len(decode_base64url(signature)) != _SIGNATURE_BYTES:
-        raise ValueError("signature")
+        raise ValueError("wrong signature length")
     verified = jws.deserialize_compact(token, keys[kid], registry=_REGISTRY)
     return kid, parse_json_object(verified.payload)
 
@@ -185,7 +185,7 @@ def _parse_claims(kid: str, payload: dict[str, Any], issuer: str) -> Claims:
     if payload["iss"] != issuer or issuer not in (
         audience if isinstance(audience, list) else [audience]
     ):
-        raise ValueError("iss or aud")
+        raise ValueError("wrong issuer or audience")
     subject = _require_string(payload["sub"])
     if payload["client_id"] != subject:
         raise ValueError("client_id")
@@ -194,7 +194,7 @@ def _parse_claims(kid: str, payload: dict[str, Any], issuer: str) -> Claims:
     issued_at, expires_at = _require_timestamp(payload["iat"]), _require_timestamp(payload["exp"])
     not_before = _require_timestamp(payload.get("nbf", issued_at))
     if not not_before <= issued_at < expires_at <= issued_at + LIFETIME_SECONDS:
-        raise ValueError("lifetime")
+        raise ValueError("invalid lifetime")
     # Unknown scopes are ignored, so they grant nothing.
     scopes = (parse_scope(text) for text in _require_string(payload["scope"]).split(" "))
     return Claims(
@@ -217,12 +217,12 @@ def _require_string(value: object) -> str:
 
 def _require_timestamp(value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not 0 < value < 2**40:
-        raise TypeError("not an instant")
+        raise TypeError("not a timestamp")
     return value
 
 
 def _parse_id(prefix: Prefix, text: str) -> bytes:
     raw = decode_id(prefix, text)
     if raw is None:
-        raise ValueError("not an id")
+        raise ValueError("invalid ID")
     return raw

@@ -211,7 +211,9 @@ def add_key(
     duplicate = by_thumbprint.get(thumbprint(normalize_public_key(public_jwk)))
     if duplicate is not None:
         raise ValidationFailed.at(
-            "/public_jwk", f"is registered already, as {duplicate.public_id}; revoke that one first"
+            "/public_jwk",
+            f"is already registered as {duplicate.public_id}. Use another key, or revoke that "
+            "credential first",
         )
     if len(by_thumbprint) >= MAX_PUBLIC_KEYS:
         raise _limit_error(client, MAX_PUBLIC_KEYS, "public keys")
@@ -273,7 +275,7 @@ def _check_limit(session: Session, client: Client, kind: str, limit: int, noun: 
 
 def _limit_error(client: Client, limit: int, noun: str) -> TooManyKeys:
     return TooManyKeys(
-        f"The {client.kind} has {limit} live {noun}, as many as it may: revoke one first."
+        f"The {client.kind} already has the maximum of {limit} active {noun}. Revoke one first."
     )
 
 

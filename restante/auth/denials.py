@@ -143,7 +143,7 @@ def record_failed_client(session: Session, attempt: OAuthAttempt) -> None:
     """Count and audit a failed client authentication."""
     count_failure(session, attempt.subjects)
     record_token_denial(
-        session, attempt.client, "the client could not be authenticated", audit=attempt.audit
+        session, attempt.client, "client authentication failed", audit=attempt.audit
     )
 
 

@@ -245,7 +245,10 @@ def remove_server_key(
     keys = list_server_keys(session, now)
     removed = next((key for key in keys if key.kid == kid), None)
     if removed is None:
-        raise NotFound(f"There is no key {kid}; there are: {', '.join(k.kid for k in keys)}.")
+        raise NotFound(
+            f"No active key has the ID {kid}. Active keys: "
+            f"{', '.join(k.kid for k in keys) or 'none'}."
+        )
     session.connection().execute(delete(server_key).where(server_key.c.kid == kid))
     record(
         session, AuditEntry(None, audit, Action.KEYS_REMOVE, kid, reason=f"{removed.purpose} key")

@@ -75,7 +75,10 @@ def require_scopes(
     """Raise InsufficientScope with every scope that the turn lacks. Projects are slugs."""
     missing: dict[str, None] = {}
     if settles and not agent.allowed_projects(ScopeAction.CLAIM):
-        missing[f"agent:<project>:{ScopeAction.CLAIM}"] = None
+        error = agent.build_action_error(ScopeAction.CLAIM)
+        if not error.scopes:
+            raise error
+        missing[error.scopes[0]] = None
     for verb, slugs in ((ScopeAction.MEMORY, memory), (ScopeAction.PUBLISH, publish)):
         covered = {project.slug for project in agent.allowed_projects(verb)}
         missing |= dict.fromkeys(

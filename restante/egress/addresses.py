@@ -36,22 +36,22 @@ def _build_table(*rows: tuple[str, str, str]) -> tuple[SpecialRange, ...]:
 
 
 SPECIAL_V4 = _build_table(
-    ("0.0.0.0/8", "this network; reaches loopback on Linux", "RFC 791 section 3.2"),
+    ("0.0.0.0/8", "local network, which reaches loopback on Linux", "RFC 791 section 3.2"),
     ("10.0.0.0/8", "private use", "RFC 1918"),
-    ("100.64.0.0/10", "shared by a carrier's customers", "RFC 6598"),
+    ("100.64.0.0/10", "carrier-grade NAT", "RFC 6598"),
     ("127.0.0.0/8", "loopback", "RFC 1122 section 3.2.1.3"),
-    ("168.63.129.16/32", "a cloud's host, though public by number", "Azure WireServer"),
+    ("168.63.129.16/32", "cloud host service", "Azure WireServer"),
     ("169.254.0.0/16", "link-local", "RFC 3927"),
     ("172.16.0.0/12", "private use", "RFC 1918"),
     ("192.0.0.0/24", "IETF protocol assignments", "RFC 6890 section 2.1"),
     ("192.0.2.0/24", "documentation", "RFC 5737"),
-    ("192.88.99.0/24", "6to4 relay anycast, withdrawn", "RFC 7526"),
+    ("192.88.99.0/24", "deprecated 6to4 relay anycast", "RFC 7526"),
     ("192.168.0.0/16", "private use", "RFC 1918"),
     ("198.18.0.0/15", "benchmarking", "RFC 2544"),
     ("198.51.100.0/24", "documentation", "RFC 5737"),
     ("203.0.113.0/24", "documentation", "RFC 5737"),
     ("224.0.0.0/4", "multicast", "RFC 5771"),
-    ("240.0.0.0/4", "reserved, and limited broadcast", "RFC 1112 section 4, RFC 919"),
+    ("240.0.0.0/4", "reserved and limited broadcast", "RFC 1112 section 4, RFC 919"),
 )
 
 # The first match wins, so the named ranges come before those that cover everything outside
@@ -59,14 +59,14 @@ SPECIAL_V4 = _build_table(
 SPECIAL_V6 = _build_table(
     ("::/128", "unspecified", "RFC 4291 section 2.5.2"),
     ("::1/128", "loopback", "RFC 4291 section 2.5.3"),
-    ("::/96", "IPv4-compatible, withdrawn", "RFC 4291 section 2.5.5.1"),
+    ("::/96", "deprecated IPv4-compatible", "RFC 4291 section 2.5.5.1"),
     ("::ffff:0:0:0/96", "IPv4-translated", "RFC 2765 section 2.1"),
-    ("64:ff9b:1::/48", "local translation from IPv6 to IPv4", "RFC 8215"),
+    ("64:ff9b:1::/48", "local-use NAT64", "RFC 8215"),
     ("100::/64", "discard only", "RFC 6666"),
     ("100:0:0:1::/64", "dummy prefix", "RFC 9780"),
     ("2001::/32", "Teredo", "RFC 4380"),
     ("2001:2::/48", "benchmarking", "RFC 5180"),
-    ("2001:10::/28", "ORCHID, withdrawn", "RFC 4843"),
+    ("2001:10::/28", "deprecated ORCHID", "RFC 4843"),
     ("2001:20::/28", "ORCHIDv2", "RFC 7343"),
     ("2001:30::/28", "drone remote identification", "RFC 9374"),
     ("2001::/23", "IETF protocol assignments", "RFC 2928"),
@@ -76,25 +76,25 @@ SPECIAL_V6 = _build_table(
     ("5f00::/16", "segment routing identifiers", "RFC 9602"),
     ("fc00::/7", "unique local", "RFC 4193"),
     ("fe80::/10", "link-local", "RFC 4291 section 2.5.6"),
-    ("fec0::/10", "site-local, withdrawn", "RFC 3879"),
+    ("fec0::/10", "deprecated site-local", "RFC 3879"),
     ("ff00::/8", "multicast", "RFC 4291 section 2.7"),
-    ("::/3", "outside of global unicast (2000::/3)", "RFC 4291 section 2.4"),
-    ("4000::/2", "outside of global unicast (2000::/3)", "RFC 4291 section 2.4"),
-    ("8000::/1", "outside of global unicast (2000::/3)", "RFC 4291 section 2.4"),
+    ("::/3", "outside the global unicast range 2000::/3", "RFC 4291 section 2.4"),
+    ("4000::/2", "outside the global unicast range 2000::/3", "RFC 4291 section 2.4"),
+    ("8000::/1", "outside the global unicast range 2000::/3", "RFC 4291 section 2.4"),
 )
 
 # Cloud metadata services, which hand out a machine's credentials. No setting allows these
 # addresses, even when they are embedded in an IPv6 address.
 METADATA = _build_table(
-    ("169.254.0.0/16", "link-local, where most clouds have it", "RFC 3927"),
-    ("100.100.100.200/32", "metadata", "Alibaba Cloud"),
-    ("168.63.129.16/32", "metadata", "Azure WireServer"),
-    ("192.0.0.192/32", "metadata", "Oracle Cloud, classic"),
-    ("fe80::/10", "link-local, where clouds have it too", "RFC 4291 section 2.5.6"),
-    ("fd00:ec2::/32", "metadata", "Amazon EC2"),
-    ("fd20:ce::254/128", "metadata", "Google Cloud"),
-    ("fd00:42::42/128", "metadata", "Scaleway"),
-    ("fd00:c1::a9fe:a9fe/128", "metadata", "Oracle Cloud"),
+    ("169.254.0.0/16", "link-local, used by cloud metadata services", "RFC 3927"),
+    ("100.100.100.200/32", "cloud metadata service", "Alibaba Cloud"),
+    ("168.63.129.16/32", "cloud metadata service", "Azure WireServer"),
+    ("192.0.0.192/32", "cloud metadata service", "Oracle Cloud, classic"),
+    ("fe80::/10", "link-local, used by cloud metadata services", "RFC 4291 section 2.5.6"),
+    ("fd00:ec2::/32", "cloud metadata service", "Amazon EC2"),
+    ("fd20:ce::254/128", "cloud metadata service", "Google Cloud"),
+    ("fd00:42::42/128", "cloud metadata service", "Scaleway"),
+    ("fd00:c1::a9fe:a9fe/128", "cloud metadata service", "Oracle Cloud"),
 )
 
 Ipv4Extractor = Callable[[int], Iterator[int]]

@@ -92,7 +92,7 @@ def read_response(
     # h11 accepts both headers together, but the framing is then ambiguous (section 6.3).
     has_body = method != "HEAD" and response.status_code not in (204, 304)
     if has_body and "transfer-encoding" in headers and "content-length" in headers:
-        raise _protocol_error("it has both Content-Length and Transfer-Encoding")
+        raise _protocol_error("both Content-Length and Transfer-Encoding are set")
     body = bytearray()
     while len(body) <= limit and isinstance(event := next(events), h11.Data):
         body += event.data
@@ -107,9 +107,9 @@ def _read_final_response(events: Iterator[object]) -> h11.Response:
         if not isinstance(event, h11.Response | h11.InformationalResponse):
             break
         if not event.http_version.startswith(b"1."):
-            raise _protocol_error("its version is not 1.x")
+            raise _protocol_error("the HTTP version is not 1.x")
         if len(event.headers) > MAX_HEADERS:
-            raise _protocol_error(f"it has more than {MAX_HEADERS} headers")
+            raise _protocol_error(f"there are more than {MAX_HEADERS} headers")
         if isinstance(event, h11.Response):
             return event
     raise _protocol_error("no final response followed the interim responses")
@@ -129,7 +129,7 @@ def _read_events(
             yield event
             continue
         if not max_bytes:
-            raise _protocol_error("its headers or chunk framing are too long")
+            raise _protocol_error("the headers or chunk framing are too long")
         data = connection.receive()[:max_bytes]
         max_bytes -= len(data)
         http.receive_data(data)
@@ -157,7 +157,7 @@ def encode_request(
     header_list = [("Host", target.authority)]
     for name, value in headers.items():
         if name.lower() in _RESERVED_HEADERS or not _PRINTABLE.fullmatch(value):
-            raise ValueError(f"The header {name!r} may not be sent with this value.")
+            raise ValueError(f"The header {name!r} is reserved or has an invalid value.")
         header_list.append((name, value))
     if body is not None:
         header_list.append(("Content-Length", str(len(body))))
@@ -165,9 +165,7 @@ def encode_request(
     try:
         request = h11.Request(method=method, target=target.path, headers=header_list)
     except (h11.LocalProtocolError, UnicodeError):
-        raise ValueError(
-            f"The request may not be sent: {method!r} is no method, or a header is malformed."
-        ) from None
+        raise ValueError(f"The method {method!r} is invalid, or a header is malformed.") from None
     return http.send(request) + http.send(h11.Data(body or b"")) + http.send(h11.EndOfMessage())
 
 
@@ -299,7 +297,7 @@ class Egress:
         self, route: CheckedRoute, deadline: Deadline
     ) -> tuple[Address, Connection]:
         """Connect to the first of the route's addresses that accepts a connection."""
-        last_error = CallFailed(FailureCause.CONNECT, "there was no address to dial")
+        last_error = CallFailed(FailureCause.CONNECT, "the host has no IP address to connect to")
         for address in route.addresses[:MAX_ADDRESSES_TRIED]:
             try:
                 return address, self._connect(address, route.target, deadline)
@@ -325,4 +323,4 @@ def _wrap_unexpected_errors() -> Iterator[None]:
             "An outbound request failed with an unexpected error.",
             extra={"verb": "egress_unforeseen", "error": type(error).__name__},
         )
-        raise CallFailed(FailureCause.PROTOCOL, f"unforeseen: {type(error).__name__}") from error
+        raise CallFailed(FailureCause.PROTOCOL, f"unexpected {type(error).__name__}") from error

@@ -58,7 +58,7 @@ class Deadline:
         """
         remaining = self._end - self._clock()
         if remaining <= 0:
-            raise CallFailed(FailureCause.TIMEOUT, "the call's whole time is over")
+            raise CallFailed(FailureCause.TIMEOUT, "the request exceeded its total timeout")
         return min(step_seconds, remaining)
 
     def extend(self, seconds: float) -> None:
@@ -85,7 +85,7 @@ class PooledResolver:
         """Return a host's IPv4 and IPv6 addresses. Raise CallFailed on an error or a timeout."""
         end = monotonic() + seconds
         if not self._slots.acquire(timeout=seconds):
-            raise CallFailed(FailureCause.LOOKUP, "every lookup of this process hangs")
+            raise CallFailed(FailureCause.LOOKUP, "all DNS lookup threads in this process are busy")
         try:
             future = self._executor.submit(self._look_up, host, port)
         except BaseException:
@@ -96,10 +96,10 @@ class PooledResolver:
             result = future.result(timeout=max(0.0, end - monotonic()))
         except TimeoutError:
             raise CallFailed(
-                FailureCause.LOOKUP, f"no answer about {host} in {seconds:.1f} s"
+                FailureCause.LOOKUP, f"the DNS lookup for {host} timed out after {seconds:.1f} s"
             ) from None
         if isinstance(result, str):
-            raise CallFailed(FailureCause.LOOKUP, f"{host}: {result}")
+            raise CallFailed(FailureCause.LOOKUP, f"the DNS lookup for {host} failed: {result}")
         return [row[4][0] for row in result]
 
     def _look_up(self, host: str, port: int) -> list[tuple[Any, ...]] | str:
@@ -163,18 +163,20 @@ def open_tunnel(stream: _Stream, address: Address, port: int) -> None:
         received += data
         if not data or len(received) > MAX_PROXY_HEADER_BYTES:
             raise CallFailed(
-                FailureCause.CONNECT, f"the forward proxy gave no answer about {authority}"
+                FailureCause.CONNECT,
+                f"the forward proxy sent no valid response to CONNECT {authority}",
             )
     head, _, early_data = received.partition(b"\r\n\r\n")
     status = _STATUS_LINE.match(head)
     if status is None or not status[1].startswith(b"2"):
-        status_text = "no HTTP" if status is None else status[1].decode()
+        status_text = "a non-HTTP response" if status is None else status[1].decode()
         raise CallFailed(
-            FailureCause.CONNECT, f"the forward proxy answered {status_text} about {authority}"
+            FailureCause.CONNECT,
+            f"the forward proxy returned {status_text} for CONNECT {authority}",
         )
     if early_data:  # In both TLS and HTTP, the client sends first.
         raise CallFailed(
-            FailureCause.PROTOCOL, "there are bytes in the tunnel before the first of ours"
+            FailureCause.PROTOCOL, "the forward proxy sent unexpected data before the request"
         )
 
 
@@ -188,12 +190,14 @@ def parse_proxy(text: str) -> tuple[str, int] | None:
         return None
     scheme, _, authority = text.removesuffix("/").partition("://")
     if scheme.lower() != "http" or "@" in authority or "/" in authority:
-        raise ValueError("has to be http://host:port, without a path, a user or a password")
+        raise ValueError(
+            "must have the form http://host:port, without a path, username or password"
+        )
     name, _, port = authority.rpartition(":")
     try:
         return parse_host(name)[0], parse_port(port)
     except EgressRefused as error:
-        raise ValueError(f"has to be http://host:port ({error.note})") from None
+        raise ValueError(f"must have the form http://host:port ({error.note})") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -283,7 +287,7 @@ class Connector:
         if proxy is None:
             connection = _connect(address, port, deadline, self._timeouts)
             return _TcpConnection(connection, deadline, self._timeouts.step_seconds)
-        last_error = CallFailed(FailureCause.CONNECT, "the forward proxy has no address")
+        last_error = CallFailed(FailureCause.CONNECT, "the forward proxy's host has no IP address")
         for proxy_address in proxy.resolve(deadline):
             try:
                 connection = _connect(proxy_address, proxy.port, deadline, self._timeouts)
@@ -310,7 +314,9 @@ def _connect(
     except OSError as error:
         if connection is not None:
             connection.close()
-        raise CallFailed(FailureCause.CONNECT, f"{address} port {port}: {error}") from None
+        raise CallFailed(
+            FailureCause.CONNECT, f"could not connect to {address} port {port}: {error}"
+        ) from None
     return connection
 
 
@@ -376,7 +382,9 @@ class _TlsConnection:
                 self._flush()
                 self._fill()
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-                raise _PeerClosed(FailureCause.TLS, "the peer ended the connection") from None
+                raise _PeerClosed(
+                    FailureCause.TLS, "the remote server closed the connection"
+                ) from None
             except ssl.SSLError as error:
                 with suppress(CallFailed):
                     self._flush()  # Send the TLS alert that tells the peer why.
@@ -407,13 +415,15 @@ def _read_certificate(tls: ssl.SSLObject) -> Certificate:
             ssl.cert_time_to_seconds(str(peer_certificate["notAfter"])), UTC
         )
     except (ValueError, KeyError, OverflowError):
-        raise CallFailed(FailureCause.TLS, "the certificate is good, but cannot be read") from None
+        raise CallFailed(
+            FailureCause.TLS, "the certificate is trusted, but its fields could not be parsed"
+        ) from None
     host_names = [name for name in names if name.isascii() and len(name) <= MAX_HOST_LENGTH]
     return Certificate(tuple(host_names[:MAX_CERTIFICATE_NAMES]), expires_at.replace(tzinfo=None))
 
 
 class _PeerClosed(CallFailed):
-    """The peer ended the connection."""
+    """The remote server closed the connection."""
 
 
 @contextmanager
@@ -422,6 +432,8 @@ def _wrap_socket_errors() -> Iterator[None]:
     try:
         yield
     except TimeoutError:
-        raise CallFailed(FailureCause.TIMEOUT, "the peer was silent for too long") from None
+        raise CallFailed(
+            FailureCause.TIMEOUT, "the remote server did not respond in time"
+        ) from None
     except OSError as error:
-        raise CallFailed(FailureCause.PROTOCOL, f"the connection broke: {error}") from None
+        raise CallFailed(FailureCause.PROTOCOL, f"the connection was lost: {error}") from None

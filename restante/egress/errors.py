@@ -51,7 +51,7 @@ class EgressRefused(RestanteError):
 
 
 class CallFailed(RestanteError):
-    """The call came to nothing."""
+    """The outbound request failed."""
 
     def __init__(self, cause: FailureCause, note: str) -> None:
         super().__init__()

@@ -15,13 +15,16 @@ from restante.egress.policy import Policy, Purpose, check_address, check_address
 from restante.egress.url import Target, parse_url
 
 _REMEDIES = {
-    BlockReason.PORT: "RESTANTE_EGRESS_ALLOW={} would allow it, RESTANTE_EGRESS_PORTS the port everywhere",
-    BlockReason.LITERAL: "RESTANTE_EGRESS_ALLOW={} would allow it",
-    BlockReason.SINGLE_LABEL: "RESTANTE_EGRESS_ALLOW={} would allow it",
-    BlockReason.PRIVATE_NAME: "RESTANTE_EGRESS_ALLOW={} would allow it",
-    BlockReason.NOT_PUBLIC: "RESTANTE_EGRESS_ALLOW={} would allow it, or its network there",
-    BlockReason.METADATA: "no setting allows it",
-    BlockReason.OWN: "no setting allows it",
+    BlockReason.PORT: (
+        "add {} to RESTANTE_EGRESS_ALLOW, or add the port to RESTANTE_EGRESS_PORTS to allow it "
+        "for all hosts"
+    ),
+    BlockReason.LITERAL: "add {} to RESTANTE_EGRESS_ALLOW to allow this URL",
+    BlockReason.SINGLE_LABEL: "add {} to RESTANTE_EGRESS_ALLOW to allow this URL",
+    BlockReason.PRIVATE_NAME: "add {} to RESTANTE_EGRESS_ALLOW to allow this URL",
+    BlockReason.NOT_PUBLIC: "add {} or its CIDR network to RESTANTE_EGRESS_ALLOW to allow this URL",
+    BlockReason.METADATA: "no setting can allow this URL",
+    BlockReason.OWN: "no setting can allow this URL",
 }
 
 
@@ -82,9 +85,9 @@ def explain_url(
             url=url, allowed=False, reason=error.cause, why=error.note, addresses=findings
         )
     why = (
-        "the operator names it"
+        "the server's settings explicitly allow this host"
         if policy.is_explicitly_allowed(target, purpose)
-        else "nothing refuses it"
+        else "no egress rule blocks this URL"
     )
     return UrlExplanation(url=url, allowed=True, reason=None, why=why, addresses=findings)
 
@@ -94,7 +97,7 @@ def _explain_address(
 ) -> AddressFinding:
     address = parse_address(text)
     if address is None:
-        return AddressFinding(text, BlockReason.NOT_PUBLIC, "no address")
+        return AddressFinding(text, BlockReason.NOT_PUBLIC, "not a valid IP address")
     try:
         check_address(address, target, policy, purpose=purpose)
     except EgressRefused as error:
@@ -102,9 +105,9 @@ def _explain_address(
     special_range, network = find_special_range(address), policy.allowlist.find_network(address)
     if special_range is None:
         return AddressFinding(text, None, "public")
-    allowed_by = "the operator names the host" if network is None else f"{network} is allowed"
+    allowed_by = "the host is explicitly allowed" if network is None else f"{network} is allowed"
     return AddressFinding(
-        text, None, f"{special_range.purpose} ({special_range.source}), and {allowed_by}"
+        text, None, f"{special_range.purpose} ({special_range.source}), but {allowed_by}"
     )
 
 
@@ -135,7 +138,7 @@ def _suggest_remedy(
             resolved = resolver(target.host, target.port, seconds)
             check_addresses(target, resolved, relaxed_policy, purpose=purpose)
     except EgressRefused as error:
-        return f"no setting allows it: {error.note}"
+        return f"no setting can allow this URL: {error.note}"
     except CallFailed:
         pass  # The host does not resolve yet, but the entry is still the right advice.
     name = f"[{target.host}]" if ":" in target.host else target.host

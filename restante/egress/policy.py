@@ -127,9 +127,9 @@ def parse_ports(text: str) -> frozenset[int]:
     try:
         ports = frozenset(parse_port(entry) for entry in _split_entries(text))
     except EgressRefused as error:
-        raise ValueError(f"has an entry that is no port: {error.note}") from None
+        raise ValueError(f"has an invalid entry: {error.note}") from None
     if not ports:
-        raise ValueError("names no port; write 443,8443")
+        raise ValueError("must list at least one port, such as 443,8443")
     return ports
 
 
@@ -138,7 +138,7 @@ def parse_issuer(text: str) -> Target | None:
     try:
         return parse_url(text) if text else None
     except EgressRefused as error:
-        raise ValueError(f"cannot be called: {error.note}") from None
+        raise ValueError(f"is not a valid URL: {error.note}") from None
 
 
 def _parse_own_host(entry: str) -> str:
@@ -146,7 +146,8 @@ def _parse_own_host(entry: str) -> str:
         return parse_host(entry)[0]
     except EgressRefused as error:
         raise ValueError(
-            f"has the entry {entry!r}, which is no host, address or CIDR network ({error.note})"
+            f"has the entry {entry!r}, which is not a host name, IP address or CIDR network "
+            f"({error.note})"
         ) from None
 
 
@@ -172,7 +173,7 @@ def _parse_network(entry: str) -> Network | None:
     except ValueError:
         return None
     if isinstance(network, IPv6Network) and network.subnet_of(MAPPED):
-        raise ValueError(f"has the entry {entry!r}: write the IPv4 network that is mapped into it")
+        raise ValueError(f"has the IPv4-mapped entry {entry!r}. Use the IPv4 network instead")
     return network
 
 
@@ -248,9 +249,9 @@ def check_url(url: str, policy: Policy, *, purpose: Purpose = Purpose.CALLBACK) 
     """
     target = parse_url(url)
     if not policy.is_secure(target, purpose):
-        raise EgressRefused(BlockReason.SCHEME, "only https is called")
+        raise EgressRefused(BlockReason.SCHEME, "the URL must use https")
     if policy.is_own(target, purpose):
-        raise EgressRefused(BlockReason.OWN, f"{target.host} is this installation")
+        raise EgressRefused(BlockReason.OWN, f"{target.host} belongs to this Restante installation")
     if target.literal is not None:
         check_address(target.literal, target, policy, purpose=purpose)
     if not policy.is_explicitly_allowed(target, purpose):
@@ -279,12 +280,13 @@ def check_addresses(
         address = parse_address(text)
         if address is None:
             raise EgressRefused(
-                BlockReason.NOT_PUBLIC, f"the resolver's answer {text!r} is no address"
+                BlockReason.NOT_PUBLIC,
+                f"the DNS lookup returned {text!r}, which is not a valid IP address",
             )
         check_address(address, target, policy, purpose=purpose)
         addresses[unmap_ipv4(address)] = None
     if not addresses:
-        raise CallFailed(FailureCause.LOOKUP, f"{target.host} has no address")
+        raise CallFailed(FailureCause.LOOKUP, f"{target.host} has no IP address")
     return tuple(addresses)
 
 
@@ -295,7 +297,7 @@ def check_address(address: Address, target: Target, policy: Policy, *, purpose: 
     own = policy.own
     in_own_network = own.contains(address) and not policy.is_issuer(target, purpose)
     if in_own_network or own.is_own_loopback_port(address, target.port):
-        raise EgressRefused(BlockReason.OWN, f"{address} is this installation")
+        raise EgressRefused(BlockReason.OWN, f"{address} belongs to this Restante installation")
     if (
         policy.is_explicitly_allowed(target, purpose)
         or policy.allowlist.find_network(address) is not None
@@ -306,7 +308,7 @@ def check_address(address: Address, target: Target, policy: Policy, *, purpose: 
 
 
 def _describe_range(address: Address, blocked_range: SpecialRange) -> str:
-    relation = "lies" if address in blocked_range.network else "carries an address that lies"
+    relation = "is" if address in blocked_range.network else "embeds an IPv4 address that is"
     description = f"{blocked_range.purpose} ({blocked_range.source})"
     return f"{address} {relation} in {blocked_range.network}: {description}"
 
@@ -315,10 +317,14 @@ def _check_default_rules(target: Target, policy: Policy) -> None:
     """Apply the rules for hosts that the operator has not explicitly allowed."""
     if target.port not in policy.ports:
         ports = ", ".join(map(str, sorted(policy.ports)))
-        raise EgressRefused(BlockReason.PORT, f"port {target.port} is none of {ports}")
+        raise EgressRefused(
+            BlockReason.PORT, f"port {target.port} is not one of the allowed ports ({ports})"
+        )
     if target.literal is not None:
-        raise EgressRefused(BlockReason.LITERAL, "the host is an address and not a name")
+        raise EgressRefused(BlockReason.LITERAL, "the host must be a DNS name, not an IP address")
     if is_single_label(target.host):
-        raise EgressRefused(BlockReason.SINGLE_LABEL, f"{target.host} has no dot")
+        raise EgressRefused(
+            BlockReason.SINGLE_LABEL, f"{target.host} is not a fully qualified domain name"
+        )
     if is_private_name(target.host):
-        raise EgressRefused(BlockReason.PRIVATE_NAME, f"{target.host} is no public name")
+        raise EgressRefused(BlockReason.PRIVATE_NAME, f"{target.host} is not a public domain name")

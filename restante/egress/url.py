@@ -70,7 +70,7 @@ def parse_host(text: str) -> tuple[str, Address | None]:
     if _NUMBER.fullmatch(labels[-1]):
         return _parse_ipv4_literal(host)
     if not host or len(host) > MAX_HOST_LENGTH:
-        note = f"the host has {len(host)} characters, and 1 to {MAX_HOST_LENGTH} are right"
+        note = f"the host must be 1 to {MAX_HOST_LENGTH} characters long, but has {len(host)}"
         raise EgressRefused(BlockReason.HOST, note)
     for label in labels:
         if not _LABEL.fullmatch(label):
@@ -97,9 +97,10 @@ def is_loopback_name(host: str) -> bool:
 
 def _describe_invalid_label(label: str) -> str:
     if not label:
-        return "the host begins or ends with a dot, or has two in a row"
+        return "the host starts or ends with a dot, or has two consecutive dots"
     return (
-        f"{label!r} is no label of a host name: at most 63 letters, digits and hyphens between them"
+        f"{label[:80]!r} is not a valid host name label (up to 63 letters, digits and hyphens, "
+        "with no hyphen at either end)"
     )
 
 
@@ -108,7 +109,7 @@ def _parse_ipv4_literal(text: str) -> tuple[str, Address]:
         address = IPv4Address(text)
     except AddressValueError:
         raise EgressRefused(
-            BlockReason.ADDRESS_FORM, f"{text!r} is no dotted quad as it is written"
+            BlockReason.ADDRESS_FORM, f"{text[:80]!r} is not an IPv4 address in dotted-decimal form"
         ) from None
     return text, address
 
@@ -120,13 +121,13 @@ def _parse_ipv6_literal(text: str) -> tuple[str, Address]:
     except AddressValueError:
         address = None
     if address is None or address.scope_id:
-        raise EgressRefused(BlockReason.ADDRESS_FORM, f"{text!r} is no IPv6 address")
+        raise EgressRefused(BlockReason.ADDRESS_FORM, f"{text[:80]!r} is not a valid IPv6 address")
     if address in MAPPED:
         raise EgressRefused(
-            BlockReason.ADDRESS_FORM, f"{text!r} is no IPv6 address but an IPv4 one"
+            BlockReason.ADDRESS_FORM, f"{text!r} is an IPv4-mapped address, which is not allowed"
         )
     if str(address) != inner:
-        note = f"{text!r} is no IPv6 address in its canonical form, [{address}] (RFC 5952)"
+        note = f"{text!r} must be written in its canonical form, [{address}] (RFC 5952)"
         raise EgressRefused(BlockReason.ADDRESS_FORM, note)
     return inner, address
 
@@ -138,7 +139,9 @@ def _check_idna_label(label: str) -> None:
     except (idna.IDNAError, UnicodeError):
         round_trips = False
     if not round_trips:
-        raise EgressRefused(BlockReason.HOST, f"{label!r} stands for no name (RFC 5891)")
+        raise EgressRefused(
+            BlockReason.HOST, f"{label!r} is not a valid internationalized domain label (RFC 5891)"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,20 +189,26 @@ def parse_url(text: str) -> Target:
     """Parse an absolute http or https URL. Raise EgressRefused for the first problem found."""
     if len(text) > MAX_URL_LENGTH:
         raise EgressRefused(
-            BlockReason.LENGTH, f"{len(text)} characters, and {MAX_URL_LENGTH} are the limit"
+            BlockReason.LENGTH,
+            f"the URL has {len(text)} characters, but the maximum is {MAX_URL_LENGTH}",
         )
     if invalid := _INVALID_CHARACTER.search(text):
-        note = f"{invalid[0]!r} at character {invalid.start() + 1} has no place in a URL"
+        note = (
+            f"the character {invalid[0]!r} at position {invalid.start() + 1} is not allowed in a "
+            "URL"
+        )
         hint = (
-            "" if invalid[0].isascii() else ": a name is written as xn--, a path with percent signs"
+            ""
+            if invalid[0].isascii()
+            else "; use Punycode (xn--) in the host and percent-encoding in the path"
         )
         raise EgressRefused(BlockReason.CHARACTERS, note + hint)
     if "#" in text:
-        raise EgressRefused(BlockReason.FRAGMENT, "a fragment is never sent")
+        raise EgressRefused(BlockReason.FRAGMENT, "the URL must not have a fragment (#)")
     parts = _URL_PARTS.fullmatch(text)
     scheme = parts["scheme"].lower() if parts else ""
     if parts is None or scheme not in DEFAULT_PORTS:
-        raise EgressRefused(BlockReason.SCHEME, "it does not begin with https://")
+        raise EgressRefused(BlockReason.SCHEME, "the URL must start with https://")
     host, port = _split_authority(parts["authority"])
     host, literal = parse_host(host)
     rest = parts["rest"]
@@ -216,17 +225,18 @@ def parse_port(text: str) -> int:
     """Parse a port from 1 to 65535 with no sign or leading zero, or raise EgressRefused."""
     if not _PORT.fullmatch(text) or int(text) > 65535:
         raise EgressRefused(
-            BlockReason.PORT, f"{text!r} is no port: 1 to 65535, no sign or zero in front"
+            BlockReason.PORT,
+            f"{text[:80]!r} is not a port from 1 to 65535 without a sign or leading zeros",
         )
     return int(text)
 
 
 def _split_authority(text: str) -> tuple[str, str | None]:
     if "@" in text:
-        raise EgressRefused(BlockReason.USERINFO, "a user or password stands before the host")
+        raise EgressRefused(BlockReason.USERINFO, "the URL must not contain a username or password")
     if "%" in text:
-        raise EgressRefused(BlockReason.HOST, "the host is written with a percent sign")
+        raise EgressRefused(BlockReason.HOST, "the host must not contain a percent sign")
     parts = _AUTHORITY.fullmatch(text)
     if parts is None:
-        raise EgressRefused(BlockReason.HOST, f"{text!r} is no host and port")
+        raise EgressRefused(BlockReason.HOST, f"{text[:80]!r} is not a valid host and port")
     return parts["host"], None if parts["port"] is None else parts["port"][1:]

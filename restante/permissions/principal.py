@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
-from restante.errors import InsufficientScope
+from restante.errors import InsufficientScope, RestanteError
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 from restante.storage.ids import Prefix, encode_id
 
@@ -15,6 +15,33 @@ _TENANT_WIDE_SCOPES = {
     ScopeAction.PEER_MEMORY: TenantScope.MEMORY_WRITE,
 }
 """The tenant scopes that allow an action in every project of the tenant."""
+
+
+_MAX_SUGGESTED_SCOPES = 3
+
+
+class NoSingleScope(InsufficientScope):
+    """A scope error for which several scopes would work, or for which none is known.
+
+    `required_scope` is the first of `scopes`, or None if there are none.
+    """
+
+    def __init__(self, detail: str, *scopes: str) -> None:
+        RestanteError.__init__(self, detail, required_scope=scopes[0] if scopes else None)
+        self.scopes = scopes[:1]
+
+
+class ActionNotAllowed(NoSingleScope):
+    """The token does not allow `action` in any project. Each of `scopes` would allow it."""
+
+    def __init__(self, action: ScopeAction, *scopes: str) -> None:
+        wanted = " or ".join(scopes) or f"the {action} scope for your project"
+        super().__init__(
+            f"The token has no {action} scope for any project. Request a token with {wanted}. "
+            "If that fails, ask an administrator to grant the scope.",
+            *scopes,
+        )
+        self.action = action
 
 
 class PrincipalKind(StrEnum):
@@ -95,8 +122,22 @@ class Principal:
         """Return the projects that allow `action`. Raises InsufficientScope if there are none."""
         projects = self.allowed_projects(action)
         if not projects:
-            raise InsufficientScope(f"agent:<project>:{action}")
+            raise self.build_action_error(action)
         return projects
+
+    def build_action_error(
+        self, action: ScopeAction, tenant_scope: TenantScope | None = None
+    ) -> ActionNotAllowed:
+        """Return the error for an action that the token allows in no project.
+
+        The error suggests only projects that the token already names, so it reveals no others. To a
+        service it also suggests `tenant_scope`.
+        """
+        slugs = sorted({s.project for s in self.scopes if isinstance(s, ProjectScope)})
+        scopes = [str(ProjectScope(slug, action)) for slug in slugs[:_MAX_SUGGESTED_SCOPES]]
+        if tenant_scope is not None and self.kind is PrincipalKind.SERVICE:
+            scopes.append(tenant_scope.value)
+        return ActionNotAllowed(action, *scopes)
 
     def require(self, action: ScopeAction, slug: str) -> Project:
         """Return the project `slug` if the principal may perform `action` in it.

@@ -1,7 +1,7 @@
 """Operator roles and their permissions.
 
-`RULES` is the single source for the console, the API and docs/reference/scopes-and-roles.md. A tenant permission applies
-only to the operator's own tenant.
+`RULES` is the single source for the console, the API and docs/reference/scopes-and-roles.md.
+A tenant permission applies only to the operator's own tenant.
 """
 
 from __future__ import annotations
@@ -69,11 +69,11 @@ class PermissionRule:
 
 
 class PermissionDenied(RestanteError):
-    """Your role does not include this."""
+    """Your role does not allow this action."""
 
 
 class SudoRequired(RestanteError):
-    """This needs a fresh proof of who you are: sign in again, then repeat it."""
+    """This action requires a recent sign-in. Sign in again, then retry."""
 
 
 _TENANT_ROLES = frozenset({Role.OPERATOR, Role.TENANT_ADMIN})
@@ -82,19 +82,21 @@ _PLATFORM = frozenset({Role.PLATFORM_ADMIN})
 
 RULES: Mapping[Permission, PermissionRule] = {
     Permission.AGENTS_READ: PermissionRule(
-        "see agents, services, projects and grants", _TENANT_ROLES, scope=TenantScope.AGENTS_READ
+        "view agents, services, projects and their scopes",
+        _TENANT_ROLES,
+        scope=TenantScope.AGENTS_READ,
     ),
     Permission.EVENTS_READ: PermissionRule(
-        "see inboxes and events, payloads too", _TENANT_ROLES, scope=TenantScope.EVENTS_READ
+        "view inboxes and events, including payloads", _TENANT_ROLES, scope=TenantScope.EVENTS_READ
     ),
-    Permission.PAYLOADS_UNREDACTED: PermissionRule(
-        "see of payloads what the tenant has redacted", _ADMIN
-    ),
+    Permission.PAYLOADS_UNREDACTED: PermissionRule("view redacted payload fields", _ADMIN),
     Permission.QUARANTINE_READ: PermissionRule(
-        "see quarantined events, payloads too", _TENANT_ROLES, scope=TenantScope.QUARANTINE_READ
+        "view quarantined events, including payloads",
+        _TENANT_ROLES,
+        scope=TenantScope.QUARANTINE_READ,
     ),
     Permission.EVENTS_REDRIVE: PermissionRule(
-        "put quarantined events back, as they are or amended; publish expired ones anew",
+        "redrive or amend quarantined events, and republish expired events",
         _TENANT_ROLES,
         scope=TenantScope.QUARANTINE_WRITE,
     ),
@@ -105,62 +107,57 @@ RULES: Mapping[Permission, PermissionRule] = {
         "cancel events", _TENANT_ROLES, scope=TenantScope.EVENTS_CANCEL
     ),
     Permission.ASSIGNMENTS_REASSIGN: PermissionRule(
-        "take work from an agent, or from nobody, and give it to another (a service needs "
-        "`tenant:events:cancel` as well)",
+        "reassign work to another agent (a service also needs `tenant:events:cancel`)",
         _TENANT_ROLES,
         scope=TenantScope.EVENTS_PUBLISH,
     ),
     Permission.DEVICES_APPROVE: PermissionRule(
-        "approve or refuse the login of an agent's device",
+        "approve or deny device logins for agents",
         _ADMIN,
         requires_sudo=True,
         remedy="Ask a tenant admin to open this page and enter the code that the device shows.",
     ),
     Permission.CALLBACKS_READ: PermissionRule(
-        "see callbacks and their deliveries", _TENANT_ROLES, scope=TenantScope.CALLBACKS_READ
+        "view webhooks and their deliveries", _TENANT_ROLES, scope=TenantScope.CALLBACKS_READ
     ),
     Permission.AUDIT_READ: PermissionRule(
-        "read the tenant's audit", _TENANT_ROLES, scope=TenantScope.AUDIT_READ
+        "view the tenant's audit log", _TENANT_ROLES, scope=TenantScope.AUDIT_READ
     ),
     Permission.GRANTS_READ: PermissionRule(
-        "see what agents may do, and no more", _TENANT_ROLES, scope=TenantScope.GRANTS_READ
+        "view the scopes granted to agents", _TENANT_ROLES, scope=TenantScope.GRANTS_READ
     ),
     Permission.AGENTS_WRITE: PermissionRule(
-        "create, disable, remove, pause and change agents, services and projects",
+        "create, update, pause, disable and remove agents and services, and manage projects",
         _ADMIN,
         scope=TenantScope.AGENTS_WRITE,
     ),
     Permission.GRANTS_WRITE: PermissionRule(
-        "assign what agents and services may do",
+        "grant scopes to agents and services",
         _ADMIN,
         requires_sudo=True,
         scope=TenantScope.GRANTS_WRITE,
     ),
     Permission.CREDENTIALS_WRITE: PermissionRule(
-        "make and revoke credentials", _ADMIN, requires_sudo=True, scope=TenantScope.AGENTS_WRITE
+        "create and revoke credentials", _ADMIN, requires_sudo=True, scope=TenantScope.AGENTS_WRITE
     ),
     Permission.CALLBACKS_WRITE: PermissionRule(
-        "approve, reject, suspend, resume and challenge callbacks, and change their secrets",
+        "approve, reject, suspend, resume and challenge webhooks, and rotate their secrets",
         _ADMIN,
         requires_sudo=True,
         scope=TenantScope.CALLBACKS_WRITE,
     ),
-    Permission.OPERATORS_READ: PermissionRule(
-        "see the operators of the tenant and their sessions", _ADMIN
-    ),
+    Permission.OPERATORS_READ: PermissionRule("view operators and their sessions", _ADMIN),
     Permission.OPERATORS_WRITE: PermissionRule(
-        "invite, disable, enable and change operators of the tenant, and end their sessions",
+        "invite, disable and enable operators, change their roles and revoke their sessions",
         _ADMIN,
         requires_sudo=True,
     ),
     Permission.SETTINGS_WRITE: PermissionRule(
-        "change the settings of the tenant", _ADMIN, scope=TenantScope.AGENTS_WRITE
+        "change the tenant's settings", _ADMIN, scope=TenantScope.AGENTS_WRITE
     ),
-    Permission.TENANTS_READ: PermissionRule(
-        "see which tenants there are, and how large they are", _PLATFORM
-    ),
+    Permission.TENANTS_READ: PermissionRule("view the list of tenants and their sizes", _PLATFORM),
     Permission.TENANTS_WRITE: PermissionRule("create tenants", _PLATFORM, requires_sudo=True),
-    Permission.PLATFORM_AUDIT_READ: PermissionRule("read the audit of the platform", _PLATFORM),
+    Permission.PLATFORM_AUDIT_READ: PermissionRule("view the platform's audit log", _PLATFORM),
 }
 
 
@@ -192,13 +189,19 @@ def permission_error(permission: Permission) -> PermissionDenied:
     rule = RULES[permission]
     roles = " or ".join(role.replace("_", " ") for role in Role if role in rule.roles)
     return PermissionDenied(
-        f"You need the role {roles} to {rule.description}. {rule.remedy}".rstrip()
+        f"You need the {roles} role to {rule.description}. {rule.remedy}".rstrip()
     )
 
 
 def render_roles_table() -> str:
     """Render the Markdown table in docs/reference/scopes-and-roles.md."""
-    header = ["right", "means", *(f"`{role}`" for role in Role), "prove anew", "scope of a service"]
+    header = [
+        "Permission",
+        "Allows you to",
+        *(f"`{role}`" for role in Role),
+        "Requires recent sign-in",
+        "Service scope",
+    ]
     rows = [
         [
             f"`{permission}`",

@@ -19,7 +19,7 @@ MAX_SCOPES = 50
 
 
 class InvalidScope(RestanteError):
-    """The scope asked for is unknown, malformed or more than what is granted."""
+    """The requested scope is invalid or is not granted to this client."""
 
 
 def split_scopes(requested: str | None) -> list[str]:
@@ -35,7 +35,8 @@ def split_scopes(requested: str | None) -> list[str]:
         return []
     if requested.isspace():
         raise InvalidScope(
-            "The scope parameter contains only white space. Name scopes, or omit it for the default."
+            "The scope parameter contains only whitespace. List the scopes that you need, or "
+            "omit the parameter to get the default scopes."
         )
     return list(dict.fromkeys(requested.split(" ")))
 
@@ -62,18 +63,32 @@ def scopes_for_token(
         scopes = [s for s in granted if kind is PrincipalKind.SERVICE or _is_default(s)]
         if not scopes:
             raise InvalidScope(
-                "This client has no grant to read or claim; name the scope that is meant, if it has others."
+                "This client has no default scopes, because it is not granted read or claim in "
+                "any project. List the scopes that you need in the scope parameter, or ask an "
+                "administrator to grant them."
             )
     else:
         scopes = []
         for text in names:
             scope = parse_scope(text)
-            if scope is None or scope not in granted:
-                # Use one error for all cases, so that it does not reveal which projects exist.
-                raise InvalidScope("A scope that was asked for is not granted to this client.")
+            if scope is None or (isinstance(scope, ProjectScope) and scope.project == "*"):
+                # The text is not echoed, because an OAuth error allows only some characters.
+                raise InvalidScope(
+                    "The scope parameter contains an invalid scope. Use scopes without wildcards, "
+                    "such as agent:shop:read, separated by single spaces."
+                )
+            if scope not in granted:
+                # An unknown project gets the same error, so that it reveals no project names.
+                raise InvalidScope(
+                    f"The scope {scope} is not granted to this client. Check the scope, or ask an "
+                    "administrator to grant it."
+                )
             scopes.append(scope)
     if len(scopes) > MAX_SCOPES:
-        raise InvalidScope(f"A token holds at most {MAX_SCOPES} scopes; ask for fewer.")
+        raise InvalidScope(
+            f"The token would have {len(scopes)} scopes, but the maximum is {MAX_SCOPES}. List "
+            "fewer scopes in the scope parameter."
+        )
     return scopes
 
 

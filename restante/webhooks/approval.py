@@ -80,7 +80,8 @@ def record_challenge(
     before = lock_callback(session, tenant_id, challenge.callback_id)
     if before.challenge_id != challenge.id:
         raise CallbackConflict(
-            "The callback was changed, or challenged again, meanwhile: read it again."
+            "The webhook was changed or challenged again during this challenge. Fetch the "
+            "webhook to see its current status."
         )
     now = database_now(session)
     reason = result.reason if now <= challenge.ends_at else ChallengeFailure.UNREACHABLE
@@ -145,7 +146,7 @@ def _values_after_failure(
         "challenge_failing_since": now if is_first else since,
     }
     if status is Status.ACTIVE and failures >= MAX_CHALLENGE_FAILURES:
-        explanation = f"{failures} challenges within an hour failed, the last by {reason}"
+        explanation = f"{failures} challenges failed within an hour (last failure: {reason})"
         row |= prepare_suspension(session, before, explanation, now)
     elif status is Status.ACTIVE:
         row["challenge_due_at"] = now + CHALLENGE_RETRY_DELAY * random.uniform(0.8, 1.2)  # noqa: S311 - Jitter needs no secure randomness.
@@ -164,9 +165,7 @@ ACTIONS: Mapping[CallbackTransition, Action] = {
 def check_reason(reason: str) -> None:
     """Raise ValidationFailed if a reason is blank, is too long or has control characters."""
     if not reason or len(reason) > MAX_REASON_LENGTH:
-        raise ValidationFailed.at(
-            "/reason", f"must have 1 to {MAX_REASON_LENGTH} characters that say why"
-        )
+        raise ValidationFailed.at("/reason", f"must be 1 to {MAX_REASON_LENGTH} characters long")
     if not re.fullmatch(REASON_PATTERN, reason):
         raise ValidationFailed.at("/reason", REASON_MESSAGE)
 
@@ -215,7 +214,9 @@ def apply_decision(
     hook = lock_callback(session, admin.tenant_id, hook.id)
     status = hook.status_after(transition)
     if becomes_active and hook.url != url:
-        raise CallbackConflict("The callback's URL was changed meanwhile: look at it again.")
+        raise CallbackConflict(
+            "The webhook's URL changed during this request. Review the new URL, then retry."
+        )
     now = database_now(session)
     row: dict[str, Any] = {"status": status.value, "status_reason": reason, "changed_at": now}
     if becomes_active:
@@ -300,7 +301,7 @@ def _check_no_overlap(session: Session, hook: Callback) -> None:
             or not set(other.projects).isdisjoint(hook.projects)
         ):
             raise CallbackConflict(
-                "Another active callback delivers the agent's events of one of these projects: suspend "
-                "or reject it first.",
+                f"The active webhook {other.public_id} already delivers this agent's events for "
+                "one of these projects. Suspend or reject that webhook first.",
                 callback_id=encode_id(Prefix.CALLBACK, other.id),
             )

@@ -166,7 +166,7 @@ def _build_settlement(delivery: Delivery, result: DeliveryResult) -> Settlement 
         case DeliveryOutcome.REFUSED:
             failure = Failure(
                 f"callback_{result.status}",
-                f"The receiver answered {result.status}.",
+                f"The webhook endpoint returned HTTP {result.status}.",
                 EventOutcome.FAILED,
             )
             return Release(delivery.event_id, delivery.generation, error=failure)
@@ -192,9 +192,7 @@ def _apply_result_to_callback(
     duration = {"last_duration_ms": round(result.seconds * 1000)}
     circuit = Circuit(row.circuit)
     if result.outcome is DeliveryOutcome.GONE:
-        return duration | _suspend_and_audit(
-            session, lease, "the receiver answered 410: it is gone", now
-        )
+        return duration | _suspend_and_audit(session, lease, "the endpoint returned 410 Gone", now)
     if result.outcome in (DeliveryOutcome.FAILED, DeliveryOutcome.BLOCKED):
         failures, since = row.failures + 1, row.failing_since or now
         values: dict[str, Any] = {
@@ -205,7 +203,7 @@ def _apply_result_to_callback(
             **duration,
         }
         if failures >= MAX_DELIVERY_FAILURES:
-            reason = f"{failures} deliveries in a row failed"
+            reason = f"{failures} consecutive deliveries failed"
             return values | _suspend_and_audit(session, lease, reason, now)
         if since <= now - MAX_FAILING_TIME:
             reason = "no delivery has succeeded for 24 hours"

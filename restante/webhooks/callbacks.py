@@ -121,14 +121,15 @@ _PAST_PARTICIPLES: Mapping[CallbackTransition, str] = {
     CallbackTransition.REMOVE: "removed",
 }
 _REMEDIES: Mapping[Status, str] = {
-    Status.CHALLENGE_FAILED: "Nothing but challenges is sent to it: mend its receiver and have it "
-    "challenged again, or reject it.",
-    Status.PENDING_APPROVAL: "Nothing but challenges is sent to it yet: approve or reject it.",
-    Status.ACTIVE: "Suspend or reject it to end its deliveries.",
-    Status.SUSPENDED: "Resume or reject it.",
-    Status.REJECTED: "Its agent may change its url, mode or projects, which starts over, or remove it "
-    "and register another.",
-    Status.REMOVED: "Its agent may register another.",
+    Status.CHALLENGE_FAILED: "Fix the endpoint and retry the challenge, or reject the webhook.",
+    Status.PENDING_APPROVAL: "Approve or reject the webhook.",
+    Status.ACTIVE: "To stop deliveries, suspend or reject the webhook.",
+    Status.SUSPENDED: "Resume or reject the webhook.",
+    Status.REJECTED: (
+        "To request approval again, the agent can change the webhook's url, mode or projects, or "
+        "register a new webhook."
+    ),
+    Status.REMOVED: "The agent can register a new webhook.",
 }
 
 
@@ -138,8 +139,8 @@ def explain_invalid_transition(status: Status, transition: CallbackTransition) -
         source for source, other in STATUS_TRANSITIONS if other is transition and source is not None
     )
     return (
-        f"The callback is {status} and cannot be {_PAST_PARTICIPLES[transition]}; "
-        f"only one that is {sources} can. {_REMEDIES[status]}"
+        f"The webhook cannot be {_PAST_PARTICIPLES[transition]}, because its status is {status}. "
+        f"This action requires the status {sources}. {_REMEDIES[status]}"
     )
 
 

@@ -59,6 +59,18 @@ UNREACHABLE_SECONDS = 5.5
 """Every network failure is reported after this time, so that timing does not reveal its cause."""
 MAX_CONCURRENT_CHALLENGES = 32
 """The limit per process. A running challenge occupies a request, but no database connection."""
+# All network failures share one message, so that a tenant cannot scan the network with challenges.
+_FAILURE_MESSAGES = {
+    ChallengeFailure.UNREACHABLE: "The server could not reach the webhook endpoint. Check its DNS "
+    "records, TLS certificate and firewall.",
+    ChallengeFailure.STATUS: "The webhook endpoint did not return HTTP 200 for the challenge. "
+    "Make sure that it handles callback_challenge requests without redirecting.",
+    ChallengeFailure.BODY: "The webhook endpoint returned an invalid challenge response. Return a "
+    "JSON object of at most 4 KiB with a challenge_response string.",
+    ChallengeFailure.SIGNATURE: "The webhook endpoint returned the wrong challenge_response. "
+    "Return the HMAC-SHA256 of the challenge in lowercase hex, keyed with the newest secret.",
+}
+
 Sleep = Callable[[float], None]
 
 
@@ -239,17 +251,18 @@ class Challenger:
             self.egress.check(url)
         except (EgressRefused, CallFailed) as error:
             log.info(
-                "The callback URL is not allowed or could not be resolved.",
+                "The webhook URL is not allowed or could not be resolved.",
                 extra={"verb": "callback_verdict", "detail": describe_egress_error(error)},
             )
             self.pad_failure_time(started)
-            raise ChallengeFailed(reason=ChallengeFailure.UNREACHABLE.value) from None
+            reason = ChallengeFailure.UNREACHABLE
+            raise ChallengeFailed(_FAILURE_MESSAGES[reason], reason=reason.value) from None
 
     @contextmanager
     def _acquire_slot(self) -> Iterator[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
         if not self._slots.acquire(blocking=False):
-            raise Overloaded("As many challenges as may run at once do: repeat it.")
+            raise Overloaded("Too many webhook challenges are in progress. Retry in a few seconds.")
         try:
             yield
         finally:
@@ -263,8 +276,8 @@ class Challenger:
 def describe_egress_error(error: EgressRefused | CallFailed) -> str:
     """Describe an egress error for the server's operator. Tenants must not see it."""
     if isinstance(error, EgressRefused):
-        return f"refused, {error.reason}: {error.note}"
-    return f"failed, {error.cause}: {error.note}"
+        return f"blocked ({error.reason}): {error.note}"
+    return f"failed ({error.cause}): {error.note}"
 
 
 def describe_endpoint(policy: Policy, url: str, response: EgressResponse) -> VerifiedEndpoint:
@@ -297,4 +310,8 @@ def _replay_registration(session: Session, agent: Principal, stored_id: str) -> 
 
 def _challenge_error(hook: Callback) -> ChallengeFailed:
     reason = hook.challenge_reason or ChallengeFailure.UNREACHABLE.value
-    return ChallengeFailed(reason=reason, callback_id=hook.public_id)
+    return ChallengeFailed(
+        f"{_FAILURE_MESSAGES[ChallengeFailure(reason)]} Then retry the challenge.",
+        reason=reason,
+        callback_id=hook.public_id,
+    )

@@ -104,7 +104,7 @@ def register(
     ).scalar()
     if (count or 0) >= MAX_CALLBACKS:
         raise CallbackConflict(
-            f"The agent has {MAX_CALLBACKS} callbacks, as many as it may: remove one first."
+            f"The agent already has the maximum of {MAX_CALLBACKS} webhooks. Delete one first."
         )
     now, callback_id = database_now(session), new_id()
     connection.execute(
@@ -231,7 +231,11 @@ def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: Aud
 def describe_url_error(error: CallbackRefused) -> str:
     """Return the rule that rejected a URL, for the audit log. The client must not see it."""
     cause = error.__cause__
-    return f"url: {cause.reason}" if isinstance(cause, EgressRefused) else "url"
+    return (
+        f"the URL is not allowed ({cause.reason})"
+        if isinstance(cause, EgressRefused)
+        else "the URL is not allowed"
+    )
 
 
 def current_config(hook: Callback, target: Target) -> CallbackConfig:
@@ -265,7 +269,7 @@ def _config_columns(config: CallbackConfig) -> dict[str, Any]:
 
 def _describe_config(config: CallbackConfig) -> str:
     """Describe the callback for the audit log. The URL's path is left out, as it may hold a secret."""
-    return f"{config.mode} to {config.target.authority}"
+    return f"mode {config.mode}, host {config.target.authority}"
 
 
 def _record_audit(

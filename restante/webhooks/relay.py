@@ -153,7 +153,7 @@ class Relay:
                 batch = self._prepare(lease, concurrency)
             except LeaseEnded:
                 log.info(
-                    "Stopped delivering because the lease on the callback ended.",
+                    "The relay stopped delivering because it no longer holds the webhook's lease.",
                     extra={"verb": "callback_turn_over", "callback": lease.callback.public_id},
                 )
                 return sent

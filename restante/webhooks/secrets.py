@@ -49,17 +49,20 @@ def decode_key(secret: str) -> bytes:
 def check_secret(secret: str) -> str:
     """Return `secret`, or raise ValidationFailed if its length or encoding is invalid."""
     if len(secret) > MAX_SECRET_LENGTH:
-        raise _invalid_secret(f"may have {MAX_SECRET_LENGTH} characters")
+        raise _invalid_secret(f"must be at most {MAX_SECRET_LENGTH} characters long")
     if len(secret.encode()) < MIN_SECRET_BYTES:
         raise _invalid_secret(
-            f"must have at least {MIN_SECRET_BYTES} bytes: take some from a random generator"
+            f"must be at least {MIN_SECRET_BYTES} bytes long. Generate a secret with `openssl "
+            "rand -hex 32`"
         )
     try:
         key = decode_key(secret)
     except ValueError:
-        raise _invalid_secret("begins with whsec_, and what follows is no base64") from None
+        raise _invalid_secret("must be valid base64 after the whsec_ prefix") from None
     if secret.startswith(PREFIX) and len(key) < MIN_KEY_BYTES:
-        raise _invalid_secret(f"begins with whsec_, and stands for less than {MIN_KEY_BYTES} bytes")
+        raise _invalid_secret(
+            f"must decode to at least {MIN_KEY_BYTES} bytes after the whsec_ prefix"
+        )
     return secret
 
 

@@ -82,7 +82,7 @@ def test_errors_go_to_stderr_without_traceback(here: RestanteCommand) -> None:
     here.create_tenant("acme")
     for words, expected in (
         (("tenant", "create", "acme"), "already"),
-        (("project", "create", "--tenant", "nobody", "p"), "no tenant"),
+        (("project", "create", "--tenant", "nobody", "p"), "No tenant"),
         (("project", "create", "--tenant", "acme", "not a slug"), "slug"),
         (
             ("agent", "create", "--tenant", "acme", "--name", "a", "--grant", "agent:zz:read"),
@@ -90,7 +90,7 @@ def test_errors_go_to_stderr_without_traceback(here: RestanteCommand) -> None:
         ),
         (
             ("service", "create", "--tenant", "acme", "--name", "s", "--scope", "agent:x"),
-            "is no scope",
+            "is not a valid scope",
         ),
     ):
         result = here.run(*words, "--json")
@@ -271,7 +271,7 @@ def test_audit_verify_detects_modified_entry(here: RestanteCommand, tmp_path: Pa
     result = here.run("audit", "verify", "--json")
     assert result.returncode == 1
     broken = json.loads(result.stdout)["broken"]
-    assert (broken["number"], broken["fault"]) == (2, "it was changed")
+    assert (broken["number"], broken["fault"]) == (2, "the entry was modified")
     assert broken["entry_id"].startswith("aud_")
     assert "Entry 2 of ten_" in here.run("audit", "verify").stdout
 

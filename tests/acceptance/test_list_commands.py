@@ -110,9 +110,9 @@ def test_lists_paginate_and_validate_options(here: RestanteCommand) -> None:
         (("tenant", "list", "--limit", "1001"), 2, "--limit"),
         (("tenant", "list", "--page-token", "x"), 1, "page token"),
         (("project", "list", "--tenant", "a", "--page-token", token), 1, "page token"),
-        (("agent", "list", "--tenant", "nobody"), 1, "no tenant"),
+        (("agent", "list", "--tenant", "nobody"), 1, "No tenant"),
         (("agent", "list"), 2, "--tenant"),
-        (("operator", "list", "--tenant", "nobody"), 1, "no tenant"),
+        (("operator", "list", "--tenant", "nobody"), 1, "No tenant"),
         (("service", "list", "--tenant", "a", "--status", "gone"), 2, "--status"),
     ):
         result = here.run(*words, "--json")

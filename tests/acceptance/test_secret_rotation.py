@@ -204,5 +204,5 @@ def test_maintenance_rotates_old_token_key(migrated_database_url: str) -> None:
     assert told.startswith(f"{first} is removed")
     refused = command.run("keys", "rotate", "--emergency", "-none", "--json")
     assert (refused.returncode, refused.stdout) == (1, "")
-    assert "There is no key -none; there are: " in refused.stderr
+    assert "No active key has the ID -none. Active keys: " in refused.stderr
     assert command.json("audit", "verify")["entries"] == 3

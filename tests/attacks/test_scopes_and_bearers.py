@@ -22,10 +22,14 @@ def test_jo_033_missing_scope_returns_403(acme: Tenant) -> None:
         assert answer.problem == "403 insufficient-scope"
         challenge = answer.headers["WWW-Authenticate"]
         assert 'error="insufficient_scope"' in challenge
-        assert 'scope="agent:<project>:claim"' in challenge
+        assert 'scope="agent:a:claim"' in challenge
     named = [alice.publish(there), alice.publish(there, project="nowhere")]
     assert {answer.problem for answer in named} == {"403 insufficient-scope"}
-    assert len({answer.json["detail"] for answer in named}) == 1
+    assert [answer.json["required_scope"] for answer in named] == [
+        "agent:a:publish",
+        "agent:nowhere:publish",
+    ]
+    assert len({answer.json["detail"].replace("nowhere", "a") for answer in named}) == 1
 
 
 @pytest.mark.parametrize(

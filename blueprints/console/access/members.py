@@ -143,7 +143,7 @@ def end_session(session: Session, operator_id: str, session_id: str) -> Response
 
 def _describe_permission(rule: PermissionRule) -> str:
     """Return a permission's description without the part that applies only to services."""
-    return rule.description.partition(" (a service ")[0].removesuffix(", and no more")
+    return rule.description.partition(" (a service ")[0]
 
 
 def _redirect_to_member(operator_id: str) -> Response:

@@ -63,7 +63,7 @@ GRANTS_CHANGED = (
     "What is granted has changed since these were counted, so nothing was done. "
     "This is what is left of it."
 )
-_WITHDRAWN, _GIVEN, _WHY = "withdrawn: ", "given: ", "why: "
+_WITHDRAWN, _GIVEN, _WHY = "removed: ", "added: ", "reason: "
 
 
 @blueprint.get("/scopes")

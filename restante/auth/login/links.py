@@ -66,7 +66,7 @@ class LinkRejected:
 
 
 class OperatorDisabled(RestanteError):
-    """That operator is disabled: he cannot sign in."""
+    """The operator is disabled and cannot sign in. Enable the operator first."""
 
 
 def create_link(
@@ -160,9 +160,9 @@ def _hash_secret(secret: str) -> bytes:
 
 
 _AUDIT_REASONS = {
-    LinkRejectionReason.UNKNOWN: "no such link",
-    LinkRejectionReason.SPENT: "the link was used before",
-    LinkRejectionReason.EXPIRED: "the link is too old",
+    LinkRejectionReason.UNKNOWN: "unknown sign-in link",
+    LinkRejectionReason.SPENT: "the sign-in link was already used",
+    LinkRejectionReason.EXPIRED: "the sign-in link has expired",
     LinkRejectionReason.DISABLED: "the operator is disabled",
 }
 

@@ -64,7 +64,7 @@ class MemberRow(OperatorRow, Protocol):
 
 
 class LastAdministrator(RestanteError):
-    """The tenant would have nobody left to administer it: make another tenant admin first."""
+    """A tenant needs at least one active admin. Make another operator a tenant admin first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,7 +178,7 @@ def reinvite_member(session: Session, admin: Administrator, public_id: str) -> t
     """
     target = _lock_for_change(session, admin, public_id).operator
     if target.status is not OperatorStatus.INVITED:
-        raise NotFound(f"{target.email} has no invitation that is open.")
+        raise NotFound(f"{target.email} has no pending invitation.")
     delete_unused_links(session, target)
     return target, create_link(session, target, LinkPurpose.INVITE, audit=admin.audit)
 

@@ -107,17 +107,20 @@ def verify_id_token(
     header = _parse_header(token)
     algorithm = header.get("alg")
     if not isinstance(algorithm, str) or algorithm not in ALGORITHMS:
-        raise InvalidIdToken(f"it is signed by {algorithm!r}, which is not taken")
+        raise InvalidIdToken(f"the ID token uses the unsupported algorithm {algorithm!r:.80}")
     if algorithms is not None and algorithm not in algorithms:
         raise InvalidIdToken(
-            f"it is signed by {algorithm}, which the provider says it does not use"
+            f"the ID token uses the algorithm {algorithm}, which the provider's metadata does not "
+            "list"
         )
     key = _select_key(header.get("kid"), algorithm, keys)
     try:
         verified = jws.deserialize_compact(token, key, algorithms=[algorithm])
         claims = parse_json_object(verified.payload)
     except _INVALID_INPUT_ERRORS as error:
-        raise InvalidIdToken(f"its signature does not hold: {type(error).__name__}") from None
+        raise InvalidIdToken(
+            f"the ID token's signature is invalid ({type(error).__name__})"
+        ) from None
     _validate_claims(claims, expected, algorithm)
     return claims
 
@@ -126,22 +129,22 @@ def get_time_claim(claims: Mapping[str, Any], name: str) -> float:
     """Return a claim as Unix time. Raises InvalidIdToken if it is not a finite number."""
     value = claims.get(name)
     if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value):
-        raise InvalidIdToken(f"{name} is no instant")
+        raise InvalidIdToken(f"the claim {name} is not a timestamp")
     return float(value)
 
 
 def _parse_header(token: str) -> Mapping[str, Any]:
     if len(token) > _MAX_TOKEN_LENGTH:
-        raise InvalidIdToken("it is too long")
+        raise InvalidIdToken("the ID token is too long")
     try:
         head, body, signature = token.split(".")
         decode_base64url(body), decode_base64url(signature)
         header = parse_json_object(decode_base64url(head))
         kind = header.get("typ", "JWT")
         if "crit" in header or kind.lower() != "jwt":
-            raise InvalidIdToken("it is no ID token by its header")
+            raise InvalidIdToken("the ID token has an unsupported typ or crit header")
     except (*_INVALID_INPUT_ERRORS, AttributeError):
-        raise InvalidIdToken("it cannot be read") from None
+        raise InvalidIdToken("the ID token is malformed") from None
     return header
 
 
@@ -158,7 +161,10 @@ def _select_key(kid: object, algorithm: str, keys: Sequence[Mapping[str, Any]]) 
         and kid in (None, key.get("kid"))
     ]
     if len(matching) != 1:
-        raise UnknownProviderKey(f"{len(matching)} of the provider's keys fit it")
+        raise UnknownProviderKey(
+            "the ID token must match exactly one of the provider's keys, but matches "
+            f"{len(matching)}"
+        )
     public_fields = ("kty", "crv", "n", "e", "x", "y")  # Omit private and usage fields.
     try:
         public = {name: matching[0][name] for name in public_fields if name in matching[0]}
@@ -166,7 +172,7 @@ def _select_key(kid: object, algorithm: str, keys: Sequence[Mapping[str, Any]]) 
             raise InvalidIdToken("the provider's key is shorter than 2048 bits")
         return JWKRegistry.import_key(public)
     except (*_INVALID_INPUT_ERRORS, AttributeError):
-        raise InvalidIdToken("the provider's key cannot be read") from None
+        raise InvalidIdToken("the provider's key is malformed") from None
 
 
 def _validate_claims(claims: Mapping[str, Any], expected: ExpectedClaims, algorithm: str) -> None:
@@ -261,16 +267,23 @@ def discovery_url(issuer: str) -> str:
 def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata:
     """Parse provider metadata. Raises ProviderFailed for a wrong issuer or a missing feature."""
     if document.get("issuer") != issuer:
-        note = f"it calls itself {document.get('issuer')!r}, and RESTANTE_OIDC_ISSUER is {issuer!r}"
+        note = (
+            f"the provider reports the issuer {document.get('issuer')!r}, but "
+            f"RESTANTE_OIDC_ISSUER is {issuer!r}"
+        )
         raise ProviderFailed(ProviderFailureCause.ISSUER, note)
     methods = _get_string_set(document, "token_endpoint_auth_methods_supported")
     if methods and not methods & {BASIC, POST}:
         raise ProviderFailed(
-            ProviderFailureCause.UNFIT, f"its token endpoint takes neither {BASIC} nor {POST}"
+            ProviderFailureCause.UNFIT,
+            f"the provider's token endpoint supports neither {BASIC} nor {POST}",
         )
     challenges = _get_string_set(document, "code_challenge_methods_supported")
     if challenges and "S256" not in challenges:
-        raise ProviderFailed(ProviderFailureCause.UNFIT, "it takes no code_challenge_method=S256")
+        raise ProviderFailed(
+            ProviderFailureCause.UNFIT,
+            "the provider does not support PKCE with code_challenge_method=S256",
+        )
     return ProviderMetadata(
         authorization_endpoint=_get_required_url(document, "authorization_endpoint", issuer),
         token_endpoint=_get_required_url(document, "token_endpoint", issuer),
@@ -286,7 +299,7 @@ def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata
 def _get_required_url(document: Mapping[str, Any], name: str, issuer: str) -> str:
     url = _get_url(document, name, issuer)
     if url is None:
-        raise ProviderFailed(ProviderFailureCause.UNFIT, f"it names no {name}")
+        raise ProviderFailed(ProviderFailureCause.UNFIT, f"the provider's metadata has no {name}")
     return url
 
 
@@ -299,10 +312,12 @@ def _get_url(document: Mapping[str, Any], name: str, issuer: str) -> str | None:
         scheme = parse_url(value).scheme if isinstance(value, str) else ""
     except EgressRefused as error:
         raise ProviderFailed(
-            ProviderFailureCause.UNFIT, f"its {name} is no URL: {error.note}"
+            ProviderFailureCause.UNFIT, f"the provider's {name} is not a valid URL: {error.note}"
         ) from None
     if scheme not in ("https", parse_url(issuer).scheme):
-        raise ProviderFailed(ProviderFailureCause.UNFIT, f"its {name} is no https URL")
+        raise ProviderFailed(
+            ProviderFailureCause.UNFIT, f"the provider's {name} is not an https URL"
+        )
     return str(value)
 
 
@@ -361,7 +376,9 @@ class OidcProvider:
         """Check that the metadata and keys that a login needs are available. Raises ProviderFailed."""
         self.metadata()
         if not self._keys.get(CACHE_SECONDS):
-            raise ProviderFailed(ProviderFailureCause.UNFIT, "it publishes no key")
+            raise ProviderFailed(
+                ProviderFailureCause.UNFIT, "the provider publishes no signing keys"
+            )
 
     def authorization_url(
         self,
@@ -419,7 +436,7 @@ class OidcProvider:
         headers = {"Authorization": f"Bearer {tokens.access_token}", "Accept": "application/json"}
         document = _parse_response(self._call("GET", endpoint, headers))
         if document.get("sub") != subject:
-            raise InvalidIdToken("userinfo is about somebody else")
+            raise InvalidIdToken("the UserInfo response and the ID token have different subjects")
         return document
 
     def _client(self, metadata: ProviderMetadata) -> OAuth2Client[Any, Any]:
@@ -448,7 +465,8 @@ class OidcProvider:
         keys = document.get("keys")
         if not isinstance(keys, list):
             raise ProviderFailed(
-                ProviderFailureCause.UNREADABLE, "its jwks_uri has no list of keys"
+                ProviderFailureCause.UNREADABLE,
+                "the response from the provider's jwks_uri has no list of keys",
             )
         return [key for key in keys if isinstance(key, dict)]
 
@@ -467,18 +485,19 @@ class OidcProvider:
             )
         except EgressRefused as error:
             raise ProviderFailed(
-                ProviderFailureCause.REFUSED, f"{endpoint} may not be called: {error.note}"
+                ProviderFailureCause.REFUSED, f"the egress policy blocks {endpoint}: {error.note}"
             ) from None
         except CallFailed as error:
-            note = f"{endpoint} does not answer ({error.cause}): {error.note}"
+            note = f"the request to {endpoint} failed ({error.cause}): {error.note}"
             raise ProviderFailed(ProviderFailureCause.UNREACHABLE, note) from None
         except ValueError as error:  # The access token is not a valid header value.
             raise ProviderFailed(
-                ProviderFailureCause.UNREADABLE, f"{endpoint}: {type(error).__name__}"
+                ProviderFailureCause.UNREADABLE,
+                f"the request to {endpoint} has an invalid header ({type(error).__name__})",
             ) from None
         if response.truncated:
             raise ProviderFailed(
-                ProviderFailureCause.TOO_LARGE, f"the answer of {endpoint} is too large"
+                ProviderFailureCause.TOO_LARGE, f"the response from {endpoint} is too large"
             )
         return response
 
@@ -546,12 +565,14 @@ class _CachedResponse(Generic[T]):
 
 def _parse_response(response: EgressResponse) -> Mapping[str, Any]:
     if not response.ok:
-        raise ProviderFailed(ProviderFailureCause.STATUS, f"it answers {response.status}")
+        raise ProviderFailed(
+            ProviderFailureCause.STATUS, f"the provider returned HTTP {response.status}"
+        )
     try:
         return parse_json_object(response.body)
     except (ValueError, TypeError, RecursionError):
         raise ProviderFailed(
-            ProviderFailureCause.UNREADABLE, "its answer is no JSON object"
+            ProviderFailureCause.UNREADABLE, "the provider's response is not a JSON object"
         ) from None
 
 
@@ -562,13 +583,18 @@ def _build_token_error(response: EgressResponse) -> ProviderFailed | InvalidIdTo
     except (ValueError, TypeError, RecursionError):
         error_code = None
     if error_code == "invalid_grant":
-        return InvalidIdToken("the provider does not take the code")
+        return InvalidIdToken("the provider rejected the authorization code")
     if not isinstance(error_code, str):
         note = (
-            f"its token endpoint returned {response.status} without an OAuth error: "
-            "check the proxies and firewalls between this server and the provider"
+            f"the provider's token endpoint returned HTTP {response.status} without an OAuth "
+            "error. Check the proxies and firewalls between this server and the provider"
         )
         return ProviderFailed(ProviderFailureCause.STATUS, note)
-    safe_code = error_code if error_code.isascii() and len(error_code) <= 40 else "no reason"
-    note = f"its token endpoint answers {response.status} ({safe_code}): look at the client's id and secret"
+    safe_code = (
+        error_code if error_code.isascii() and len(error_code) <= 40 else "invalid error code"
+    )
+    note = (
+        f"the provider's token endpoint returned HTTP {response.status} ({safe_code}). Check "
+        "RESTANTE_OIDC_CLIENT_ID and RESTANTE_OIDC_CLIENT_SECRET"
+    )
     return ProviderFailed(ProviderFailureCause.CLIENT, note)

@@ -203,11 +203,11 @@ class OidcFlow:
         if response.issuer != config.issuer and (
             response.issuer is not None or metadata.sends_issuer
         ):
-            raise InvalidIdToken("the answer is another issuer's, or does not say whose")
+            raise InvalidIdToken("the iss parameter is missing or names another issuer")
         if response.error is not None:
             raise _AuthorizationDenied(response.error)
         if not response.code or len(response.code) > _MAX_CODE_LENGTH:
-            raise InvalidIdToken("no code came back")
+            raise InvalidIdToken("the authorization code is missing or too long")
         tokens = self.provider.redeem(response.code, login_state.verifier)
         claims = self.provider.verify(
             tokens, nonce_hash=login_state.nonce_hash, now=login_state.now

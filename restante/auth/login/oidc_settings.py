@@ -83,17 +83,19 @@ def build_oidc_config(
     required = (issuer, client_id, client_secret)
     if any(required) and not all(required):
         raise ValueError(
-            "RESTANTE_OIDC_ISSUER, RESTANTE_OIDC_CLIENT_ID and RESTANTE_OIDC_CLIENT_SECRET go together: "
-            "set all three or none."
+            "RESTANTE_OIDC_ISSUER, RESTANTE_OIDC_CLIENT_ID and RESTANTE_OIDC_CLIENT_SECRET must "
+            "be set together. Set all three, or none."
         )
     if bool(groups_claim) != bool(groups):
         raise ValueError(
-            "RESTANTE_OIDC_GROUPS_CLAIM (where the provider says who is in which group) and "
-            "RESTANTE_OIDC_GROUPS (what its members are here) go together: set both or none."
+            "RESTANTE_OIDC_GROUPS_CLAIM (the claim that lists a user's groups) and "
+            "RESTANTE_OIDC_GROUPS (the role for each group) must be set together. Set both, or "
+            "neither."
         )
     if groups and not issuer:
         raise ValueError(
-            "RESTANTE_OIDC_GROUPS needs RESTANTE_OIDC_ISSUER: set it, or remove the groups."
+            "RESTANTE_OIDC_GROUPS requires RESTANTE_OIDC_ISSUER. Set the issuer, or unset "
+            "RESTANTE_OIDC_GROUPS."
         )
     if not issuer:
         return None
@@ -113,7 +115,7 @@ def parse_scope(text: str) -> str:
     words = text.split()
     if "openid" not in words or any(not word.isascii() or '"' in word for word in words):
         raise ValueError(
-            'must be words with spaces between, openid among them; write "openid email"'
+            'must be a space-separated list of scopes that includes openid, such as "openid email"'
         )
     return " ".join(words)
 
@@ -125,32 +127,32 @@ def parse_groups(text: str) -> Mapping[str, tuple[TenantRole, ...]]:
     """
     if not text:
         return {}
-    remedy = f"; write a JSON object such as {_EXAMPLE}"
+    remedy = f". Use a JSON object such as {_EXAMPLE}"
     try:
         parsed = json.loads(text, object_pairs_hook=_reject_duplicate_groups)
     except (ValueError, RecursionError) as error:
-        raise ValueError(f"is no JSON object ({error}){remedy}") from None
+        raise ValueError(f"is not a valid JSON object ({error}){remedy}") from None
     if not isinstance(parsed, dict) or not parsed or "" in parsed:
-        raise ValueError(f"names no group{remedy}")
+        raise ValueError(f"must map at least one group name to a role{remedy}")
     return {group: tuple(_parse_roles(group, value)) for group, value in parsed.items()}
 
 
 def _reject_duplicate_groups(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     fields = dict(pairs)
     if len(fields) != len(pairs):
-        raise ValueError("it names a group twice")
+        raise ValueError("a group is listed more than once")
     return fields
 
 
 def _parse_roles(group: str, value: object) -> Iterator[TenantRole]:
     entries = value if isinstance(value, list) else [value]
     if not entries:
-        raise ValueError(f"gives the group {group!r} nothing")
+        raise ValueError(f"assigns no role to the group {group!r}")
     for entry in entries:
         tenant, _, role = entry.rpartition(":") if isinstance(entry, str) else ("", "", "")
         if role not in set(Role) or (not tenant) != (role == Role.PLATFORM_ADMIN.value):
             raise ValueError(
-                f"gives the group {group!r} {entry!r}, which is neither tenant:operator, "
-                "tenant:tenant_admin nor platform_admin"
+                f"assigns the invalid role {entry!r} to the group {group!r}. Use platform_admin, "
+                "or a tenant name and a role, such as acme:operator or acme:tenant_admin"
             )
         yield TenantRole(tenant or None, Role(role))

@@ -175,7 +175,7 @@ def bind_identity(
             sign_in_link.c.operator_id == user.id, sign_in_link.c.used_at.is_(None)
         )
     )
-    reason = f"{user.email} is {identity.subject} of {identity.issuer}"
+    reason = f"linked {user.email} to the subject {identity.subject} at {identity.issuer}"
     record(
         session,
         AuditEntry(user.tenant_id, audit, Action.OPERATOR_BIND, user.public_id, reason=reason),
@@ -237,7 +237,7 @@ def _remove_access(session: Session, user: Operator, audit: AuditContext) -> Non
         delete(operator_session).where(operator_session.c.operator_id == user.id)
     )
     if ended.rowcount:
-        reason = "in no group that has a role here any more"
+        reason = "the user is no longer in a group that has a role in this tenant"
         entry = AuditEntry(
             user.tenant_id, audit, Action.SESSION_REVOKE, user.public_id, reason=reason
         )
@@ -314,20 +314,22 @@ class OidcFailure(StrEnum):
 
 LoginFailureReason: TypeAlias = InvalidState | UnknownUserReason | OidcFailure
 _AUDIT_REASONS: dict[LoginFailureReason, str] = {
-    InvalidState.EXPIRED: "a sign-in that was not begun, is over or has come back before",
-    InvalidState.OTHER_BROWSER: "a sign-in that another browser began",
-    UnknownUserReason.NO_EMAIL: "the provider names no e-mail",
-    UnknownUserReason.UNVERIFIED: "the provider does not say that the e-mail is verified",
-    UnknownUserReason.UNKNOWN: "nobody is invited by this e-mail",
-    UnknownUserReason.TAKEN: "the operator of this e-mail is another subject of the provider",
-    UnknownUserReason.NO_GROUP: "in no group that has a role",
+    InvalidState.EXPIRED: "the sign-in attempt is unknown, expired or already used",
+    InvalidState.OTHER_BROWSER: "the sign-in was started in another browser",
+    UnknownUserReason.NO_EMAIL: "the identity provider sent no email address",
+    UnknownUserReason.UNVERIFIED: "the identity provider has not verified the email address",
+    UnknownUserReason.UNKNOWN: "no operator was invited with this email address",
+    UnknownUserReason.TAKEN: (
+        "the operator with this email address is linked to another account at the identity provider"
+    ),
+    UnknownUserReason.NO_GROUP: "the user is not in a group that has a role",
     UnknownUserReason.DISABLED: "the operator is disabled",
-    OidcFailure.DENIED: "the provider did not let in",
-    OidcFailure.PROVIDER: "the provider could not be asked",
-    OidcFailure.TOKEN: "the provider's answer does not hold",
-    OidcFailure.SESSION_OVER: "the session to be proved anew is over",
-    OidcFailure.OTHER_PERSON: "another person than the session's came back",
-    OidcFailure.NOT_REAUTHENTICATED: "the provider did not ask anew who it is",
+    OidcFailure.DENIED: "the identity provider denied the sign-in",
+    OidcFailure.PROVIDER: "the request to the identity provider failed",
+    OidcFailure.TOKEN: "the identity provider's response is invalid",
+    OidcFailure.SESSION_OVER: "the session expired before the operator re-authenticated",
+    OidcFailure.OTHER_PERSON: "a different user signed in during re-authentication",
+    OidcFailure.NOT_REAUTHENTICATED: "the identity provider did not re-authenticate the user",
 }
 _NOT_COUNTED = (OidcFailure.PROVIDER, OidcFailure.DENIED)
 

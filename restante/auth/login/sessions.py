@@ -359,7 +359,7 @@ def switch_operator(
     record_session_action(
         session, Action.SESSION_END, signed_in.operator, signed_in.session_id, audit
     )
-    reason = f"changed to, as {signed_in.method}"
+    reason = f"switched tenant (signed in with {signed_in.method})"
     record_session_action(
         session, Action.SESSION_BEGIN, other, signed_in.session_id, audit, reason=reason
     )

@@ -212,9 +212,9 @@ def _validate_claims(
 
 def _require_timestamp(value: object) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise TypeError("not an instant")
+        raise TypeError("not a timestamp")
     if not math.isfinite(value) or not 0 < value < 2**40:
-        raise ValueError("not an instant")
+        raise ValueError("not a timestamp")
     return float(value)
 
 

@@ -185,7 +185,7 @@ def find_device_request(
                 audit,
                 Action.DEVICE_REFUSE,
                 outcome=AuditOutcome.REFUSED,
-                reason="no device waits with the code",
+                reason="no pending device login has this code",
             ),
         )
         return None

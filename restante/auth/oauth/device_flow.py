@@ -145,9 +145,13 @@ def poll_device_login(
     now = database_now(session)
     if row is None or row.client != client or row.status == "spent":
         reason = (
-            "unknown" if row is None else "another client's" if row.client != client else "spent"
+            "unknown"
+            if row is None
+            else "issued to another client"
+            if row.client != client
+            else "already used"
         )
-        record_token_denial(session, client, f"a device code: {reason}", audit=audit)
+        record_token_denial(session, client, f"the device code is invalid ({reason})", audit=audit)
         return DevicePollError.INVALID
     if row.status == "denied":
         return DevicePollError.DENIED
@@ -172,7 +176,11 @@ def poll_device_login(
     if not redeemed.rowcount or not scopes:
         agent = encode_id(Prefix.AGENT, row.principal_id)
         record_token_denial(
-            session, agent, "a device code: nothing of its login is left", audit=audit
+            session,
+            agent,
+            "the device code is invalid (the agent is not active, or its approved scopes are no "
+            "longer granted)",
+            audit=audit,
         )
         return DevicePollError.INVALID
     login = ApprovedDevice(
@@ -224,9 +232,15 @@ def _validate_scope(requested_scope: str | None) -> str | None:
     for text in texts:
         scope = parse_scope(text)
         if not isinstance(scope, ProjectScope) or scope.project == "*":
-            raise InvalidScope("A scope that was asked for is none that an agent can have.")
+            raise InvalidScope(
+                "The scope parameter contains a scope that an agent cannot request. Use project "
+                "scopes without wildcards, such as agent:shop:read."
+            )
     if len(texts) > MAX_SCOPES:
-        raise InvalidScope(f"A token holds at most {MAX_SCOPES} scopes; ask for fewer.")
+        raise InvalidScope(
+            f"The token would have {len(texts)} scopes, but the maximum is {MAX_SCOPES}. List "
+            "fewer scopes in the scope parameter."
+        )
     return " ".join(texts)
 
 

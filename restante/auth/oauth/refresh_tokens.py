@@ -164,7 +164,7 @@ def rotate_refresh_token(
     presented_hash = hash_oauth_secret(presented)
     family = _lock_family(session, presented_hash)
     if family is None:
-        record_token_denial(session, client, "an unknown refresh token", audit=audit)
+        record_token_denial(session, client, "unknown refresh token", audit=audit)
         return None
     token = connection.execute(
         select(refresh_token).where(refresh_token.c.token_hash == presented_hash)
@@ -173,14 +173,18 @@ def rotate_refresh_token(
     target = encode_id(Prefix.AGENT, family.principal_id)
     if family.revoked_at is not None or family.expires_at <= now:
         record_token_denial(
-            session, target, "a refresh token of a login that has ended", audit=audit
+            session, target, "the refresh token's login has expired or was revoked", audit=audit
         )
         return None
     if family.client != client or (
         token.used_at is not None and not _is_within_grace(session, token, now)
     ):
         revoke_family(session, family, now=now)
-        reason = "another client" if family.client != client else "a spent token"
+        reason = (
+            "the refresh token was issued to another client"
+            if family.client != client
+            else "the refresh token was already used"
+        )
         record(
             session,
             AuditEntry(
@@ -189,7 +193,7 @@ def rotate_refresh_token(
         )
         return None
     if token.expires_at <= now:
-        record_token_denial(session, target, "a refresh token that is too old", audit=audit)
+        record_token_denial(session, target, "the refresh token has expired", audit=audit)
         return None
     is_active = family.status == "active"
     scopes = _resolve_scopes(session, family, requested_scope) if is_active else frozenset()
@@ -200,11 +204,14 @@ def rotate_refresh_token(
         and _resolve_scopes(session, family, None)
     ):
         raise InvalidScope(
-            "Nothing that was asked for is granted any more; without a scope the rest is."
+            "None of the requested scopes is still granted. Omit the scope parameter to get the "
+            "login's remaining scopes."
         )
     if not scopes:
-        reason = "nothing of the login is left" if is_active else "the agent is not active"
-        record_token_denial(session, target, f"a refresh token: {reason}", audit=audit)
+        reason = "its scopes are no longer granted" if is_active else "the agent is not active"
+        record_token_denial(
+            session, target, f"the refresh token is invalid ({reason})", audit=audit
+        )
         return None
     if token.used_at is None:
         child = _replace_token(session, token, presented, tokens, family=family, now=now)
@@ -282,7 +289,10 @@ def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) 
 def _parse_requested_scopes(texts: list[str], approved: set[Scope]) -> set[Scope]:
     requested = {parse_scope(text) for text in texts}
     if not requested <= approved:
-        raise InvalidScope("A scope that was asked for is not that of the login.")
+        raise InvalidScope(
+            "A requested scope was not approved for this login. Omit the scope parameter, or "
+            "start a new login with the scopes that you need."
+        )
     return {scope for scope in requested if scope is not None}
 
 

@@ -217,11 +217,11 @@ def revoke(
             revoke_family(session, family, now=database_now(session))
             target = encode_id(Prefix.AGENT, family.principal_id)
             _audit_revocation(
-                session, family.tenant_id, target, "a login, by its refresh token", audit=audit
+                session, family.tenant_id, target, "refresh token and its device login", audit=audit
             )
         return bytes(family.principal_id)
     if _revoke_access_token(session, owned):
-        _audit_by_claims(session, owned, "an access token", audit=audit)
+        _audit_by_claims(session, owned, "access token", audit=audit)
     return owned.principal_id
 
 
@@ -247,9 +247,7 @@ def _revoke_push_token(
     )
     if revoked.rowcount:
         name = encode_id(Prefix.KEY, push_claims.credential_id)
-        _audit_by_claims(
-            session, push_claims, f"a token for A2A notifications, {name}", audit=audit
-        )
+        _audit_by_claims(session, push_claims, f"A2A push token {name}", audit=audit)
     return push_claims.principal_id
 
 

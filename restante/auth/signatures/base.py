@@ -156,23 +156,29 @@ def read_signature(headers: Mapping[str, Sequence[str]]) -> ParsedSignature:
     inputs = _parse_header(headers.get(INPUT_HEADER, ()), "Signature-Input")
     signatures = _parse_header(headers.get(SIGNATURE_HEADER, ()), "Signature")
     if inputs.keys() != signatures.keys():
-        raise SignatureMalformed("Signature and Signature-Input have not the same labels.")
+        raise SignatureMalformed(
+            "The Signature and Signature-Input headers must use the same labels."
+        )
     if len(inputs) > 1:
         raise SignatureAmbiguous
     ((label, (members, parameters)),) = inputs.items()
     signature = signatures[label][0]
     if not isinstance(members, list):
-        raise SignatureMalformed("Signature-Input holds no list of components.")
+        raise SignatureMalformed("The Signature-Input header must contain a list of components.")
     if type(signature) is not bytes:
-        raise SignatureMalformed("Signature holds no byte sequence.")
+        raise SignatureMalformed(
+            "The Signature header must contain a byte sequence (base64 between colons)."
+        )
     for name, kind in _PARAMETER_TYPES.items():
         if name in parameters and type(parameters[name]) is not kind:
             expected = "an integer" if kind is int else "a string"
-            raise SignatureMalformed(f"The parameter `{name}` must be {expected}.")
+            raise SignatureMalformed(f"The signature parameter `{name}` must be {expected}.")
     components = []
     for name, component_parameters in members:
         if type(name) is not str:
-            raise SignatureMalformed("Names of components must be strings.")
+            raise SignatureMalformed(
+                "The component names in Signature-Input must be quoted strings."
+            )
         components.append(Component(name, component_parameters))
     return ParsedSignature(
         tuple(components), parameters, ser_innerlist((members, parameters)), signature
@@ -191,11 +197,15 @@ def read_dictionary(text: str) -> dict[str, Any]:
 
 def _parse_header(lines: Sequence[str], name: str) -> dict[str, Any]:
     if not lines:
-        raise SignatureMalformed(f"{name} is missing beside the other field.")
+        raise SignatureMalformed(
+            f"The {name} header is missing. Send both Signature and Signature-Input."
+        )
     try:
         return read_dictionary(join_header_lines(lines))
     except ValueError:
-        raise SignatureMalformed(f"{name} cannot be read.") from None
+        raise SignatureMalformed(
+            f"The {name} header is not a valid structured dictionary (RFC 8941)."
+        ) from None
 
 
 def _reject_duplicate_key(key: str, context: str) -> NoReturn:
@@ -216,13 +226,18 @@ def signature_base(signature: ParsedSignature, message: RawRequest) -> bytes:
     seen = set()
     for component in signature.components:
         if component.identity in seen:
-            raise SignatureComponentInvalid(f"The component {component} is covered twice.")
+            raise SignatureComponentInvalid(
+                f"The signature covers the component {component!s:.80} twice. List each component "
+                "once."
+            )
         seen.add(component.identity)
         lines.append(f"{component}: {component_value(component, message)}")
     lines.append(f'"@signature-params": {signature.text}')
     text = "\n".join(lines)
     if not text.isascii():
-        raise SignatureComponentInvalid("The signature covers text that is not ASCII.")
+        raise SignatureComponentInvalid(
+            "The signature covers a value with non-ASCII characters. Sign only ASCII values."
+        )
     return text.encode()
 
 
@@ -233,7 +248,7 @@ def component_value(component: Component, message: RawRequest) -> str:
         value = _resolve_with_library(component, message)
     if not _CONTROL_CHARACTERS.isdisjoint(value):
         raise SignatureComponentInvalid(
-            f"The component {component} has control characters in its value."
+            f"The value of the component {component!s:.80} contains control characters."
         )
     return value
 
@@ -258,14 +273,15 @@ def _resolve_with_library(component: Component, message: RawRequest) -> str:
     item = Item(component.name)
     item.params.update(component.parameters)
     if component.name != component.name.lower():
-        raise SignatureComponentInvalid(f"The component {component} is not in lower case.")
+        raise SignatureComponentInvalid(f"The component name {component!s:.80} must be lowercase.")
     try:
         resolver = HTTPSignatureComponentResolver(_RequestAdapter(message))  # type: ignore[no-untyped-call]  # The library has no type hints.
         return str(resolver.resolve(item))
     except (HTTPMessageSignaturesException, TypeError, ValueError, KeyError):
         # The library raises TypeError for an unknown parameter of a derived component.
         raise SignatureComponentInvalid(
-            f"The component {component} is none of this request."
+            f"The signature covers the component {component!s:.80}, which is not in the request "
+            "or is not supported."
         ) from None
 
 

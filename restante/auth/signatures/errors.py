@@ -6,84 +6,84 @@ from restante.errors import RestanteError
 
 
 class SignatureError(RestanteError):
-    """The signature of the request is not accepted."""
+    """The server rejected the request's signature."""
 
 
 class SignatureMissing(SignatureError):
-    """The request had to be signed, and is not."""
+    """The request must be signed (RFC 9421), but it has no signature."""
 
 
 class SignatureMalformed(SignatureError):
-    """Signature and Signature-Input are not one readable pair."""
+    """The Signature or Signature-Input header is missing or malformed."""
 
 
 class SignatureComponentMissing(SignatureError):
-    """The signature does not cover a component that it has to."""
+    """The signature does not cover a required component."""
 
 
 class SignatureComponentInvalid(SignatureError):
-    """The signature covers a component that the request has not, or not so."""
+    """The signature covers a component that is invalid or is not in the request."""
 
 
 class SignatureParamMissing(SignatureError):
-    """The signature lacks one of `created`, `expires`, `keyid`, `nonce`."""
+    """The signature lacks a required parameter: `created`, `expires`, `keyid` or `nonce`."""
 
 
 class SignatureExpired(SignatureError):
-    """The signature's `expires` has passed."""
+    """The signature has expired."""
 
 
 class SignatureNotYetValid(SignatureError):
-    """The signature's `created` lies more than 30 s in the future."""
+    """The signature's `created` time is more than 30 seconds in the future."""
 
 
 class SignatureWindowInvalid(SignatureError):
-    """The signature's `expires` is not after its `created`."""
+    """The signature's `expires` time must be later than its `created` time."""
 
 
 class SignatureWindowTooLong(SignatureError):
-    """The signature's `expires` is more than 300 s after its `created`."""
+    """The signature's `expires` time must be at most 300 seconds after its `created` time."""
 
 
 class SignatureUnknownKey(SignatureError):
-    """There is no such signing key for this agent."""
+    """The signature's `keyid` is not an active signing key of this agent."""
 
 
 class SignatureAlgMismatch(SignatureError):
-    """The signature names another algorithm than its key is for."""
+    """The signature's `alg` does not match the algorithm of its key."""
 
 
 class SignatureNonceInvalid(SignatureError):
-    """The signature's `nonce` has not 16 to 128 characters."""
+    """The signature's `nonce` must be 16 to 128 characters long."""
 
 
 class SignatureNonceReplayed(SignatureError):
-    """The signature's `nonce` was used before with this key."""
+    """The signature's `nonce` was already used with this key. Sign again with a new nonce."""
 
 
 class SignatureAmbiguous(SignatureError):
-    """The request carries more than one signature."""
+    """The request has more than one signature. Send only one."""
 
 
 class SignatureInvalid(SignatureError):
-    """The signature does not verify."""
+    """The signature does not match the request. Check the key and the signed components."""
 
 
 class DigestError(RestanteError):
-    """The digest of the body is not accepted."""
+    """The server rejected the Content-Digest header."""
 
 
 class DigestMismatch(DigestError):
-    """The body is not the one that Content-Digest was made of."""
+    """The Content-Digest header does not match the body. Hash the exact bytes that you send."""
 
 
 class DigestMalformed(DigestError):
-    """Content-Digest cannot be read as a dictionary of byte sequences."""
+    """The Content-Digest header is not a dictionary of byte sequences (RFC 9530)."""
 
 
 class DigestInvalid(DigestError):
-    """Content-Digest holds a value that no digest of its algorithm can have."""
+    """A digest in the Content-Digest header has the wrong length for its algorithm."""
 
 
 class DigestUnsupported(DigestError):
-    """Content-Digest names no algorithm that is taken: send sha-256 or sha-512."""
+    """The Content-Digest header has no supported algorithm. Use sha-256 or sha-512."""

@@ -160,14 +160,22 @@ def validate_public_key(jwk: Mapping[str, Any]) -> tuple[Algorithm, PublicKey]:
     algorithm, key = parse_jwk(jwk)
     if PRIVATE_FIELDS & jwk.keys():
         raise InvalidPublicKey(
-            "holds a private key, which nobody else should have seen: make a new one"
+            "contains a private key, which is now exposed. Generate a new key pair and send only "
+            "the public key"
         )
     if jwk.get("use", "sig") != "sig" or "verify" not in (jwk.get("key_ops") or ["verify"]):
-        raise InvalidPublicKey("is not for signatures, by its `use` or `key_ops`")
+        raise InvalidPublicKey(
+            "has a `use` or `key_ops` field that does not allow verifying signatures"
+        )
     if jwk.get("alg") not in (None, *_ALGORITHMS[algorithm]):
-        raise InvalidPublicKey(f"is for another algorithm than {algorithm}, by its `alg`")
+        raise InvalidPublicKey(
+            f"has an `alg` field that does not match the key. Use {_ALGORITHMS[algorithm][0]}, or "
+            "omit `alg`"
+        )
     if thumbprint(jwk) in PUBLISHED_THUMBPRINTS or _is_guessable(key):
-        raise InvalidPublicKey("is a published test key: anybody can sign with it")
+        raise InvalidPublicKey(
+            "is a published test key, so anyone can sign with it. Generate a new key pair"
+        )
     if isinstance(key, rsa.RSAPublicKey):
         _check_rsa(key)
     return algorithm, key
@@ -186,10 +194,10 @@ def parse_jwk(jwk: Mapping[str, Any]) -> tuple[Algorithm, PublicKey]:
             case "RSA", _:
                 e, n = (int.from_bytes(_decode_field(jwk, name)) for name in ("e", "n"))
                 if n.bit_length() not in _RSA_BITS:
-                    raise InvalidPublicKey("must have 2048 to 8192 bits")
+                    raise InvalidPublicKey(f"must have 2048 to 8192 bits, but has {n.bit_length()}")
                 return Algorithm.RSA_PSS_SHA512, rsa.RSAPublicNumbers(e, n).public_key()
     except (ValueError, OverflowError):
-        raise InvalidPublicKey("is no valid key") from None
+        raise InvalidPublicKey("is not a valid public key") from None
     raise InvalidPublicKey("must be an Ed25519, P-256 or RSA public key")
 
 
@@ -214,9 +222,11 @@ def _parse_ed25519(raw: bytes) -> ed25519.Ed25519PublicKey:
         or pow(numerator * denominator, (_ED25519_PRIME - 1) // 2, _ED25519_PRIME)
         == _ED25519_PRIME - 1
     ):
-        raise InvalidPublicKey("is no point of its curve")
+        raise InvalidPublicKey("is not a point on the Ed25519 curve")
     if y in _ED25519_SMALL_ORDER:
-        raise InvalidPublicKey("is weak: it verifies signatures that nobody made")
+        raise InvalidPublicKey(
+            "is a weak key that accepts forged signatures. Generate a new key pair"
+        )
     return ed25519.Ed25519PublicKey.from_public_bytes(raw)
 
 
@@ -225,7 +235,9 @@ def _check_rsa(key: rsa.RSAPublicKey) -> None:
     if numbers.e not in _RSA_EXPONENTS:
         raise InvalidPublicKey("must have an odd exponent of at least 65537")
     if is_weak_modulus(numbers.n):
-        raise InvalidPublicKey("is weak: its modulus can be factored")
+        raise InvalidPublicKey(
+            "is a weak key whose modulus can be factored. Generate a new key pair"
+        )
 
 
 def _is_guessable(key: PublicKey) -> bool:
@@ -258,13 +270,15 @@ def _decode_field(jwk: Mapping[str, Any], name: str, length: int | None = None) 
     """Decode a field of a JWK, which must be canonical base64url."""
     text = jwk.get(name)
     if not isinstance(text, str):
-        raise InvalidPublicKey(f"lacks the member `{name}`")
+        raise InvalidPublicKey(f"must have a string in the `{name}` field")
     try:
         raw = base64.urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
     except (ValueError, binascii.Error):
-        raise InvalidPublicKey(f"has no base64url in `{name}`") from None
+        raise InvalidPublicKey(f"has invalid base64url in the `{name}` field") from None
     if base64.urlsafe_b64encode(raw).rstrip(b"=").decode() != text or len(raw) != (
         length or len(raw)
     ):
-        raise InvalidPublicKey(f"has not the right bytes in `{name}`")
+        raise InvalidPublicKey(
+            f"has the wrong length or non-canonical base64url in the `{name}` field"
+        )
     return raw

@@ -108,7 +108,10 @@ def check_coverage(signature: ParsedSignature, message: RawRequest) -> None:
     covered = {c.name for c in signature.components if not c.parameters}
     for name in required_components(has_query=message.has_query):
         if name not in covered:
-            raise SignatureComponentMissing(f"The signature does not cover `{name}`.")
+            raise SignatureComponentMissing(
+                f"The signature does not cover `{name}`. Add it to the components in "
+                "Signature-Input."
+            )
 
 
 def check_parameters(signature: ParsedSignature, now: float) -> SignatureParameters:
@@ -116,7 +119,9 @@ def check_parameters(signature: ParsedSignature, now: float) -> SignatureParamet
     given = signature.parameters
     for name in REQUIRED_PARAMETERS:
         if name not in given:
-            raise SignatureParamMissing(f"The signature lacks the parameter `{name}`.")
+            raise SignatureParamMissing(
+                f"The signature lacks the parameter `{name}`. Add it to Signature-Input."
+            )
     parameters = SignatureParameters(
         created=given["created"],
         expires=given["expires"],
@@ -125,15 +130,27 @@ def check_parameters(signature: ParsedSignature, now: float) -> SignatureParamet
         alg=given.get("alg"),
     )
     if len(parameters.nonce) not in NONCE_LENGTHS:
-        raise SignatureNonceInvalid
+        raise SignatureNonceInvalid(
+            f"The signature's `nonce` has {len(parameters.nonce)} characters, but must have "
+            f"{NONCE_LENGTHS[0]} to {NONCE_LENGTHS[-1]}."
+        )
     if parameters.expires <= parameters.created:
         raise SignatureWindowInvalid
     if parameters.expires - parameters.created > WINDOW_SECONDS:
-        raise SignatureWindowTooLong
+        raise SignatureWindowTooLong(
+            f"The signature is valid for {parameters.expires - parameters.created} seconds, but "
+            f"the maximum is {WINDOW_SECONDS}. Set an earlier `expires` time."
+        )
     if parameters.created > now + SKEW_SECONDS:
-        raise SignatureNotYetValid
+        raise SignatureNotYetValid(
+            f"The signature's `created` time ({parameters.created}) is more than {SKEW_SECONDS} "
+            "seconds in the future. Check the client's clock, then sign the request again."
+        )
     if parameters.expires < now:
-        raise SignatureExpired
+        raise SignatureExpired(
+            f"The signature's `expires` time ({parameters.expires}) has passed. Sign the request "
+            "again. If that fails, check the client's clock."
+        )
     return parameters
 
 
@@ -185,7 +202,10 @@ def verify(
     parameters = check_parameters(signature, now)
     key = _resolve_key(parameters, find_key)
     if not message.matches_origin:
-        raise SignatureInvalid("The request was sent to another authority than this server's.")
+        raise SignatureInvalid(
+            "The request's Host header does not match this server's public URL. Send signed "
+            f"requests to {message.origin}."
+        )
     if not key.verifies(signature.signature, base):
         raise SignatureInvalid
     check_digest(message.headers["content-digest"], read_content())
@@ -198,9 +218,14 @@ def verify(
 def _resolve_key(parameters: SignatureParameters, find_key: FindKey) -> VerifyingKey:
     key = find_key(parameters.keyid)
     if key is None:
-        raise SignatureUnknownKey
+        raise SignatureUnknownKey(
+            "The signature's `keyid` is not an active signing key of this agent. Create a new "
+            "signing key, then sign the request again."
+        )
     if parameters.alg is not None and parameters.alg != key.algorithm:
-        raise SignatureAlgMismatch
+        raise SignatureAlgMismatch(
+            f"The signature's `alg` does not match its key. Use {key.algorithm}, or omit `alg`."
+        )
     return key
 
 

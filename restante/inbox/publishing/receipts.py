@@ -17,7 +17,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
-from restante.errors import InsufficientScope, NotFound
+from restante.errors import NotFound
 from restante.inbox import failures, rows
 from restante.inbox.cancel import check_visible
 from restante.inbox.envelope import format_timestamp
@@ -252,7 +252,7 @@ def _require_scope(producer: Principal) -> None:
     if not producer.has(TenantScope.EVENTS_READ) and not any(
         map(producer.allowed_projects, RECEIPT_ACTIONS)
     ):
-        raise InsufficientScope(f"agent:<project>:{ScopeAction.READ}")
+        raise producer.build_action_error(ScopeAction.READ, TenantScope.EVENTS_READ)
 
 
 def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) -> Receipt:

@@ -56,7 +56,7 @@ def test_approve_suspend_resume_and_reject_change_the_status(
         assert refused.json["callback_status"] == "rejected"
     refused = hooked.post(f"A/callbacks/{callback_id}/challenge")
     assert problem(refused) == (409, "callback-conflict")
-    assert "change its url, mode or projects" in refused.json["detail"]
+    assert "change the webhook's url, mode or projects" in refused.json["detail"]
 
 
 def test_reason_allows_newlines_but_no_control_characters(

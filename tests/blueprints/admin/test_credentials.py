@@ -105,7 +105,7 @@ def test_client_secret_can_be_rotated(
     assert secret_works(world, one, secret)
     third = admin.post(path, {"type": "client_secret"})
     assert (third.status_code, third.json["type"]) == (409, "/problems/too-many-keys")
-    assert "revoke one" in third.json["detail"]
+    assert "Revoke one" in third.json["detail"]
     response = admin.get(path)
     assert [c["credential_id"] for c in response.json["credentials"]] == [
         first["credential_id"],
@@ -160,7 +160,7 @@ def test_fifth_public_key_returns_409(
         admin.post(path, {"type": "public_jwk", "public_jwk": new_key()[1]}) for _ in range(5)
     ]
     assert [response.status_code for response in responses] == [201] * 4 + [409]
-    assert "4 live public keys" in responses[-1].json["detail"]
+    assert "4 active public keys" in responses[-1].json["detail"]
     assert len(audited(world, by=admin)) == 4
     pages = [admin.get(f"{path}?limit=3").json]
     pages.append(admin.get(f"{path}?limit=3&page_token={pages[0]['next_page_token']}").json)

@@ -51,8 +51,8 @@ def test_put_replaces_all_grants(world: World, admin: Caller, alice: Caller) -> 
     assert newer.get("A/inbox?projects=other").status_code == 200
     gone = sorted({*verbs("main")} - {"agent:main:read"})
     assert audited(world, by=admin) == [
-        ("grant.assign", alice.id, f"withdrawn: {', '.join(gone)}"),
-        ("grant.assign", alice.id, "given: agent:*:publish, agent:other:read"),
+        ("grant.assign", alice.id, f"removed: {', '.join(gone)}"),
+        ("grant.assign", alice.id, "added: agent:*:publish, agent:other:read"),
     ]
 
 
@@ -111,7 +111,7 @@ def test_long_grant_list_is_split_across_audit_entries(
         reason for action, _, reason in audited(world, by=admin) if action == "grant.assign"
     ]
     assert len(reported) > 1
-    assert all(reason.startswith("given: ") for reason in reported)
+    assert all(reason.startswith("added: ") for reason in reported)
     assert [scope for reason in reported for scope in reason[7:].split(", ")] == given
 
 

@@ -101,7 +101,8 @@ def test_network_failures_have_identical_response_and_timing(
         "type": "/problems/challenge-failed",
         "title": "The callback did not answer its challenge",
         "status": 422,
-        "detail": "The callback URL failed its challenge. Fix the receiver, then request a new challenge.",
+        "detail": "The server could not reach the webhook endpoint. Check its DNS records, TLS "
+        "certificate and firewall. Then retry the challenge.",
         "reason": "unreachable",
     }
     assert current.waited == [5.5]
@@ -124,9 +125,9 @@ def test_forbidden_url_is_rejected_without_a_request(
     assert hooked.post("A/callbacks/check", {"url": URL}).json == {"allowed": True}
     assert len(outside.names.asked) == len(outside.receiver.requests) == 1
     refused = [
-        reason for action, _, reason in audited(world, by=hooked) if reason.startswith("url:")
+        reason for action, _, reason in audited(world, by=hooked) if reason.startswith("the URL ")
     ]
-    assert refused == ["url: scheme", "url: single_label"]
+    assert refused == ["the URL is not allowed (scheme)", "the URL is not allowed (single_label)"]
     for _ in range(3):
         assert problem(register(hooked, url="http://hooks.example.com/"))[1] == "callback-refused"
     assert len(audited(world, by=hooked)) == len(refused) + 2  # its registration and challenge

@@ -143,7 +143,7 @@ REFUSED: dict[str, dict[str, Any]] = {
     "order 1": {"kty": "OKP", "crv": "Ed25519", "x": number(1 << 248, 32)},
     "order 4": {"kty": "OKP", "crv": "Ed25519", "x": number(0, 32)},
     "not below the field": {"kty": "OKP", "crv": "Ed25519", "x": number(2**256 - 1, 32)},
-    "no point": {"kty": "OKP", "crv": "Ed25519", "x": number(2 << 248, 32)},
+    "not a point": {"kty": "OKP", "crv": "Ed25519", "x": number(2 << 248, 32)},
     "seed of zeros": jwk_from_seed(bytes(32)),
     "seed that counts": jwk_from_seed(bytes(range(32))),
     "private key one": public_jwk(ec.derive_private_key(1, ec.SECP256R1())),

@@ -103,9 +103,32 @@ def test_missing_scope_returns_403_before_the_body_is_read(world: World) -> None
             needed = response.json["required_scope"]
             field = f'Bearer realm="restante", error="insufficient_scope", scope="{needed}"'
             assert response.headers["WWW-Authenticate"] == field, path
-            assert response.json["detail"].startswith(
-                f"The token lacks the scope {needed}. Request a token with this scope."
-            )
+            assert needed.startswith(("agent:main:", "tenant:")), path
+            assert needed in response.json["detail"], path
+
+
+def test_403_names_the_scope_for_the_project_in_the_request(world: World, alice: Caller) -> None:
+    reader = world.narrowed(alice, ["agent:main:read"])
+    message = {"recipients": [alice.id], "project": "shop", "payload": {"type": "t"}}
+    for response, scope in (
+        (reader.post("events", message), "agent:shop:publish"),
+        (reader.post("events", {"events": [message]}), "agent:shop:publish"),
+        (reader.post("A/inbox/claim", {"projects": ["shop"]}), "agent:shop:claim"),
+    ):
+        assert (response.status_code, response.json["required_scope"]) == (403, scope)
+        assert scope in response.json["detail"]
+        assert f'scope="{scope}"' in response.headers["WWW-Authenticate"]
+
+
+@pytest.mark.parametrize("body", [{}, {"projects": ['"\r\n']}, {"projects": 1}, {"events": []}])
+def test_403_without_a_project_suggests_only_projects_of_the_token(
+    world: World, alice: Caller, body: dict[str, object]
+) -> None:
+    response = world.narrowed(alice, ["agent:main:read"]).post("A/inbox/claim", body)
+    assert (response.status_code, response.json["required_scope"]) == (403, "agent:main:claim")
+    assert response.json["detail"].startswith(
+        "The token has no claim scope for any project. Request a token with agent:main:claim. "
+    )
 
 
 def test_project_outside_token_returns_403_even_if_it_does_not_exist(

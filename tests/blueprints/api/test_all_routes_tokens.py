@@ -80,9 +80,8 @@ def test_every_route_requires_one_of_its_scopes(world: World, home: Resources) -
         with watch.nothing_changes(str(route)), watch.audits(1, str(route)):
             response = route.call(without, home.ids)
         assert_problem(response, 403, "insufficient-scope", str(route))
-        # The required scope names the project if the path does.
         names = [name.replace("<project>", "main") for name in route.access.scope_names()]
-        assert response.json["required_scope"].replace("<project>", "main") in names
+        assert response.json["required_scope"] in names
         assert 'error="insufficient_scope"' in response.headers["WWW-Authenticate"]
         # The scope is checked before the body, so errors reveal nothing.
         if route.good.body is not None:

@@ -77,7 +77,7 @@ def test_denials_are_recorded_once_a_minute_per_caller_and_kind(
         assert narrow.get("A/inbox?projects=other").status_code == 403
     assert len(refusals(world)) == 1
     assert narrow.get(f"/api/v1/agents/{bob.id}/inbox").status_code == 404
-    assert [entry.reason for entry in refusals(world)][1:] == ["another's address"]
+    assert [entry.reason for entry in refusals(world)][1:] == ["the URL belongs to another agent"]
     assert bob.get(f"/api/v1/agents/{alice.id}/inbox").status_code == 404
     assert refusals(world)[2].actor_id == bob.id
     clock.now += WINDOW_SECONDS
@@ -113,7 +113,7 @@ def test_token_of_disabled_agent_is_audited_in_its_tenant(world: World, alice: C
     assert alice.get("A/inbox").status_code == 401
     (entry,) = refusals(world)
     assert entry.chain_id == world.tenants["acme"]
-    assert entry.reason == "the token does not hold (principal_gone)"
+    assert entry.reason == "invalid access token (principal_gone)"
     # Anyone could hold the token, so the actor is an anonymous client.
     assert (entry.actor_kind, entry.actor_id) == ("client", alice.id)
     assert alice.token not in repr(entry)

@@ -105,7 +105,7 @@ def test_invalid_signature_is_rejected_with_its_problem_type(
         assert "error=" not in response.headers["WWW-Authenticate"]
         wanted = response.headers["Accept-Signature"]
         assert all(f'"{n}"' in wanted for n in ("@method", "@authority", "@path", "content-digest"))
-    assert "sha-256" not in response.text.replace("send sha-256 or", "")
+    assert "sha-256" not in response.text.replace("Use sha-256 or", "")
     assert alice.get("A/inbox").json["events"][0]["status"] == "pending"
 
 

@@ -217,7 +217,7 @@ def test_names_and_keys_with_control_characters_are_422(alice: Caller) -> None:
         assert response.status_code == 422, (path, member)
         (fault,) = response.json["errors"]
         assert fault["pointer"] == f"/{member}"
-        assert fault["detail"].startswith("must have no control characters")
+        assert fault["detail"].startswith("must not contain control characters")
     untyped = {**event, "type": None, "payload": {"type": "a\x9f"}}
     assert faults(alice.post("events", untyped)) == ["/payload/type"]
     assert alice.claim() == []

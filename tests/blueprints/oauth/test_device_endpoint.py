@@ -144,7 +144,9 @@ def test_refresh_tokens_rotate_and_reuse_ends_the_login(login: Login) -> None:
     for dead in (first, second, third):
         assert server.call(dead["access_token"]).status_code == 401
     bob = public_id(login.bob)
-    assert audited(login, "refresh.reuse") == [("client", ANY_AGENT, bob, "a spent token")]
+    assert audited(login, "refresh.reuse") == [
+        ("client", ANY_AGENT, bob, "the refresh token was already used")
+    ]
     assert [entry[2] for entry in audited(login, "token.refuse")] == [bob]
 
 

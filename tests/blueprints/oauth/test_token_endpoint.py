@@ -48,32 +48,39 @@ def test_wildcard_grant_expands_to_current_projects(server: Server) -> None:
 
 
 @pytest.mark.parametrize(
-    "scope",
+    ("scope", "ungranted"),
     [
-        "agent:p1:read agent:p1:admin",
-        "agent:p1:read agent:p1:publish",
-        "agent:*:read",
-        "agent:theirs:read",
-        "agent:nothing:read",
-        "tenant:events:publish",
-        "agent:p1:read  agent:p1:claim",
-        "AGENT:p1:read",
-        "\x00",
+        ("agent:p1:read agent:p1:admin", None),
+        ("agent:p1:read agent:p1:publish", "agent:p1:publish"),
+        ("agent:*:read", None),
+        ("agent:theirs:read", "agent:theirs:read"),
+        ("agent:nothing:read", "agent:nothing:read"),
+        ("tenant:events:publish", "tenant:events:publish"),
+        ("agent:p1:read  agent:p1:claim", None),
+        ("AGENT:p1:read", None),
+        ("\x00", None),
     ],
 )
-def test_ungranted_scope_is_rejected_not_narrowed(server: Server, scope: str) -> None:
+def test_ungranted_scope_is_rejected_not_narrowed(
+    server: Server, scope: str, ungranted: str | None
+) -> None:
     """JO-061, JO-062."""
     tenant = server.tenant()
     tenant.project("p1")
     server.tenant("other").project("theirs")
     bob = tenant.agent("bob", "agent:*:read", "agent:p1:claim")
     response = server.ask(bob, scope)
+    # The text depends only on the request, so it does not reveal which projects exist.
+    description = (
+        f"The scope {ungranted} is not granted to this client. Check the scope, or ask an "
+        "administrator to grant it."
+        if ungranted
+        else "The scope parameter contains an invalid scope. Use scopes without wildcards, such as "
+        "agent:shop:read, separated by single spaces."
+    )
     assert (response.status_code, response.json) == (
         400,
-        {
-            "error": "invalid_scope",
-            "error_description": "A scope that was asked for is not granted to this client.",
-        },
+        {"error": "invalid_scope", "error_description": description},
     )
 
 

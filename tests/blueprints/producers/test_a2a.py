@@ -189,7 +189,7 @@ def test_revoking_a_token_leaves_others_valid(
     audit = world.service("acme", "auditor", ["tenant:audit:read"])
     entries = audit.get("admin/audit?limit=100").json["entries"]
     reported = [(e["target"], e["reason"]) for e in entries if e["action"] == "token.revoke"]
-    assert reported == [(travel.id, f"a token for A2A notifications, {created['credential_id']}")]
+    assert reported == [(travel.id, f"A2A push token {created['credential_id']}")]
 
 
 def test_introspection_reports_a_push_token_as_inactive(alice: Caller, travel: Caller) -> None:

@@ -110,11 +110,11 @@ def test_new_agent_has_empty_inbox_with_unique_epoch(
 @pytest.mark.parametrize(
     ("grant", "words"),
     [
-        ("agent:nope:read", "no project 'nope'"),
-        ("agent:p1:write", "is no scope"),
-        ("nonsense", "is no scope"),
-        ("", "is no scope"),
-        ("tenant:audit:read", "services only"),
+        ("agent:nope:read", "project 'nope' does not exist"),
+        ("agent:p1:write", "is not a valid scope"),
+        ("nonsense", "is not a valid scope"),
+        ("", "is not a valid scope"),
+        ("tenant:audit:read", "only to services"),
     ],
 )
 def test_invalid_grants_are_rejected(
@@ -135,7 +135,7 @@ def test_grant_on_other_tenants_project_is_rejected(
     def borrow(session: Session) -> None:
         create_agent(session, tenant_id, name="bob", grants=["agent:theirs:read"])
 
-    assert "no project 'theirs'" in refusal(database, borrow)["detail"]
+    assert "project 'theirs' does not exist" in refusal(database, borrow)["detail"]
 
 
 def test_requested_grants_are_stored(database: TestDatabase, tenant_id: bytes) -> None:

@@ -92,16 +92,16 @@ def _update(session: Session, where: int, **values: Any) -> None:
 @pytest.mark.parametrize(
     ("spoil", "number", "fault"),
     [
-        (change_reason, 3, "changed"),
-        (change_and_rehash, 4, "does not follow"),
+        (change_reason, 3, "modified"),
+        (change_and_rehash, 4, "does not link"),
         (remove_one, 3, "missing"),
         (remove_the_last, 5, "missing"),
         (remove_the_beginning, 1, "missing"),
-        (exchange_two, 3, "changed"),
-        (insert_one, 5, "changed"),
-        (add_at_the_end, 6, "does not follow"),
-        (append_valid_entry, 6, "beyond"),
-        (remove_the_end, 1, "beyond"),
+        (exchange_two, 3, "modified"),
+        (insert_one, 5, "modified"),
+        (add_at_the_end, 6, "does not link"),
+        (append_valid_entry, 6, "after the recorded end"),
+        (remove_the_end, 1, "after the recorded end"),
     ],
 )
 def test_tampered_chain_is_detected(
@@ -171,4 +171,4 @@ def test_deleted_chain_is_detected(database: TestDatabase, whose: str) -> None:
             session.connection().execute(delete(table).where(table.c.chain_id == chain_id))
 
     database.run(remove)
-    assert database.run(verify) == ChainBreak(chain_id, 1, "its chain is missing")
+    assert database.run(verify) == ChainBreak(chain_id, 1, "the whole audit log is missing")

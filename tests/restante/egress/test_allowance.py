@@ -201,7 +201,7 @@ def test_issuer_on_another_port_of_own_host_is_allowed() -> None:
     ],
 )
 def test_unmatchable_allowlist_entry_is_rejected(entry: str) -> None:
-    with pytest.raises(ValueError, match="has the entry"):
+    with pytest.raises(ValueError, match=r"has the (IPv4-mapped )?entry"):
         parse_allowlist(f"10.0.0.0/8,{entry}")
 
 

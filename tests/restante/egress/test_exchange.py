@@ -62,13 +62,13 @@ def test_a_request_without_a_body_has_no_length() -> None:
 )
 def test_framing_or_injected_headers_are_rejected(name: str, value: str) -> None:
     dial = Dialled()
-    with pytest.raises(ValueError, match="may not be sent"):
+    with pytest.raises(ValueError, match=r"is reserved or has an invalid value|is malformed"):
         canned(dial=dial).send("POST", URL, headers={name: value})
     assert dial.addresses == []
 
 
 def test_injected_method_is_rejected() -> None:
-    with pytest.raises(ValueError, match="no method"):
+    with pytest.raises(ValueError, match="is invalid"):
         canned().send("GET / HTTP/1.1\r\nX: y\r\n\r\nGET", URL, headers={})
 
 

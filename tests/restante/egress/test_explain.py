@@ -44,15 +44,15 @@ def test_every_address_of_a_host_is_explained() -> None:
     )
     assert explanation.addresses == (
         AddressFinding(PUBLIC, None, "public"),
-        AddressFinding("10.0.0.1", None, "private use (RFC 1918), and 10.0.0.0/8 is allowed"),
+        AddressFinding("10.0.0.1", None, "private use (RFC 1918), but 10.0.0.0/8 is allowed"),
         AddressFinding(
             "192.168.0.1",
             "not_public",
-            "192.168.0.1 lies in 192.168.0.0/16: private use (RFC 1918)",
+            "192.168.0.1 is in 192.168.0.0/16: private use (RFC 1918)",
         ),
     )
     assert explanation.remedy == (
-        "RESTANTE_EGRESS_ALLOW=h.example.com:443 would allow it, or its network there"
+        "add h.example.com:443 or its CIDR network to RESTANTE_EGRESS_ALLOW to allow this URL"
     )
 
 
@@ -62,13 +62,25 @@ def test_every_address_of_a_host_is_explained() -> None:
         (
             "https://10.0.0.1:9443/",
             "not_public",
-            "RESTANTE_EGRESS_ALLOW=10.0.0.1:9443 would allow it",
+            "add 10.0.0.1:9443 to RESTANTE_EGRESS_ALLOW to allow this URL",
         ),
-        ("https://[fd00::1]/", "not_public", "RESTANTE_EGRESS_ALLOW=[fd00::1]:443 would allow it"),
-        ("https://8.8.8.8/", "literal", "RESTANTE_EGRESS_ALLOW=8.8.8.8:443 would allow it"),
-        ("https://n8n/", "single_label", "RESTANTE_EGRESS_ALLOW=n8n:443 would allow it"),
-        ("https://n8n.lan/", "private_name", "RESTANTE_EGRESS_ALLOW=n8n.lan:443 would allow it"),
-        ("https://169.254.169.254/", "metadata", "no setting allows it"),
+        (
+            "https://[fd00::1]/",
+            "not_public",
+            "add [fd00::1]:443 to RESTANTE_EGRESS_ALLOW to allow this URL",
+        ),
+        (
+            "https://8.8.8.8/",
+            "literal",
+            "add 8.8.8.8:443 to RESTANTE_EGRESS_ALLOW to allow this URL",
+        ),
+        ("https://n8n/", "single_label", "add n8n:443 to RESTANTE_EGRESS_ALLOW to allow this URL"),
+        (
+            "https://n8n.lan/",
+            "private_name",
+            "add n8n.lan:443 to RESTANTE_EGRESS_ALLOW to allow this URL",
+        ),
+        ("https://169.254.169.254/", "metadata", "no setting can allow this URL"),
         ("http://h.example.com/", "scheme", None),
         ("nonsense", "scheme", None),
     ],
@@ -81,19 +93,19 @@ def test_explanation_suggests_a_remedy(url: str, reason: str, remedy: str | None
 @pytest.mark.parametrize(
     ("url", "answer", "why"),
     [
-        ("https://metadata.google.internal/", "169.254.169.254", "169.254.169.254 lies in"),
+        ("https://metadata.google.internal/", "169.254.169.254", "169.254.169.254 is in"),
         (
             "https://h.example.com:22/",
             "64:ff9b::a9fe:a9fe",
-            "64:ff9b::a9fe:a9fe carries an address",
+            "64:ff9b::a9fe:a9fe embeds an IPv4 address",
         ),
-        ("https://n8n/", "fe80::1%eth0", "the resolver's answer"),
+        ("https://n8n/", "fe80::1%eth0", "the DNS lookup returned"),
     ],
 )
 def test_ineffective_allowlist_entry_is_not_suggested(url: str, answer: str, why: str) -> None:
     remedy = explained(url, answer).remedy
     assert remedy is not None
-    assert remedy.startswith(f"no setting allows it: {why}")
+    assert remedy.startswith(f"no setting can allow this URL: {why}")
 
 
 @pytest.mark.parametrize("entry", ["10.0.0.1:9443", "[fd00::1]:443", "n8n:443", "n8n.lan:443"])
@@ -101,7 +113,10 @@ def test_suggested_remedy_allows_the_url(entry: str) -> None:
     url = f"https://{entry}/"
     assert not explained(url, "10.0.0.1").allowed
     explanation = explained(url, "10.0.0.1", allow=entry)
-    assert (explanation.allowed, explanation.why) == (True, "the operator names it")
+    assert (explanation.allowed, explanation.why) == (
+        True,
+        "the server's settings explicitly allow this host",
+    )
 
 
 def test_failed_lookup_is_reported_as_lookup_failure() -> None:
@@ -129,13 +144,13 @@ def test_command_prints_json_and_exits_by_verdict(tmp_path: Path) -> None:
         "url": "https://127.0.0.1:9443/",
         "allowed": True,
         "reason": None,
-        "why": "the operator names it",
+        "why": "the server's settings explicitly allow this host",
         "remedy": None,
         "addresses": [
             {
                 "address": "127.0.0.1",
                 "refused": None,
-                "why": "loopback (RFC 1122 section 3.2.1.3), and the operator names the host",
+                "why": "loopback (RFC 1122 section 3.2.1.3), but the host is explicitly allowed",
             }
         ],
     }
@@ -144,8 +159,8 @@ def test_command_prints_json_and_exits_by_verdict(tmp_path: Path) -> None:
 def test_command_prints_readable_text(tmp_path: Path) -> None:
     output = check(tmp_path, "https://10.0.0.1/").stdout
     assert output == (
-        "Refused (not_public): 10.0.0.1 lies in 10.0.0.0/8: private use (RFC 1918).\n"
-        "RESTANTE_EGRESS_ALLOW=10.0.0.1:443 would allow it.\n"
+        "Refused (not_public): 10.0.0.1 is in 10.0.0.0/8: private use (RFC 1918).\n"
+        "Add 10.0.0.1:443 to RESTANTE_EGRESS_ALLOW to allow this URL.\n"
     )
 
 
@@ -179,10 +194,10 @@ def test_client_is_built_from_settings(
 @pytest.mark.parametrize(
     ("setting", "value", "words"),
     [
-        ("egress_own", "h.example.com:443", "is no host, address or CIDR network"),
-        ("egress_ports", "443,https", "no port"),
-        ("oidc_issuer", "https://user@idp.example.com", "cannot be called"),
-        ("oidc_issuer", "https://idp.example.com/#a", "cannot be called"),
+        ("egress_own", "h.example.com:443", "is not a host name, IP address or CIDR network"),
+        ("egress_ports", "443,https", "is not a port"),
+        ("oidc_issuer", "https://user@idp.example.com", "is not a valid URL"),
+        ("oidc_issuer", "https://idp.example.com/#a", "is not a valid URL"),
     ],
 )
 def test_invalid_setting_prevents_startup(

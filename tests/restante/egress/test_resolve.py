@@ -82,13 +82,13 @@ def test_hung_lookups_time_out_but_hold_their_pool_slots(
     resolver = PooledResolver(threads, 2, lookup=lookup)
     try:
         for _ in range(2):
-            with pytest.raises(CallFailed, match="came to nothing") as failed:
+            with pytest.raises(CallFailed, match="outbound request failed") as failed:
                 resolver("slow.example.com", 443, 0.01)
-            assert "no answer" in failed.value.note
+            assert "timed out" in failed.value.note
             assert begun.acquire(timeout=10)
         with pytest.raises(CallFailed) as failed:
             resolver("quick.example.com", 443, 0.01)
-        assert "hangs" in failed.value.note
+        assert "are busy" in failed.value.note
     finally:
         free.set()
     assert wait_until(lambda: resolver("quick.example.com", 443, 10), "a free place") == [PUBLIC]

@@ -238,7 +238,7 @@ def test_caller_cannot_patch_values_redacted_for_them(mail: Mailbox) -> None:
             with unchanged(mail.database), pytest.raises(PermissionDenied) as refused:
                 mail.run(lambda s, v=verb, w=wanted: v(s, operator, w))
             assert "/customer/iban" in refused.value.detail
-            assert "You need the role tenant admin to" in refused.value.detail
+            assert "You need the tenant admin role to" in refused.value.detail
         mail.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(mail.tenant), w))
     beside = patch_of(EVERYTHING, b'{"customer":{"name":"x"}}')
     assert mail.run(lambda s: jobs.preview_job(s, operator, beside)).fit.fits == 1

@@ -166,7 +166,7 @@ def test_suspension_event_is_published_in_the_same_transaction(hooks: Hooks, mai
         "type": "callback_suspended",
         "callback_id": callback.public_id,
         "mode": "deliver",
-        "reason": "10 deliveries in a row failed",
+        "reason": "10 consecutive deliveries failed",
     }
     assert (event["type"], event["project"], event["status"]) == (
         "callback_suspended",

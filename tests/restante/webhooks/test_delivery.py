@@ -128,7 +128,7 @@ def test_ten_transport_failures_in_a_row_suspend_and_events_wait_for_pull(
         assert hooks.pass_once() == 1
     there = hooks.now(callback)
     assert (there.status, there.failures) == ("suspended", 10)
-    assert "10 deliveries in a row" in (there.status_reason or "")
+    assert "10 consecutive deliveries" in (there.status_reason or "")
     pass_time(hooks.database, 2)
     assert states(mail) == [("pending", 0)]
     assert len(mail.claim(limit=1).events) == 1

@@ -67,8 +67,9 @@ def test_only_approve_and_resume_activate_a_callback() -> None:
 
 def test_invalid_transition_message_includes_a_remedy() -> None:
     assert explain_invalid_transition(Status.REJECTED, CallbackTransition.APPROVE) == (
-        "The callback is rejected and cannot be approved; only one that is pending_approval can. Its agent "
-        "may change its url, mode or projects, which starts over, or remove it and register another."
+        "The webhook cannot be approved, because its status is rejected. This action requires the "
+        "status pending_approval. To request approval again, the agent can change the webhook's "
+        "url, mode or projects, or register a new webhook."
     )
     refused = [
         (status, step)
@@ -79,8 +80,10 @@ def test_invalid_transition_message_includes_a_remedy() -> None:
     for status, step in refused:
         if step is not CallbackTransition.REGISTER:
             message = explain_invalid_transition(status, step)
-            assert message.startswith(f"The callback is {status} and cannot be ")
+            assert re.match(
+                rf"The webhook cannot be [a-z]+, because its status is {status}\.", message
+            )
             assert re.fullmatch(
-                r".* only one that is [a-z_]+( or [a-z_]+)* can\. [A-Z].*\.", message
+                r".* requires the status [a-z_]+( or [a-z_]+)*\. [A-Z].*\.", message
             )
             assert CallbackTransition.CHALLENGE_PASSED not in message

@@ -55,11 +55,11 @@ def test_errors_exit_1_with_a_message_and_no_traceback(command: RestanteCommand)
     invited(command, "--tenant", "acme", "--role", "operator")
     for words, expected in (
         ((*invite, "ops@example.com", "--tenant", "acme", "--role", "operator"), "already"),
-        ((*invite, "nonsense", "--tenant", "acme", "--role", "operator"), "e-mail"),
+        ((*invite, "nonsense", "--tenant", "acme", "--role", "operator"), "valid email address"),
         ((*invite, "a@example.com", "--role", "operator"), "tenant"),
-        ((*invite, "a@example.com", "--tenant", "nobody", "--role", "operator"), "no tenant"),
-        (("operator", "link", "--email", "b@example.com"), "no operator"),
-        (("operator", "link", "--email", "ops@example.com"), "more than one"),
+        ((*invite, "a@example.com", "--tenant", "nobody", "--role", "operator"), "No tenant"),
+        (("operator", "link", "--email", "b@example.com"), "No operator"),
+        (("operator", "link", "--email", "ops@example.com"), "several tenants"),
     ):
         done = command.run(*words)
         assert (done.returncode, done.stdout) == (1, ""), words
@@ -70,7 +70,7 @@ def test_errors_exit_1_with_a_message_and_no_traceback(command: RestanteCommand)
 def test_unbind_disable_and_doctor_oidc_checks(command: RestanteCommand, tmp_path: Path) -> None:
     invited(command, "--tenant", "acme", "--role", "operator")
     assert command.json("operator", "unbind", "--email", "ops@example.com")["operator_id"]
-    assert "no operator" in command.run("operator", "unbind", "--email", "x@example.com").stderr
+    assert "No operator" in command.run("operator", "unbind", "--email", "x@example.com").stderr
     for act in ("disable", "enable"):
         assert command.json("operator", act, "--email", "ops@example.com")["operator_id"]
         refused = command.run("operator", "link", "--email", "ops@example.com").stderr
@@ -91,7 +91,7 @@ def test_unbind_disable_and_doctor_oidc_checks(command: RestanteCommand, tmp_pat
         assert "'acme'" not in reported
         provider.discovery["issuer"] = "https://evil.example"
         done = command.run("doctor")
-        assert "calls itself 'https://evil.example'" in done.stdout
+        assert "reports the issuer 'https://evil.example'" in done.stdout
         assert "not-to-be-shown" not in done.stdout + done.stderr
         assert done.returncode == 0, "links still let in, so it serves"
     finally:

@@ -145,7 +145,7 @@ def test_conflicting_decision_returns_409_with_explanation(hooked: CallbackSetup
     assert hooked.does(first, "approve").status_code == 303
     response = hooked.does(second, "approve", why="the other one")
     assert response.status_code == 409
-    assert "Another active callback delivers" in hooked.admin.page.text
+    assert "already delivers this agent" in hooked.admin.page.text
     assert hooked.admin.page.one("textarea", id="why").raw.strip() == "the other one"
     assert hooked.row(second).status == "pending_approval"
     assert hooked.does(second, "resume").status_code == 409

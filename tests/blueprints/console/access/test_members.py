@@ -75,7 +75,7 @@ def test_role_change_ends_sessions_and_applies_at_next_sign_in(
     path = f"/members/{staff.public_id}"
     admin.get(path)
     assert admin.send(f"{path}/role", role="tenant_admin").headers["Location"] == path
-    assert audit_entries(world)[-1].reason == "operator is now tenant_admin"
+    assert audit_entries(world)[-1].reason == "role changed from operator to tenant_admin"
     assert his.get("/overview").headers["Location"].startswith("/sign-in")
     his.signs_in(staff)
     assert his.get("/settings").status_code == 200
@@ -107,7 +107,7 @@ def test_last_admin_cannot_be_disabled_or_demoted(
         admin.get(path)
         response = admin.post(f"{path}/{act}", {"csrf": admin.token(), **form})
         assert response.status_code == 409
-        assert "nobody left to administer it" in admin.page.text
+        assert "needs at least one active admin" in admin.page.text
         entry = audit_entries(world)[-1]
         assert (entry.target, entry.outcome) == (boss.public_id, "refused")
     assert admin.get("/members").status_code == 200

@@ -34,9 +34,9 @@ def test_applied_changes_take_effect_and_are_audited(desk: ScopeSetup, bob: Call
         if (entry.action, entry.target) == ("grant.assign", desk.agent.id)
     ]
     assert actual[-3:] == [
-        "withdrawn: agent:main:claim",
-        "given: agent:other:read",
-        "why: drafting moves",
+        "removed: agent:main:claim",
+        "added: agent:other:read",
+        "reason: drafting moves",
     ]
     desk.admin.get("/scopes?applied=2")
     assert "2 changes applied." in desk.admin.page.text

@@ -113,11 +113,11 @@ def test_invalid_template_returns_422_and_is_not_saved(desk: ScopeSetup) -> None
     rows = [item for item in admin.page.all("input", list="slugs") if item.attributes["value"]]
     assert [item.attributes["name"] for item in rows] == ["pattern-0"]
     for typed, expected in (
-        ({"name": "Writer", "pattern-0": "main"}, "is taken by another template"),
+        ({"name": "Writer", "pattern-0": "main"}, "already exists"),
         ({"name": "", "pattern-0": "main"}, "1 to 190 printable characters"),
-        ({"name": "x"}, "must be 1 to 50 projects or patterns"),
-        ({"name": "x", "pattern-0": "a b"}, "is no project"),
-        ({"name": "x", "pattern-0": "main", "pattern-1": "main"}, "a second time"),
+        ({"name": "x"}, "must have 1 to 50 projects or patterns"),
+        ({"name": "x", "pattern-0": "a b"}, "is not a valid project pattern"),
+        ({"name": "x", "pattern-0": "main", "pattern-1": "main"}, "is listed more than once"),
     ):
         admin.get(NEW)
         admin.send(NEW, **typed)

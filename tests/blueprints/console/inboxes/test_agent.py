@@ -146,7 +146,7 @@ def test_public_key_is_registered_and_private_key_never_echoed(
         ("", "That is no JSON object"),
         ("[1]", "That is no JSON object"),
         (json.dumps(private), "The key "),
-        (json.dumps(key.as_dict(private=False)), "is registered already"),
+        (json.dumps(key.as_dict(private=False)), "is already registered"),
         ("{" * 5000, "That is no JSON object"),
     ):
         open_tab(admin, alice, "credentials")

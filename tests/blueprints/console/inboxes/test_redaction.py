@@ -55,7 +55,7 @@ def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, b
     assert not [item for item in browser.page.buttons() if item.startswith("Amend")]
     form = {"csrf": browser.token(), "step": "check", "payload": "{}"}
     response = browser.post(f"/events/{event}/amend", form)
-    assert (response.status_code, "You need the role tenant admin to" in response.text) == (
+    assert (response.status_code, "You need the tenant admin role to" in response.text) == (
         403,
         True,
     )

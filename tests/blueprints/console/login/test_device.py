@@ -199,8 +199,8 @@ def test_jo_080_ten_wrong_codes_trigger_rate_limit(
 @pytest.mark.parametrize(
     ("asked", "why"),
     [
-        ("agent:main:callback", "A scope that was asked for is not granted to this client."),
-        ("agent:nowhere:read", "A scope that was asked for is not granted to this client."),
+        ("agent:main:callback", "The scope agent:main:callback is not granted to this client."),
+        ("agent:nowhere:read", "The scope agent:nowhere:read is not granted to this client."),
     ],
 )
 def test_request_for_ungranted_scopes_can_only_be_denied(
@@ -248,7 +248,7 @@ def test_platform_admin_cannot_open_device_page(world: World, dock: Caller) -> N
     browser = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN)
     browser.get("/device")
     assert browser.answer.status_code == 403
-    assert "You need the role tenant admin to" in browser.page.text
+    assert "You need the tenant admin role to" in browser.page.text
     assert browser.answer.headers["X-Request-Id"] in browser.page.text
     assert actions(world)[-1] == ("request.refuse", "refused")
     assert audit_entries(world)[-1].target == "/device"

@@ -200,4 +200,4 @@ def test_proxy_error_is_not_blamed_on_the_client_secret(
     visitor.provider.answers["/token"] = (status, b"<html>Blocked</html>")
     visitor.sign_in()
     assert not visitor.is_in()
-    assert f"returned {status} without an OAuth error" in caplog.text
+    assert f"returned HTTP {status} without an OAuth error" in caplog.text

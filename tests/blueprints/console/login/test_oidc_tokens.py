@@ -88,7 +88,7 @@ def test_invalid_claims_are_rejected(
     assert refused.status_code == 400
     assert "does not hold" in refused.text
     assert not visitor.is_in()
-    assert last_reason(world).startswith("the provider's answer does not hold: ")
+    assert last_reason(world).startswith("the identity provider's response is invalid: ")
 
 
 def test_several_audiences_are_accepted_with_azp(visitor: Visitor) -> None:

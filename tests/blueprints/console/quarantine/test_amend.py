@@ -114,7 +114,7 @@ def test_operator_cannot_patch_redacted_paths(world: World, alice: Caller, bob: 
     assert browser.answer.status_code == 403
     message = browser.page.one("div", role="alert").text
     assert "It would write /n" in message
-    assert "You need the role tenant admin to" in message
+    assert "You need the tenant admin role to" in message
     assert browser.page.form(AMEND)["patch"] == '{"n": 734455}'
     assert actions(world)[-1] == ("request.refuse", "refused")
     preview_patch(browser, patch='{"m": 2}')

@@ -142,7 +142,7 @@ def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPa
     while onward := browser.page.all("meta", **{"http-equiv": "refresh"}):
         last = onward[0].attributes["content"].removeprefix("0;url=")
         browser.get(last)
-    assert "is not what was written: it was changed" in browser.page.text
+    assert "is not what was written: the entry was modified" in browser.page.text
     assert browser.get("/audit/verification?from=forged").status_code == 404
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com")
@@ -242,7 +242,7 @@ def test_callback_name_is_resolved_only_in_its_tenant(world: World) -> None:
     browser = signed_in(world)
     browser.get("/audit?action=callback.register")
     cells = [cell.text for cell in browser.page.one("tbody").all("td")]
-    assert cells[2] == "callback of planner"
+    assert cells[2] == "webhook of planner"
     world.tenant("rival", "main")
     names = world.house.database.run(
         lambda s: display_names(s, world.tenants["rival"], [callback_id])

@@ -15,7 +15,11 @@ from restante.audit.listing import StoredEntry
     [
         ("session.begin", "link", "by a sign-in link"),
         ("operator.invite", "a@example.com, tenant_admin", "tenant admin"),
-        ("operator.update", "tenant_admin is now operator", "tenant admin is now operator"),
+        (
+            "operator.update",
+            "role changed from tenant_admin to operator",
+            "role changed from tenant admin to operator",
+        ),
         ("agent.create", "a@example.com", None),
         ("agent.pause", "a_b", "a_b"),
         ("agent.pause", None, None),

@@ -59,7 +59,7 @@ def test_creating_a_tenant_requires_recent_authentication(world: World, alice: C
     assert browser.send("/sign-in/again", link=secret).status_code == 303
     browser.get("/platform/tenants")
     browser.send("/platform/tenants", name="acme")
-    assert (browser.answer.status_code, "exists already" in browser.page.text) == (422, True)
+    assert (browser.answer.status_code, "already exists" in browser.page.text) == (422, True)
     browser.send("/platform/tenants", name="new-one")
     assert browser.answer.status_code == 303
     assert actions(world)[-1] == ("tenant.create", "done")

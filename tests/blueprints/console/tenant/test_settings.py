@@ -90,7 +90,7 @@ def test_service_is_created_and_its_secret_shown_once(world: World, admin: Brows
     assert second != caller.secret
     full = admin.post(f"/services/{service_id}/credentials", {"csrf": admin.token()})
     assert full.status_code == 409
-    assert "revoke one first" in admin.page.text
+    assert "Revoke one first" in admin.page.text
     revokes = [f.attributes.get("action", "") for f in admin.page.all("form")]
     first = next(path for path in revokes if path.endswith("/revoke"))
     assert admin.send(first).status_code == 303
