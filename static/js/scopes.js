@@ -25,10 +25,10 @@
         : hasVerb(cell, verb, "granted") ? "on" : hasVerb(cell, verb, "inherited") ? "through" : "";
       badge.textContent = kind ? ABBREVIATIONS[verb] : "";
       if (kind) badge.className = kind; else badge.removeAttribute("class");
-      if (kind) labels.push({ added: `${verb} will be added`, removed: `${verb} will be removed`, through: `${verb} through *` }[kind] || verb);
+      if (kind) labels.push({ added: `${verb} will be added`, removed: `${verb} will be removed`, through: `${verb} inherited from *` }[kind] || verb);
     });
     const where = cell.dataset.project === "*" ? "all projects" : cell.dataset.project;
-    cell.firstElementChild.textContent = `${cell.dataset.name} in ${where}: ${labels.join(", ") || "none"}`;
+    cell.firstElementChild.textContent = `${cell.dataset.name} in ${where}: ${labels.join(", ") || "no scopes"}`;
   };
 
   const renderSummary = () => {
@@ -61,7 +61,7 @@
       const hint = checkbox.parentElement.querySelector("b");
       hint.className = change ? (change.sign === "+" ? "completed" : "quarantined") : "";
       hint.textContent = change ? (change.sign === "+" ? "added" : "removed")
-        : hasVerb(openCell, checkbox.value, "inherited") ? "through *" : "";
+        : hasVerb(openCell, checkbox.value, "inherited") ? "inherited from *" : "";
     }
     const verbs = VERBS.filter((verb) => willBeGranted(openCell, verb)).join(" ");
     templateSelect.value = [...templateSelect.options].some((option) => option.value === verbs) ? verbs : "-";

@@ -87,17 +87,17 @@ def test_bulk_redrive_requeues_failed_events(house: Furnished, page: Page, wave:
 
 def test_callbacks_can_be_approved_and_rejected(house: Furnished, page: Page) -> None:
     for name, button, after in (
-        ("wanted", "Approve for notify", "active"),
-        ("unwanted", "Reject this callback", "rejected"),
+        ("wanted", "Approve webhook", "active"),
+        ("unwanted", "Reject webhook", "rejected"),
     ):
         callback_id = house.ids[name]
         page.goto(f"/callbacks/{callback_id}")
         page.get_by_label("Reason").fill("asked their owner")
         if after == "rejected":
             page.get_by_text("Reject…", exact=True).click()
-            expect(page.get_by_text("no operator can undo that")).to_be_visible()
+            expect(page.get_by_text("You cannot undo this.")).to_be_visible()
         page.get_by_role("button", name=button, exact=True).click()
-        expect(page.locator("#steps [aria-current=step]")).to_contain_text(after)
+        expect(page.locator("#steps [aria-current=step]")).to_contain_text(after.capitalize())
         found = status(house, f"admin/callbacks?status={after}")["callbacks"]
         assert callback_id in [one["callback_id"] for one in found]
 
@@ -115,8 +115,8 @@ def test_changing_scopes_closes_the_agents_stream(house: Furnished, page: Page) 
         box.uncheck()
     page.get_by_role("row").filter(has_text="research").get_by_role("checkbox").first.check()
     page.get_by_role("button", name="Preview changes").click()
-    page.get_by_label("Why").fill("another team plans routes")
-    page.get_by_role("button", name=re.compile("^Apply")).click()
+    page.get_by_label("Reason").fill("another team plans routes")
+    page.get_by_role("button", name=re.compile(r"^Apply \d")).click()
     expect(page.get_by_role("heading", level=1)).to_be_visible()
     while (line := lines.readline()) and b"revoked" not in line:
         assert b"reconnect" not in line
@@ -140,10 +140,12 @@ def test_agent_approved_by_device_code_can_claim(house: Furnished, page: Page) -
 
     device = said("/oauth/device_authorization")
     page.goto(device["verification_uri_complete"])
-    page.get_by_role("button", name="Look it up").click()
-    page.get_by_label("It shows exactly this code").check()
-    page.get_by_role("button", name="Approve this device").click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text("may log in on this device")
+    page.get_by_role("button", name="Continue").click()
+    page.get_by_label("The device shows exactly this code").check()
+    page.get_by_role("button", name="Approve device").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text(
+        "Device approved for translator-eu"
+    )
     grant = "urn:ietf:params:oauth:grant-type:device_code"
     messages = said("/oauth/token", grant_type=grant, device_code=device["device_code"])
     agent.token = messages["access_token"]

@@ -73,26 +73,28 @@ def test_device_can_be_approved_on_phone_without_javascript(served: Served, page
     page.get_by_role("button", name="Sign in").click()
     expect(page.get_by_label("Code")).to_have_value(device["user_code"])
     assert_fits_screen(page)
-    page.get_by_role("button", name="Look it up").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("Which agent is it?")
+    page.get_by_role("button", name="Continue").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Select an agent")
     assert_fits_screen(page)
     page.get_by_label("Name").fill("DOCK")
     page.get_by_label("Name").press("Enter")
     page.get_by_role("button", name="dock-tablet").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("Approve dock-tablet?")
+    expect(page.get_by_role("heading", level=1)).to_have_text(
+        "Approve this device for dock-tablet?"
+    )
     assert_fits_screen(page)
-    approve = page.get_by_role("button", name="Approve this device")
+    approve = page.get_by_role("button", name="Approve device")
     approve.click()  # the box is required: the browser stays
-    expect(page.get_by_role("heading", level=1)).to_have_text("Approve dock-tablet?")
-    page.get_by_label("It shows exactly this code").check()
-    for target in (approve, page.get_by_role("button", name="Refuse")):
+    expect(page.get_by_role("heading", level=1)).to_have_text(
+        "Approve this device for dock-tablet?"
+    )
+    page.get_by_label("The device shows exactly this code").check()
+    for target in (approve, page.get_by_role("button", name="Deny request")):
         box = target.bounding_box()
         assert box is not None
         assert box["height"] >= 40
     approve.click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text(
-        "dock-tablet may log in on this device"
-    )
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Device approved for dock-tablet")
     assert_fits_screen(page)
 
 

@@ -76,17 +76,19 @@ def test_scope_edits_can_be_undone_and_applied(page: Page) -> None:
     expect(cell).to_be_focused()
     expect(page.get_by_role("heading", name="2 changes, not applied yet")).to_be_visible()
     expect(page.locator("#effects")).to_contain_text(
-        "It can no longer claim or settle its mail in main."
+        "The agent will no longer be able to claim or acknowledge its events in main."
     )
-    page.get_by_role("link", name="keeper in other: read through *").click()
-    page.get_by_label("Template").select_option(label="Works")
+    page.get_by_role("link", name="keeper in other: read inherited from *").click()
+    page.get_by_label("Template").select_option(label="Consumer")
     expect(page.get_by_role("button", name="Apply 4 changes")).to_be_visible()
     page.keyboard.press("Escape")
     page.get_by_role("button", name="Undo agent:other:read").click()
     expect(page.get_by_role("button", name="Apply 3 changes")).to_be_visible()
-    page.get_by_label("Why").fill("the laptop only reports")
+    page.get_by_label("Reason").fill("the laptop only reports")
     page.get_by_role("button", name="Apply 3 changes").click()
     expect(page.get_by_text("3 changes applied.")).to_be_visible()
     expect(page.get_by_role("link", name="laptop in main: read, publish")).to_be_visible()
-    expect(page.get_by_role("link", name="keeper in other: claim, read through *")).to_be_visible()
+    expect(
+        page.get_by_role("link", name="keeper in other: claim, read inherited from *")
+    ).to_be_visible()
     assert not [text for text in messages if "Content Security Policy" in text]

@@ -129,21 +129,23 @@ def test_sign_in_reauthenticate_and_sign_out(
     expect(page.get_by_role("main")).to_contain_text("ops@example.com")
 
     page.goto(f"{served.url}/sign-in/again?next=/account")
-    page.get_by_role("button", name="Ask me again").click()
+    page.get_by_role("button", name="Confirm with").click()
     page.wait_for_url(lambda url: not url.startswith(served.url))
     at.sign_in(page, "ops")  # prompt=login makes oidc-provider show its form again.
     page.wait_for_url(f"{served.url}/account")
 
     page.goto(f"{served.url}/sign-in/again?next=/account")
-    page.get_by_role("button", name="Ask me again").click()
+    page.get_by_role("button", name="Confirm with").click()
     page.wait_for_url(lambda url: not url.startswith(served.url))
     at.sign_in(page, "nobody")
-    expect(page.get_by_role("heading", level=1)).to_have_text("That was somebody else")
+    expect(page.get_by_role("heading", level=1)).to_have_text(
+        "You signed in with a different account"
+    )
 
     page.goto(f"{served.url}/account")
     page.get_by_role("button", name="Sign out").click()
     page.wait_for_url(f"{served.url}/signed-out")
-    expect(page.get_by_role("link", name="Sign out there too")).to_be_visible()
+    expect(page.get_by_role("link", name="Sign out of")).to_be_visible()
     page.go_back()
     page.goto(f"{served.url}/account")
     page.wait_for_url(f"{served.url}/sign-in?next=/account")
@@ -151,7 +153,7 @@ def test_sign_in_reauthenticate_and_sign_out(
 
 @pytest.mark.parametrize(
     ("name", "heading"),
-    [("nobody", "You are nobody here yet"), ("unverified", "Your address is not verified")],
+    [("nobody", "You do not have access"), ("unverified", "Your email address is not verified")],
 )
 def test_rejected_user_sees_their_email_and_can_switch_account(
     visit: Callable[[], Page],

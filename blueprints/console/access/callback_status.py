@@ -13,13 +13,7 @@ from enum import StrEnum
 from blueprints.console.filters import duration
 from restante.webhooks.approval import RECHALLENGE_INTERVAL
 from restante.webhooks.callbacks import AddressClass, Callback, Status
-from restante.webhooks.challenge import CHALLENGE_TIMEOUT_SECONDS
 
-STATUS_LABELS = {
-    Status.PENDING_APPROVAL: "waits for approval",
-    Status.CHALLENGE_FAILED: "challenge failed",
-}
-"""Labels for the statuses whose value is not readable as it is."""
 HOUR = timedelta(hours=1)
 _STEP_INDEX = {
     Status.CHALLENGE_FAILED: 1,
@@ -31,22 +25,22 @@ _STEP_INDEX = {
 _EXITS = (Status.CHALLENGE_FAILED, Status.REJECTED, Status.SUSPENDED)
 EXPIRY_WARNING = timedelta(days=14)
 CHALLENGE_FAILURES = {
-    "unreachable": "no connection, or no answer in time. The name, the address, TLS and the network all "
-    "read alike here.",
-    "status": "it answered, and not with 200.",
-    "body": "it answered 200, and the body held no challenge_response.",
-    "signature": "its challenge_response was wrong: it has another secret than this server.",
+    "unreachable": "The connection failed or timed out. Check DNS, the TLS certificate and the "
+    "firewall. For details, run restante egress check on the server.",
+    "status": "The endpoint responded with a status other than 200.",
+    "body": "The endpoint responded with 200, but the body has no challenge_response field.",
+    "signature": "The challenge_response is incorrect. Check that the endpoint uses the current secret.",
 }
 _ADDRESS_LABELS = {
-    AddressClass.PUBLIC_IPV4: "every answer of its name is public unicast; the vetted one was dialled, IPv4",
-    AddressClass.PUBLIC_IPV6: "every answer of its name is public unicast; the vetted one was dialled, IPv6",
-    AddressClass.ALLOWED: "in a network that RESTANTE_EGRESS_ALLOW opens on this server",
+    AddressClass.PUBLIC_IPV4: "Resolves to public IP addresses only (connected over IPv4)",
+    AddressClass.PUBLIC_IPV6: "Resolves to public IP addresses only (connected over IPv6)",
+    AddressClass.ALLOWED: "Resolves to a network that RESTANTE_EGRESS_ALLOW permits",
 }
 
 
 def callback_status_label(status: str) -> str:
     """Return the label of a callback status."""
-    return STATUS_LABELS.get(Status(status), status)
+    return status.replace("_", " ").capitalize()
 
 
 class StepMark(StrEnum):
@@ -61,21 +55,19 @@ class StepMark(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class StepNote:
-    """A note with a time in its middle, which the browser can show in local time."""
+    """A note that ends with a time, which the browser can show in local time."""
 
     before: str = ""
     at: datetime | None = None
-    after: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class LifecycleStep:
-    """One step of the lifecycle. `exits` names the states that branch off from it."""
+    """One step of the lifecycle."""
 
     title: str
     mark: StepMark
     note: StepNote
-    exits: str = ""
 
     @property
     def current(self) -> bool:
@@ -84,50 +76,54 @@ class LifecycleStep:
 
 
 def build_lifecycle(callback: Callback, now: datetime) -> list[LifecycleStep]:
-    """Return the five steps from registration to removal."""
+    """Return the four steps from registration to delivery."""
     position = _STEP_INDEX[callback.status]
-    passed = callback.challenged_at
     notes = [
-        StepNote(at=callback.created_at, after=", by its agent"),
-        StepNote(at=passed) if passed else StepNote("not yet"),
+        StepNote(at=callback.created_at),
+        _challenge_note(callback),
         _approval_note(callback, now),
-        StepNote(),
-        StepNote("its mail waits for pull"),
+        _delivery_note(callback),
     ]
-    recheck = f"challenged again every {RECHALLENGE_INTERVAL // HOUR}\N{NO-BREAK SPACE}h"
-    if callback.status is Status.ACTIVE and callback.approved_at:
-        notes[3] = StepNote("since ", callback.approved_at, f", {recheck}")
-    elif callback.status is Status.SUSPENDED:
-        notes[3] = StepNote("resuming it leads back to active")
-    else:
-        notes[3] = StepNote(recheck)
-    titles = ["registered", "challenge passed", "approval", "active", "removed"]
-    exits = [
-        "",
-        callback_status_label(Status.CHALLENGE_FAILED),
-        "rejected",
-        "suspended, and back",
-        "",
+    # Only the steps that the callback has reached are named after an outcome.
+    titles = [
+        *("Registered", "Challenge passed", "Approved")[:position],
+        callback_status_label(callback.status),
+        *("Registration", "Challenge", "Approval", "Delivery")[position + 1 :],
     ]
-    marks = [StepMark.DONE] * position + [StepMark.UPCOMING] * (5 - position)
+    marks = [StepMark.DONE] * position + [StepMark.UPCOMING] * (len(titles) - position)
     marks[position] = StepMark.HEALTHY if callback.status is Status.ACTIVE else StepMark.NOW
-    if callback.status is not Status.ACTIVE:
-        titles[position] = callback_status_label(callback.status)
     if callback.status in _EXITS:
-        marks[position], exits[position] = StepMark.EXIT, ""
-    return [LifecycleStep(*step) for step in zip(titles, marks, notes, exits, strict=True)]
+        marks[position] = StepMark.EXIT
+    return [LifecycleStep(*step) for step in zip(titles, marks, notes, strict=True)]
+
+
+def _challenge_note(callback: Callback) -> StepNote:
+    if callback.challenged_at is None:
+        return StepNote("Never passed")
+    failed = callback.status is Status.CHALLENGE_FAILED
+    return StepNote("Last passed " if failed else "", callback.challenged_at)
+
+
+def _delivery_note(callback: Callback) -> StepNote:
+    match callback.status:
+        case Status.ACTIVE:
+            hours = RECHALLENGE_INTERVAL // HOUR
+            return StepNote(f"The challenge is repeated every {hours}\N{NO-BREAK SPACE}hours")
+        case Status.SUSPENDED:
+            return StepNote("Resume the webhook to restart deliveries")
+    return StepNote("Starts after approval")
 
 
 def _approval_note(callback: Callback, now: datetime) -> StepNote:
     match callback.status:
         case Status.PENDING_APPROVAL:
             since = now - (callback.challenged_at or callback.created_at)
-            return StepNote(f"for {duration(max(since, timedelta(0)))}, by a tenant admin")
+            return StepNote(f"Waiting for {duration(max(since, timedelta(0)))}")
         case Status.REJECTED:
-            return StepNote("its agent may change it, which starts over")
+            return StepNote("The agent can update the webhook to try again")
         case Status.CHALLENGE_FAILED:
-            return StepNote("by a tenant admin")
-    return StepNote("approved ", callback.approved_at) if callback.approved_at else StepNote()
+            return StepNote("Requires a tenant admin")
+    return StepNote(at=callback.approved_at)
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,34 +151,32 @@ def list_challenge_checks(callback: Callback, now: datetime) -> list[ChallengeCh
 
 def _challenge_checks(callback: Callback, now: datetime) -> Iterator[ChallengeCheck]:
     if callback.challenge_reason is not None:
-        reason = CHALLENGE_FAILURES.get(callback.challenge_reason, "")
-        yield ChallengeCheck(
-            "close", "Last challenge", reason, strong=f"{callback.challenge_reason}: "
-        )
+        reason = CHALLENGE_FAILURES.get(callback.challenge_reason, callback.challenge_reason)
+        yield ChallengeCheck("close", "Last challenge", reason, strong="Failed. ")
     result = callback.endpoint
     if result is None:
         return
-    proof = f"right HMAC of our random challenge, after {result.latency_ms:,}\N{NO-BREAK SPACE}ms"
-    yield ChallengeCheck(
-        "check", "Proof of secret", f"{proof} of {CHALLENGE_TIMEOUT_SECONDS:g}\N{NO-BREAK SPACE}s"
-    )
+    proof = f"Valid HMAC response in {result.latency_ms:,}\N{NO-BREAK SPACE}ms"
+    yield ChallengeCheck("check", "Secret", proof)
     allowed = result.address is AddressClass.ALLOWED
-    yield ChallengeCheck("info" if allowed else "check", "Address", _ADDRESS_LABELS[result.address])
+    yield ChallengeCheck(
+        "info" if allowed else "check", "IP address", _ADDRESS_LABELS[result.address]
+    )
     if result.certificate_names:
         yield ChallengeCheck("check", "Certificate", names=result.certificate_names[:6])
     if result.certificate_expires_at is not None:
         yield _check_expiry(result.certificate_expires_at, now)
-    yield ChallengeCheck("check", "Answer", "200, no redirect asked for")
+    yield ChallengeCheck("check", "Response", "HTTP 200, no redirect")
 
 
 def _check_expiry(ends_at: datetime, now: datetime) -> ChallengeCheck:
     day = f"{ends_at.day}\N{NO-BREAK SPACE}{ends_at:%b %Y}"
     if ends_at <= now:
-        text = f", on {day}; deliveries fail until it is renewed"
-        return ChallengeCheck("close", "Certificate expiry", text, strong="has expired")
+        text = f" on {day}. Deliveries will fail until the certificate is renewed."
+        return ChallengeCheck("close", "Certificate expiry", text, strong="Expired")
     if ends_at - now < EXPIRY_WARNING:
-        text = f", {day}; deliveries fail from then unless it is renewed"
+        text = f", on {day}. Renew the certificate before then, or deliveries will fail."
         return ChallengeCheck(
-            "warning", "Certificate expiry", text, strong=f"in {duration(ends_at - now)}"
+            "warning", "Certificate expiry", text, strong=f"Expires in {duration(ends_at - now)}"
         )
     return ChallengeCheck("check", "Certificate expiry", day)

@@ -67,8 +67,8 @@ MAX_AUDIT_ENTRIES = 12
 STATUSES = tuple(status for status in Status if status is not Status.REMOVED)
 PENDING = Status.PENDING_APPROVAL
 ALREADY_ROTATED = (
-    "This form was sent a moment ago already, and the secret was shown there, once. "
-    "No other was made. Where it was not seen, make another one."
+    "You submitted this form a moment ago, and the new secret cannot be shown again. "
+    "If you did not copy it, rotate the secret again."
 )
 _MAX_ECHOED_LENGTH = 2_000
 """The number of characters of the reason that are shown again after an error."""
@@ -196,7 +196,7 @@ def _next_pending_id(session: Session, callback: Callback) -> str | None:
 @permission_required(
     Permission.CALLBACKS_WRITE,
     outbound=True,
-    sudo_label="Approve the callback",
+    sudo_label="Approve webhook",
     changes=Affects.CALLBACKS,
 )
 def approve(callback_id: str) -> Response:
@@ -208,7 +208,7 @@ def approve(callback_id: str) -> Response:
 @permission_required(
     Permission.CALLBACKS_WRITE,
     outbound=True,
-    sudo_label="Resume the callback",
+    sudo_label="Resume webhook",
     changes=Affects.CALLBACKS,
 )
 def resume(callback_id: str) -> Response:
@@ -220,7 +220,7 @@ def resume(callback_id: str) -> Response:
 @permission_required(
     Permission.CALLBACKS_WRITE,
     outbound=True,
-    sudo_label="Challenge the callback again",
+    sudo_label="Retry challenge",
     changes=Affects.CALLBACKS,
 )
 def challenge(callback_id: str) -> Response:
@@ -233,7 +233,7 @@ def challenge(callback_id: str) -> Response:
 
 @blueprint.post("/callbacks/<callback_id>/reject")
 @permission_required(
-    Permission.CALLBACKS_WRITE, sudo_label="Reject the callback", changes=Affects.CALLBACKS
+    Permission.CALLBACKS_WRITE, sudo_label="Reject webhook", changes=Affects.CALLBACKS
 )
 def reject(session: Session, callback_id: str) -> Response:
     """Reject the callback, so that nothing is sent to it."""
@@ -242,7 +242,7 @@ def reject(session: Session, callback_id: str) -> Response:
 
 @blueprint.post("/callbacks/<callback_id>/suspend")
 @permission_required(
-    Permission.CALLBACKS_WRITE, sudo_label="Suspend the callback", changes=Affects.CALLBACKS
+    Permission.CALLBACKS_WRITE, sudo_label="Suspend webhook", changes=Affects.CALLBACKS
 )
 def suspend(session: Session, callback_id: str) -> Response:
     """Suspend the callback. No delivery starts until it is resumed."""
@@ -252,7 +252,7 @@ def suspend(session: Session, callback_id: str) -> Response:
 @blueprint.post("/callbacks/<callback_id>/secret")
 @permission_required(
     Permission.CALLBACKS_WRITE,
-    sudo_label="Make another secret of the callback",
+    sudo_label="Rotate webhook secret",
     changes=Affects.CALLBACKS,
 )
 def create_secret(session: Session, callback_id: str) -> Response:
@@ -312,21 +312,23 @@ def _render_failure(session: Session, callback_id: str, error: RestanteError) ->
 def _describe_failure(error: RestanteError) -> str:
     match error:
         case ValidationFailed():
-            problem = field_errors(error)["reason"]
-            return (
-                f"Say why: it {problem}. It is kept in the audit, and its agent reads it. "
-                "Nothing was done."
-            )
+            if not 1 <= len(_reason()) <= MAX_REASON_LENGTH:
+                return (
+                    f"Enter a reason of 1 to {MAX_REASON_LENGTH} characters. Nothing was changed."
+                )
+            return f"Reason: {field_errors(error)['reason'].rstrip('.')}. Nothing was changed."
         case ChallengeFailed():
             reason = str(error.members.get("reason", ""))
-            return f"It did not pass: {CHALLENGE_FAILURES.get(reason, reason)}"
+            return f"The challenge failed. {CHALLENGE_FAILURES.get(reason, reason)}"
         case CallbackRefused():
-            return "Its URL is no longer one that this server calls. Nothing was done."
+            return (
+                "This server no longer allows requests to the webhook's URL. Nothing was changed."
+            )
         case RateLimited():
             seconds = error.retry_after_seconds
             minutes = max(1, round(seconds / 60))
-            return f"{error.detail} The next may go in {minutes} min. Nothing was sent."
-    return f"{error.detail} Nothing was done."
+            return f"{error.detail} No challenge was sent. Try again in {minutes} min."
+    return f"{error.detail} Nothing was changed."
 
 
 def _reason() -> str:

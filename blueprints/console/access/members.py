@@ -21,8 +21,9 @@ blueprint = Blueprint("members", __name__)
 PAGE_SIZE = 50
 MAX_LOGINS_SHOWN = 100
 ROLE_DESCRIPTIONS = {
-    Role.OPERATOR: "sees everything of the tenant; redrives, discards and cancels",
-    Role.TENANT_ADMIN: "also agents, scopes, credentials, device logins, callbacks, members and settings",
+    Role.OPERATOR: "Can view the tenant's agents and events, and redrive, discard or cancel events.",
+    Role.TENANT_ADMIN: "Has all operator permissions. Can also manage agents, scopes, credentials, "
+    "device logins, webhooks, members and settings.",
 }
 
 
@@ -52,7 +53,7 @@ def new(session: Session) -> Response:
 
 
 @blueprint.post("/members/invite")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Invite the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Invite member")
 def create(session: Session) -> Response:
     """Invite a member, and show the sign-in link only in this response."""
     email, role = request.form.get("email", ""), request.form.get("role", "")
@@ -73,7 +74,7 @@ def show(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/invitation")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Make another link for the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Create new invitation link")
 def reinvite(session: Session, operator_id: str) -> Response:
     """Replace the invitation link of a member who has never signed in."""
     operator, secret = members.reinvite_member(session, current_user.admin, operator_id)
@@ -81,7 +82,7 @@ def reinvite(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/role")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Change the role of the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Change role")
 def set_role(session: Session, operator_id: str) -> Response:
     """Change a member's role."""
     role = request.form.get("role", "")
@@ -95,7 +96,7 @@ def set_role(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/disable")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Disable the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Disable member")
 def disable(session: Session, operator_id: str) -> Response:
     """Disable a member and end their sessions."""
     try:
@@ -108,9 +109,7 @@ def disable(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/logins/revoke")
-@permission_required(
-    Permission.OPERATORS_WRITE, sudo_label="Revoke the device logins that the member approved"
-)
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Revoke device logins")
 def revoke_logins(session: Session, operator_id: str) -> Response:
     """Revoke all device logins that the member approved."""
     members.revoke_logins_approved_by(session, current_user.admin, operator_id)
@@ -118,7 +117,7 @@ def revoke_logins(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/enable")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Enable the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Enable member")
 def enable(session: Session, operator_id: str) -> Response:
     """Enable a disabled member."""
     members.enable_member(session, current_user.admin, operator_id)
@@ -126,7 +125,7 @@ def enable(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/sessions/end")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="End all sessions of the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="End all sessions")
 def end_sessions(session: Session, operator_id: str) -> Response:
     """End all of a member's sessions."""
     members.end_member_sessions(session, current_user.admin, operator_id)
@@ -134,7 +133,7 @@ def end_sessions(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/sessions/<session_id>/end")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="End the session")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="End session")
 def end_session(session: Session, operator_id: str, session_id: str) -> Response:
     """End one of a member's sessions."""
     members.end_member_session(session, current_user.admin, operator_id, session_id)

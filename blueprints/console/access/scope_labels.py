@@ -24,11 +24,11 @@ SHORTCUT_KEYS = {
     ScopeAction.PEER_MEMORY: "e",
 }
 _ACTION_LABELS = {
-    ScopeAction.READ: ("rd", "Read", "its mail in"),
-    ScopeAction.CLAIM: ("cl", "Claim and settle", "its mail in"),
-    ScopeAction.PUBLISH: ("pu", "Send", "events to agents of"),
+    ScopeAction.READ: ("rd", "Read", "its events in"),
+    ScopeAction.CLAIM: ("cl", "Claim and acknowledge", "its events in"),
+    ScopeAction.PUBLISH: ("pu", "Publish", "events to agents in"),
     ScopeAction.MEMORY: ("me", "Write", "its own memory in"),
-    ScopeAction.CALLBACK: ("cb", "Register", "callbacks for"),
+    ScopeAction.CALLBACK: ("cb", "Register", "webhooks for"),
     ScopeAction.PEER_MEMORY: ("pm", "Write", "the memory of other agents in"),
 }
 
@@ -56,8 +56,8 @@ class MatrixCell:
     @property
     def label(self) -> str:
         """The cell's content as text."""
-        parts = [*self.granted, *(f"{verb} through *" for verb in self.inherited)]
-        return ", ".join(parts) or "none"
+        parts = [*self.granted, *(f"{verb} inherited from *" for verb in self.inherited)]
+        return ", ".join(parts) or "no scopes"
 
 
 def build_cell(agent: AgentGrants, project: str) -> MatrixCell:
@@ -73,7 +73,7 @@ def build_cell(agent: AgentGrants, project: str) -> MatrixCell:
 
 @dataclass(frozen=True, slots=True)
 class ScopeLabel:
-    """A scope in words, such as `action` "Read", `target` "its mail in" and a project."""
+    """A scope in words, such as `action` "Read", `target` "its events in" and a project."""
 
     abbreviation: str
     action: str
@@ -108,29 +108,33 @@ class BuiltinTemplate:
 BUILTIN_TEMPLATES = (
     BuiltinTemplate(
         "reads",
-        "Reads along",
-        "sees its mail and memory of the project, and works on nothing",
+        "Read only",
+        "Reads its events and memory, but cannot claim events.",
         (ScopeAction.READ,),
     ),
     BuiltinTemplate(
-        "works", "Works", "takes its mail and settles it", (ScopeAction.READ, ScopeAction.CLAIM)
+        "works",
+        "Consumer",
+        "Claims and processes its events.",
+        (ScopeAction.READ, ScopeAction.CLAIM),
     ),
     BuiltinTemplate(
         "answers",
-        "Works and answers",
-        "also sends events to agents of the project",
+        "Consumer and publisher",
+        "Processes its events and publishes events to agents in the project.",
         (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH),
     ),
     BuiltinTemplate(
         "keeps",
-        "Works and keeps memory",
-        "also writes its own memory",
+        "Consumer and publisher with memory",
+        "Processes and publishes events, and writes its own memory.",
         (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY),
     ),
     BuiltinTemplate(
         "coordinates",
-        "Coordinates other agents",
-        "also writes the memory of other agents in the project, but cannot read it",
+        "Coordinator",
+        "Processes and publishes events, and writes its own memory. "
+        "Can also write, but not read, the memory of other agents in the project.",
         (
             ScopeAction.READ,
             ScopeAction.CLAIM,
@@ -141,13 +145,16 @@ BUILTIN_TEMPLATES = (
     ),
     BuiltinTemplate(
         "called",
-        "Is called back",
-        "works, answers, and is told or given its mail at an address of its own, which an admin approves",
+        "Webhook consumer",
+        "Processes and publishes events, and can register webhooks to receive them.",
         (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.CALLBACK),
     ),
     BuiltinTemplate(
-        "sends", "Only sends", "a producer with an inbox it does not use", (ScopeAction.PUBLISH,)
+        "sends",
+        "Publisher",
+        "Publishes events, but cannot read its own inbox.",
+        (ScopeAction.PUBLISH,),
     ),
-    BuiltinTemplate("nothing", "Nothing", "has nothing to do with the project", ()),
+    BuiltinTemplate("nothing", "No access", "Has no scopes in the project.", ()),
 )
 BUILTIN_TEMPLATES_BY_NAME = {template.name: template for template in BUILTIN_TEMPLATES}

@@ -55,13 +55,14 @@ MAX_PROJECT_ROWS = 40
 ENTRIES_PER_PAGE = 50
 MAX_FORM_BYTES = 64 * 1024
 MAX_ECHOED_LENGTH = 2_000
-REASON_REQUIRED = "Say why: it is kept in the audit. Nothing was changed."
+REASON_REQUIRED = f"Enter a reason of 1 to {MAX_REASON_LENGTH} characters. Nothing was changed."
 TOO_MANY_CHANGES = (
-    f"At most {MAX_CHANGES} changes go at once. These are the first; nothing was changed."
+    f"You can apply up to {MAX_CHANGES} changes at a time, so only the first {MAX_CHANGES} "
+    "are shown. Nothing was changed."
 )
 GRANTS_CHANGED = (
-    "What is granted has changed since these were counted, so nothing was done. "
-    "This is what is left of it."
+    "Someone else changed these scopes after your preview, so nothing was applied. "
+    "Review the remaining changes and try again."
 )
 _WITHDRAWN, _GIVEN, _WHY = "removed: ", "added: ", "reason: "
 
@@ -187,7 +188,7 @@ def _common_context() -> dict[str, Any]:
 @permission_required(
     Permission.GRANTS_WRITE,
     max_bytes=MAX_FORM_BYTES,
-    sudo_label="See what the changes would do",
+    sudo_label="Preview scope changes",
     changes=Affects.SCOPES,
 )
 def preview(session: Session) -> Response:
@@ -200,7 +201,7 @@ def preview(session: Session) -> Response:
 @permission_required(
     Permission.GRANTS_WRITE,
     max_bytes=MAX_FORM_BYTES,
-    sudo_label="See what the changes would do",
+    sudo_label="Preview scope changes",
     sudo_resume="console.scopes.preview",
     changes=Affects.SCOPES,
 )
@@ -218,8 +219,9 @@ def apply(session: Session) -> Response:
         stale = change_grants(session, admin, changes, reason=reason)
     except ValidationFailed as exc:
         errors = exc.members.get("errors") or [{}]
-        error = f"{errors[0].get('detail', exc.detail)}. Nothing was changed."
-        return render_preview(session, changes, status=422, error=error.capitalize())
+        detail = str(errors[0].get("detail", exc.detail)).rstrip(".")
+        error = f"{detail[:1].upper()}{detail[1:]}. Nothing was changed."
+        return render_preview(session, changes, status=422, error=error)
     if stale:
         remaining = [change for change in changes if change not in stale]
         return render_preview(session, remaining, status=409, error=GRANTS_CHANGED)
@@ -297,9 +299,9 @@ class GrantChange:
 
     @property
     def lines(self) -> list[tuple[str, str, str]]:
-        """Triples of the kind of change, the project and the actions, withdrawn before given."""
-        items = [("withdrawn", *_split_scope(scope)) for scope in self.withdrawn]
-        items += [("given", *_split_scope(scope)) for scope in self.given]
+        """Triples of the kind of change, the project and the actions, removed before added."""
+        items = [("removed", *_split_scope(scope)) for scope in self.withdrawn]
+        items += [("added", *_split_scope(scope)) for scope in self.given]
         groups = dict.fromkeys((change, project) for change, project, _ in items)
         return [
             (

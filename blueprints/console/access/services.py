@@ -43,26 +43,26 @@ PAGE_SIZE = 50
 MAX_CREDENTIALS = MAX_SECRETS + MAX_PUBLIC_KEYS + MAX_LIVE  # All that a service can have.
 SERVICE = PrincipalKind.SERVICE
 SCOPE_DESCRIPTIONS: Mapping[TenantScope, str] = {
-    TenantScope.EVENTS_PUBLISH: "publish to every agent, in every project",
-    TenantScope.EVENTS_READ: "see what became of every event",
-    TenantScope.EVENTS_CANCEL: "cancel events",
-    TenantScope.MEMORY_WRITE: "write the memory of every agent",
-    TenantScope.AGENTS_READ: "see agents, services, projects and credentials, never a secret",
-    TenantScope.AGENTS_WRITE: "make and change agents, services, projects and settings",
-    TenantScope.GRANTS_READ: "see what agents may do",
-    TenantScope.GRANTS_WRITE: "assign what agents may do",
-    TenantScope.CALLBACKS_READ: "see callbacks",
-    TenantScope.CALLBACKS_WRITE: "approve, reject and suspend callbacks",
-    TenantScope.QUARANTINE_READ: "see quarantined events, payloads too",
-    TenantScope.QUARANTINE_WRITE: "redrive, amend and discard quarantined events",
-    TenantScope.AUDIT_READ: "read the audit",
+    TenantScope.EVENTS_PUBLISH: "Publish events to any agent in any project",
+    TenantScope.EVENTS_READ: "View the status of any event",
+    TenantScope.EVENTS_CANCEL: "Cancel events",
+    TenantScope.MEMORY_WRITE: "Write the memory of any agent",
+    TenantScope.AGENTS_READ: "View agents, services, projects and credentials (without secrets)",
+    TenantScope.AGENTS_WRITE: "Create and update agents, services, projects and settings",
+    TenantScope.GRANTS_READ: "View agents' scopes",
+    TenantScope.GRANTS_WRITE: "Change agents' scopes",
+    TenantScope.CALLBACKS_READ: "View webhooks",
+    TenantScope.CALLBACKS_WRITE: "Approve, reject and suspend webhooks",
+    TenantScope.QUARANTINE_READ: "View quarantined events and their payloads",
+    TenantScope.QUARANTINE_WRITE: "Redrive, amend and discard quarantined events",
+    TenantScope.AUDIT_READ: "View the audit log",
 }
 """The scopes that producers need come first."""
 SCOPE_GROUPS = {
     "Events and memory": ("events", "memory"),
     "Agents and scopes": ("agents", "grants"),
-    "Callbacks": ("callbacks",),
-    "Quarantine and audit": ("quarantine", "audit"),
+    "Webhooks": ("callbacks",),
+    "Quarantine and audit log": ("quarantine", "audit"),
 }
 PRIVILEGED_SCOPES = (TenantScope.AGENTS_WRITE, TenantScope.GRANTS_WRITE)
 """These scopes allow changing other clients and their grants."""
@@ -105,7 +105,7 @@ def new(session: Session) -> Response:
 
 
 @blueprint.post("/services/new")
-@permission_required(Permission.GRANTS_WRITE, sudo_label="Make the service")
+@permission_required(Permission.GRANTS_WRITE, sudo_label="Create service")
 def create(session: Session) -> Response:
     """Create a service, and show its secret only in this response."""
     name, scopes = request.form.get("name", "").strip(), _parse_scopes(request.form)
@@ -126,7 +126,7 @@ def show(session: Session, service_id: str) -> Response:
 @blueprint.post("/services/<service_id>/credentials")
 @permission_required(
     Permission.CREDENTIALS_WRITE,
-    sudo_label="Make another secret of the service",
+    sudo_label="Create client secret",
     changes=Affects.AGENTS,
 )
 def create_secret(session: Session, service_id: str) -> Response:
@@ -143,7 +143,7 @@ def create_secret(session: Session, service_id: str) -> Response:
 
 @blueprint.post("/services/<service_id>/credentials/<credential_id>/revoke")
 @permission_required(
-    Permission.CREDENTIALS_WRITE, sudo_label="Revoke the credential", changes=Affects.AGENTS
+    Permission.CREDENTIALS_WRITE, sudo_label="Revoke credential", changes=Affects.AGENTS
 )
 def revoke(session: Session, service_id: str, credential_id: str) -> Response:
     """Revoke a credential."""

@@ -78,7 +78,7 @@ def new(session: Session) -> Response:
 @permission_required(
     Permission.GRANTS_WRITE,
     max_bytes=MAX_FORM_BYTES,
-    sudo_label="Keep the template",
+    sudo_label="Save template",
     changes=Affects.SCOPES,
 )
 def create(session: Session) -> Response:
@@ -89,7 +89,7 @@ def create(session: Session) -> Response:
     try:
         verbs = {verb for row in range(MAX_RULES) for verb in request.form.getlist(f"verb-{row}")}
         if not verbs <= {*ScopeAction}:
-            raise ValidationFailed.at("/rules", "there is no such verb")
+            raise ValidationFailed.at("/rules", f"must be one of {', '.join(ScopeAction)}")
         template = add_template(
             session, current_user.admin, request.form.get("name", "").strip(), rules
         )
@@ -109,7 +109,7 @@ def show(session: Session, template_id: str) -> Response:
 @permission_required(
     Permission.GRANTS_WRITE,
     max_bytes=MAX_FORM_BYTES,
-    sudo_label="See what the template would do",
+    sudo_label="Preview template changes",
     changes=Affects.SCOPES,
 )
 def apply(session: Session, template_id: str) -> Response:
@@ -118,7 +118,7 @@ def apply(session: Session, template_id: str) -> Response:
     template = read_template(session, admin, template_id)
     agent_names = list(dict.fromkeys(filter(None, map(str.strip, _agent_names().splitlines()))))
     if not 1 <= len(agent_names) <= MAX_AGENTS:
-        error = f"Name 1 to {MAX_AGENTS} agents, one a line."
+        error = f"Enter 1 to {MAX_AGENTS} agent names or IDs, one per line."
         return _render_template(session, template_id, status=422, error=error)
     slugs, changes = sorted(load_projects(session, admin.tenant_id)), []
     for text in agent_names:
@@ -129,18 +129,18 @@ def apply(session: Session, template_id: str) -> Response:
             if agent.status is ClientStatus.REMOVED:
                 raise NotFound
         except NotFound:
-            error = f"There is no agent {text[:190]}. Nothing was changed."
+            error = f"Agent “{text[:80]}” was not found. Check the name or ID."
             return _render_template(session, template_id, status=422, error=error)
         current = get_grants(session, agent.id)
         exclusive = request.form.get("alone") == "yes"
         changes += template.changes(agent.public_id, current, slugs, exclusive=exclusive)
-    return render_preview(session, sorted(changes), default_reason=f"template {template.name}")
+    return render_preview(
+        session, sorted(changes), default_reason=f"Apply template {template.name}"
+    )
 
 
 @blueprint.post("/scopes/templates/<template_id>/remove")
-@permission_required(
-    Permission.GRANTS_WRITE, sudo_label="Remove the template", changes=Affects.SCOPES
-)
+@permission_required(Permission.GRANTS_WRITE, sudo_label="Delete template", changes=Affects.SCOPES)
 def remove(session: Session, template_id: str) -> Response:
     """Delete a template. No agent's scopes change."""
     remove_template(session, current_user.admin, template_id)

@@ -34,8 +34,8 @@ blueprint = Blueprint("device", __name__)
 
 _MAX_CODE_LENGTH = 64
 _UNKNOWN_AGENT_ID = bytes(16)
-_NO_AGENT = "There is no such agent, or it is not active any more."
-_NOT_CONFIRMED = "Nothing was approved: say that the device shows exactly this code."
+_NO_AGENT = "That agent does not exist or is no longer active. Select another agent."
+_NOT_CONFIRMED = "To approve the device, confirm that it shows exactly this code."
 
 
 @blueprint.get("/device")
@@ -48,14 +48,14 @@ def new(session: Session) -> Response:
 
 
 @blueprint.post("/device")
-@permission_required(Permission.DEVICES_APPROVE, sudo_label="Look up the device")
+@permission_required(Permission.DEVICES_APPROVE, sudo_label="Review device request")
 def confirm(session: Session) -> Response:
     """Show the device and the scopes that approving it would grant."""
     return _render_review(session)
 
 
 @blueprint.post("/device/approve")
-@permission_required(Permission.DEVICES_APPROVE, sudo_label="Approve the device")
+@permission_required(Permission.DEVICES_APPROVE, sudo_label="Approve device")
 def approve(session: Session) -> Response:
     """Approve the device login."""
     if request.form.get("same") != "yes":
@@ -75,7 +75,7 @@ def approve(session: Session) -> Response:
 
 
 @blueprint.post("/device/refuse")
-@permission_required(Permission.DEVICES_APPROVE, sudo_label="Refuse the device")
+@permission_required(Permission.DEVICES_APPROVE, sudo_label="Deny device request")
 def deny(session: Session) -> Response:
     """Deny the device login."""
     device = deny_device(

@@ -37,9 +37,9 @@ from restante_server.extensions import app_state
 
 blueprint = Blueprint("oidc", __name__)
 
-_ASK_ADMIN = "Ask whoever runs this server, or a tenant admin,"
-_UNKNOWN_USER = "You are nobody here yet"
-_START_AGAIN = "Nobody was signed in. Begin again from here, in one browser."
+_ASK_ADMIN = "Ask a tenant admin or your server administrator"
+_UNKNOWN_USER = "You do not have access"
+_START_AGAIN = "Try again, and complete the sign-in in this browser."
 
 
 @blueprint.post("/sign-in/oidc")
@@ -152,70 +152,72 @@ class FailurePage:
 _FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
     InvalidState.EXPIRED: FailurePage(
         400,
-        "This sign-in is over",
-        f"It was not begun here, took longer than ten minutes, or has come back before. {_START_AGAIN}",
+        "This sign-in request is no longer valid",
+        f"The request is unknown, already used or more than 10 minutes old. {_START_AGAIN}",
     ),
     InvalidState.OTHER_BROWSER: FailurePage(
-        400, "This sign-in was begun in another browser", _START_AGAIN
+        400, "This sign-in was started in another browser", _START_AGAIN
     ),
     UnknownUserReason.UNKNOWN: FailurePage(
-        403, _UNKNOWN_USER, f"{_ASK_ADMIN} to invite exactly this address.", shows_email=True
+        403, _UNKNOWN_USER, f"{_ASK_ADMIN} to invite this email address.", shows_email=True
     ),
     UnknownUserReason.TAKEN: FailurePage(
         403,
         _UNKNOWN_USER,
-        "The address belongs to another account at the provider: one that had it before you, perhaps. "
-        f"{_ASK_ADMIN} to unbind it.",
+        "This email address is linked to a different account at the identity provider. "
+        "Ask your server administrator to unlink it with restante operator unbind.",
         shows_email=True,
     ),
     UnknownUserReason.NO_GROUP: FailurePage(
         403,
         _UNKNOWN_USER,
-        "You are in no group that may sign in here. Ask whoever runs the groups of your provider.",
+        "You are not in a group that has access to Restante. "
+        "Ask your identity provider's administrator to add you to one.",
         shows_email=True,
     ),
     UnknownUserReason.UNVERIFIED: FailurePage(
         403,
-        "Your address is not verified",
-        "The provider does not say that the address is yours, so it lets nobody in. "
-        "Verify it there, or ask whoever runs the provider, then sign in again.",
+        "Your email address is not verified",
+        "Verify your email address with the identity provider, then sign in again.",
         shows_email=True,
     ),
     UnknownUserReason.NO_EMAIL: FailurePage(
         403,
-        "The provider names no address of yours",
-        f"Who may sign in here is known by an e-mail address. {_ASK_ADMIN} why none comes.",
+        "The identity provider did not send an email address",
+        "Restante identifies operators by email address. "
+        "Ask your server administrator to check the identity provider's settings.",
         shows_email=True,
     ),
     UnknownUserReason.DISABLED: FailurePage(
-        403, "You are disabled here", f"{_ASK_ADMIN} who may change it.", shows_email=True
+        403, "Your account is disabled", f"{_ASK_ADMIN} to enable it.", shows_email=True
     ),
     OidcFailure.DENIED: FailurePage(
-        403, "The provider did not let you in", "Nobody was signed in. You may try it again."
+        403,
+        "The identity provider denied the sign-in",
+        "Try again, or ask your identity provider's administrator for access.",
     ),
     OidcFailure.PROVIDER: FailurePage(
         502,
-        "The provider cannot be asked just now",
-        "Nobody was signed in. Try again in a moment; if it stays so, whoever runs this server finds "
-        "the reason in its log, and with restante doctor.",
+        "The identity provider is unavailable",
+        "Try again in a moment. If the problem continues, ask your server administrator to check "
+        "the server log and run restante doctor.",
     ),
     OidcFailure.TOKEN: FailurePage(
         400,
-        "The provider's answer does not hold",
-        "Nobody was signed in. Begin again; if it stays so, whoever runs this server finds the reason "
-        "in the audit.",
+        "The identity provider's response is invalid",
+        "Try again. If the problem continues, ask your server administrator to check the audit log.",
     ),
-    OidcFailure.SESSION_OVER: FailurePage(400, "Your session is over", "Sign in again."),
+    OidcFailure.SESSION_OVER: FailurePage(400, "Your session has expired", "Sign in again."),
     OidcFailure.OTHER_PERSON: FailurePage(
         403,
-        "That was somebody else",
-        "Whoever signed in at the provider is not the one whose session this is. Nothing was changed; "
-        "the session goes on as it was.",
+        "You signed in with a different account",
+        "Confirm your identity with the account that started this session. "
+        "Nothing was changed, and you are still signed in.",
     ),
     OidcFailure.NOT_REAUTHENTICATED: FailurePage(
         403,
-        "The provider did not ask you again",
-        "What you wanted takes a fresh proof of who you are, and the provider gave none. "
-        "Sign out there, then try it again.",
+        "Your identity was not confirmed",
+        "The identity provider did not ask you to sign in again. "
+        "Sign out of the identity provider, then try again.",
     ),
 }

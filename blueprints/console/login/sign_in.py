@@ -43,7 +43,7 @@ _GONE = {LinkRejectionReason.SPENT, LinkRejectionReason.EXPIRED}
 
 
 @blueprint.get("/sign-in")
-@requires(public("says how one gets a link"))
+@requires(public("explains how to get a sign-in link"))
 def index() -> Response:
     """Show the ways to sign in, and remember the `next` parameter in a cookie."""
     check_public_request(None)
@@ -117,7 +117,7 @@ def sign_out(session: Session) -> Response:
 
 
 @blueprint.get("/signed-out")
-@requires(public("says that one is signed out"))
+@requires(public("confirms the sign-out"))
 def signed_out() -> Response:
     """Confirm the sign-out, and link to the identity provider's sign-out page if it has one."""
     check_public_request(None)

@@ -29,10 +29,10 @@ from restante_server.extensions import app_state
 blueprint = Blueprint("sudo", __name__)
 
 EDITABLE_FIELDS = {
-    "why": "Why",
+    "why": "Reason (saved in the audit log)",
     "name": "Name",
-    "email": "E-mail",
-    "more": "Scopes in single projects",
+    "email": "Email",
+    "more": "Project scopes",
 }
 """The labels of the saved fields that can still be edited before the form is submitted."""
 

@@ -185,7 +185,7 @@ def test_wu_031_binary_device_code_returns_404(world: World) -> None:
             "POST", "/device", data=body, content_type="application/x-www-form-urlencoded"
         )
         assert response.status_code == 404, typed
-        assert browser.heading == "No device waits with this code"
+        assert browser.heading == "Code not found"
         assert "Content-Security-Policy" in response.headers
         assert len(response.headers.getlist("Location")) == 0
 

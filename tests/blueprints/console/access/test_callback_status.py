@@ -30,7 +30,7 @@ def test_failing_callback_is_marked_in_list_and_detail(hooked: CallbackSetup) ->
             hooked.admin.get(path)
             look = "state away" if expected else "state completed"
             state = hooked.admin.page.all("span", **{"class": look})[0]
-            assert state.text == ("active, 6 failing" if expected else "active")
+            assert state.text == ("Failing (6 in a row)" if expected else "Active")
 
 
 def test_reject_needs_confirmation_and_warns_it_is_final(hooked: CallbackSetup) -> None:
@@ -38,8 +38,8 @@ def test_reject_needs_confirmation_and_warns_it_is_final(hooked: CallbackSetup) 
     more = hooked.admin.page.one("div", id="decision").one("details")
     assert "open" not in more.attributes
     assert more.one("summary").text == "Reject…"
-    assert "no operator can undo that" in more.text
-    assert more.buttons() == ["Reject this callback"]
+    assert "You cannot undo this." in more.text
+    assert more.buttons() == ["Reject webhook"]
     assert "Reject" not in hooked.admin.page.buttons()
 
 
@@ -54,7 +54,7 @@ def test_approval_reminder_is_shown_only_to_admins(hooked: CallbackSetup, world:
         assert ("pending approval" in rail.text) is expected
         assert ("waits for approval" in browser.page.text) is expected
         browser.get("/callbacks")
-        assert "Waits for approval" in browser.page.text
+        assert "Pending approval" in [item.text for item in browser.page.all("h2")]
 
 
 def test_agent_with_active_callback_is_not_shown_as_away(

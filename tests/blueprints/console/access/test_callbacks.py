@@ -28,7 +28,7 @@ def hooked(world: World) -> CallbackSetup:
 
 def progress_steps(browser: Browser) -> list[tuple[str, str]]:
     """Return the title and CSS class of each step in the progress list."""
-    way = browser.page.one("ol", **{"aria-label": "State"})
+    way = browser.page.one("ol", **{"aria-label": "Status"})
     current = [item for item in way.all("li") if item.attributes.get("aria-current") == "step"]
     assert len(current) == 1
     follow_the_switch = [item for item in way.all("time") if "data-format" in item.attributes]
@@ -48,35 +48,34 @@ def test_pending_callbacks_are_listed_first_and_counted_in_nav(hooked: CallbackS
     hooked.admin.get("/callbacks?state=active")
     assert [row.text for row in hooked.admin.page.all("th", scope="row")] == ["h0.example.com"]
     hooked.admin.get("/callbacks?state=suspended")
-    assert "No callback is suspended" in hooked.admin.page.text
+    assert "No webhooks are suspended" in hooked.admin.page.text
     assert hooked.admin.get("/callbacks?page=forged").status_code == 404
     hooked.does(second, "reject")
     hooked.does(third, "reject")
     hooked.admin.get("/callbacks")
-    assert "Waits for approval" not in [item.text for item in hooked.admin.page.all("h2")]
+    assert "Pending approval" not in [item.text for item in hooked.admin.page.all("h2")]
 
 
 def test_detail_shows_challenge_result_and_effect_of_approval(hooked: CallbackSetup) -> None:
     callback_id = registered(hooked.agent, projects=["main"], max_in_flight=20)
     text = hooked.page(callback_id)
     assert progress_steps(hooked.admin) == [
-        ("registered", "done"),
-        ("challenge passed", "done"),
-        ("waits for approval", "now"),
-        ("active", "todo"),
-        ("removed", "todo"),
+        ("Registered", "done"),
+        ("Challenge passed", "done"),
+        ("Pending approval", "now"),
+        ("Delivery", "todo"),
     ]
     for expected in (
-        "every answer of its name is public unicast; the vetted one was dialled, IPv4",
-        "names hooks.example.com, alt.example.com",
+        "Resolves to public IP addresses only (connected over IPv4)",
+        "Issued for hooks.example.com, alt.example.com",
         "1 May 2031",
-        "payload included",
-        "up to 20 in flight",
+        "including their payloads",
+        "up to 20 events at a time",
     ):
         assert expected in text.replace("\N{NO-BREAK SPACE}", " "), expected
     assert "8.8.8.8" not in hooked.admin.answer.text
     assert not re.search(r"\b\d{1,3}(\.\d{1,3}){3}\b", hooked.admin.page.one("main").text)
-    assert hooked.admin.page.buttons().count("Approve for deliver") == 1
+    assert hooked.admin.page.buttons().count("Approve webhook") == 1
     hooked.admin.get("/callbacks")
     assert not {"pending_approval", "challenge_failed"} & set(hooked.admin.page.text.split())
 
@@ -135,7 +134,7 @@ def test_decision_without_valid_reason_returns_422(hooked: CallbackSetup, why: s
     callback_id = registered(hooked.agent)
     response = hooked.does(callback_id, "approve", why=why)
     assert response.status_code == 422
-    assert "Say why" in hooked.admin.page.text
+    assert "Enter a reason" in hooked.admin.page.text
     assert hooked.row(callback_id).status == "pending_approval"
 
 
@@ -153,7 +152,7 @@ def test_conflicting_decision_returns_409_with_explanation(hooked: CallbackSetup
     call_out_to(hooked.world, error="it is not there")
     response = hooked.does(first, "resume")
     assert response.status_code == 409
-    assert "It did not pass: no connection" in hooked.admin.page.text
+    assert "The challenge failed. The connection failed" in hooked.admin.page.text
     assert hooked.row(first).status == "suspended"
 
 
@@ -162,10 +161,10 @@ def test_challenge_is_resent_outside_a_transaction(hooked: CallbackSetup) -> Non
     refused = register(hooked.agent)
     callback_id = refused.json["callback_id"]
     text = hooked.page(callback_id)
-    assert "unreachable: no connection" in text
-    assert progress_steps(hooked.admin)[1] == ("challenge failed", "exit")
+    assert "Failed. The connection failed" in text
+    assert progress_steps(hooked.admin)[1] == ("Challenge failed", "exit")
     assert hooked.does(callback_id, "challenge").status_code == 409
-    assert "It did not pass" in hooked.admin.page.text
+    assert "The challenge failed." in hooked.admin.page.text
     hooked.outside.receiver.failing = None
     answering = hooked.outside.receiver.answering
 
@@ -193,7 +192,7 @@ def test_challenges_are_rate_limited_per_host(hooked: CallbackSetup) -> None:
     callback_id = registered(hooked.agent)
     answers = [hooked.does(callback_id, "challenge").status_code for _ in range(10)]
     assert answers == [303] * 9 + [409]
-    assert "Nothing was sent." in hooked.admin.page.text
+    assert "No challenge was sent." in hooked.admin.page.text
 
 
 def test_rotated_secret_is_shown_once_and_old_one_stays_valid(hooked: CallbackSetup) -> None:
@@ -216,7 +215,7 @@ def test_rotated_secret_is_shown_once_and_old_one_stays_valid(hooked: CallbackSe
 def test_attempts_show_their_outcome_and_are_paginated(hooked: CallbackSetup) -> None:
     callback_id = registered(hooked.agent)
     hooked.does(callback_id, "approve")
-    assert "nothing has been due for it yet" in hooked.page(callback_id)
+    assert "No deliveries yet." in hooked.page(callback_id)
     raw = hooked.row(callback_id).callback_id
 
     def tried(session: Any) -> None:
@@ -247,7 +246,7 @@ def test_attempts_show_their_outcome_and_are_paginated(hooked: CallbackSetup) ->
             break
         assert hooked.admin.get(more[0].attributes["href"]).status_code == 200
     assert seen == [219 - number for number in range(20)]
-    assert "refused: an attempt of the event" in hooked.admin.page.text
+    assert "Event rejected" in hooked.admin.page.text
     assert hooked.admin.get(f"/callbacks/{callback_id}?page=forged").status_code == 404
 
 
@@ -256,9 +255,9 @@ def test_decisions_require_recent_authentication(hooked: CallbackSetup) -> None:
     token = hooked.admin.token()
     hooked.world.pass_time(601)
     hooked.page(callback_id)
-    assert "Approve for deliver" not in hooked.admin.page.buttons()
+    assert "Approve webhook" not in hooked.admin.page.buttons()
     again = f"/sign-in/again?next=/callbacks/{callback_id}"
-    assert hooked.admin.page.one("a", href=again).text == "Sign in again to decide"
+    assert hooked.admin.page.one("a", href=again).text == "Confirm your identity"
     for step in STEPS:
         response = hooked.admin.post(
             f"/callbacks/{callback_id}/{step}", {"csrf": token, "why": "agreed"}
@@ -271,7 +270,7 @@ def test_wu_038_operator_can_view_but_not_change_callbacks(hooked: CallbackSetup
     callback_id = registered(hooked.agent)
     other = signed_in(hooked.world, email="o@example.com")
     other.get(f"/callbacks/{callback_id}")
-    assert "You may look at this, a tenant admin may change it." in other.page.text
+    assert "Only a tenant admin can manage this webhook." in other.page.text
     assert not [f for f in other.page.all("form") if callback_id in f.attributes.get("action", "")]
     form = {"csrf": other.token(), "why": "agreed"}
     for step in STEPS:
@@ -290,7 +289,7 @@ def test_wu_039_callbacks_of_other_tenants_return_404(hooked: CallbackSetup) -> 
         for step in STEPS:
             assert rival.post(f"/callbacks/{callback_id}/{step}", form).status_code == 404, step
     rival.get("/callbacks")
-    assert "No callbacks yet" in rival.page.text
+    assert "No webhooks yet" in rival.page.text
     assert len(hooked.outside.receiver.requests) == sent
     secrets = select(callback_secret.c.secret_id)
     found = hooked.world.house.database.run(lambda s: s.connection().execute(secrets).all())

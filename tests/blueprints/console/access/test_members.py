@@ -47,7 +47,7 @@ def test_invitation_link_is_shown_once_and_signs_member_in(world: World, admin: 
     assert emails == ["boss@example.com", "new@example.com"]
     path = next(a.attributes["href"] for a in admin.page.all("a") if a.text == "new@example.com")
     admin.get(path)
-    assert "This member has not come in yet." in admin.page.text
+    assert "This member has not signed in yet." in admin.page.text
     admin.send(f"{path}/invitation")
     second = admin.page.one("p", id="link").text
     assert first.rpartition("/")[2] not in admin.answer.text
@@ -87,7 +87,7 @@ def test_member_can_be_disabled_and_enabled(world: World, admin: Browser) -> Non
     his = signed_in(world, staff)
     path = f"/members/{staff.public_id}"
     admin.get(path)
-    assert "1 session ends at once" in admin.page.text
+    assert "1 active session will end immediately" in admin.page.text
     admin.send(f"{path}/disable")
     assert actions(world)[-1] == ("operator.disable", "done")
     assert his.get("/account").status_code == 303
@@ -133,7 +133,7 @@ def test_admin_can_end_one_or_all_sessions_of_a_member(world: World, admin: Brow
     assert alive() == 0
     assert actions(world)[-3:] == [("session.revoke", "done")] * 3
     admin.get(path)
-    assert "No session is open." in admin.page.text
+    assert "No active sessions." in admin.page.text
 
 
 def test_wu_039_members_of_other_tenants_return_404(world: World, admin: Browser) -> None:

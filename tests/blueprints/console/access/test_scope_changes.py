@@ -43,17 +43,17 @@ def test_applied_changes_take_effect_and_are_audited(desk: ScopeSetup, bob: Call
     desk.admin.get("/scopes/history")
     newest = desk.admin.page.one("ol", **{"class": "panel decisions"}).all("li")[0].text
     for expected in (
-        "laptop by ops@example.com",
-        "withdrawn in main: claim",
-        "given in other: read",
+        "laptop · changed by ops@example.com",
+        "Removed in main: claim",
+        "Added in other: read",
         "drafting moves",
     ):
         assert expected in newest, expected
     actual = [
         item.text for item in desk.admin.page.one("ol", **{"class": "panel decisions"}).all("p")
     ]
-    assert "given in main: read, claim, publish" in actual  # The initial grants.
-    assert "given: tenant:agents:read" in actual  # A service's grant.
+    assert "Added in main: read, claim, publish" in actual  # The initial grants.
+    assert "Added: tenant:agents:read" in actual  # A service's grant.
     assert desk.admin.page.all("a", href=f"/services/{desk.boss.id}")
 
 
@@ -66,7 +66,7 @@ def test_stale_changes_return_409_and_apply_nothing(desk: ScopeSetup) -> None:
         APPLY, desk.change("-", "agent:main:claim"), desk.change("+", "agent:other:read")
     )
     assert response.status_code == 409
-    assert "What is granted has changed since" in desk.admin.page.text
+    assert "Someone else changed these scopes" in desk.admin.page.text
     left = [item.attributes["value"] for item in desk.admin.page.all("input", name="change")]
     assert left == [desk.change("+", "agent:other:read")]
     assert desk.held() == ["agent:main:read"]
@@ -76,7 +76,7 @@ def test_stale_changes_return_409_and_apply_nothing(desk: ScopeSetup) -> None:
 def test_changes_without_valid_reason_return_422(desk: ScopeSetup, why: str) -> None:
     response = desk.sends(APPLY, desk.change("-", "agent:main:claim"), why=why)
     assert response.status_code == 422
-    assert "Say why" in desk.admin.page.text
+    assert "Enter a reason" in desk.admin.page.text
     assert "agent:main:claim" in desk.held()
 
 
@@ -91,7 +91,7 @@ def test_invalid_and_duplicate_changes_are_ignored(desk: ScopeSetup) -> None:
         desk.change("+", "agent:main:everything"),
     ):
         desk.sends(PREVIEW, nonsense)
-        assert desk.admin.heading == "Nothing would change", nonsense
+        assert desk.admin.heading == "No changes", nonsense
         assert desk.sends(APPLY, nonsense).status_code == 422, nonsense
     many = [f"+{desk.agent.id}.agent:main:read"] * 5
     desk.sends(PREVIEW, *many)
@@ -121,7 +121,7 @@ def test_wu_038_operator_can_view_but_not_change_scopes(desk: ScopeSetup) -> Non
     assert "read, claim, publish" in other.page.text
     assert not other.page.all("a", **{"class": "cell"})
     other.get(f"/scopes/{desk.agent.id}")
-    assert "You may look at this, a tenant admin may change it." in other.page.text
+    assert "Only a tenant admin can change scopes." in other.page.text
     assert not other.page.all("input", name="grant")
     form = {"csrf": other.token(), "change": desk.change("-", "agent:main:claim"), "why": "x"}
     for path in (PREVIEW, APPLY):
@@ -148,6 +148,6 @@ def test_wu_039_agents_of_other_tenants_return_404(desk: ScopeSetup) -> None:
     assert "laptop" not in rival.page.text
     rival.get(f"/scopes/history?agent={desk.agent.id}")
     assert "laptop" not in rival.page.text
-    assert "No scope was given yet" in rival.page.text
+    assert "No scope changes yet" in rival.page.text
     assert actions(desk.world) == before
     assert "agent:main:claim" in desk.held()

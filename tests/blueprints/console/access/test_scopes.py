@@ -34,9 +34,13 @@ def test_matrix_shows_direct_and_wildcard_grants(desk: ScopeSetup) -> None:
     check_markup(desk.admin.page)
     check_style_size(desk.admin.page)
     heads = [item.text for item in desk.admin.page.one("thead").all("th")]
-    assert heads == ["Agent", "* all", "main", "other"]
-    assert cells(desk.admin, "laptop") == ["none", "read, claim, publish", "none"]
-    assert cells(desk.admin, "keeper") == ["read", "claim, read through *", "read through *"]
+    assert heads == ["Agent", "All (*)", "main", "other"]
+    assert cells(desk.admin, "laptop") == ["no scopes", "read, claim, publish", "no scopes"]
+    assert cells(desk.admin, "keeper") == [
+        "read",
+        "claim, read inherited from *",
+        "read inherited from *",
+    ]
     kinds = [
         i.attributes.get("class")
         for i in desk.admin.page.all("a", **{"class": "cell", "data-project": "main"})[0].all("i")
@@ -61,7 +65,7 @@ def test_agents_are_paginated_and_filtered(desk: ScopeSetup) -> None:
     assert names("/scopes?project=other&verb=claim") == ["star"]
     assert names("/scopes?name=lap") == ["laptop"]
     assert names("/scopes?name=zed") == []
-    assert "No agent whose name begins with zed" in desk.admin.page.text
+    assert "No agents match these filters" in desk.admin.page.text
     assert desk.admin.get("/scopes?page=forged").status_code == 404
 
 
@@ -105,11 +109,12 @@ def test_preview_shows_impact_and_changes_nothing(desk: ScopeSetup, bob: Caller)
     text = desk.admin.page.text.replace("\N{NO-BREAK SPACE}", " ")
     assert desk.admin.heading == "2 changes, not applied yet"
     for expected in (
-        "1 lease in flight will fail.",
-        f"laptop-a holds {held['sequence_number']} for",
-        "2 pending events in main stay readable; nobody else can claim them.",
-        "It can no longer claim or settle its mail in main.",
-        "It may send to the 0 other agents of other.",
+        "1 active lease will fail.",
+        f"Event #{held['sequence_number']} (laptop-a) is in progress.",
+        "2 pending events in main will stay in the inbox.",
+        "The agent will be able to read but not claim them.",
+        "The agent will no longer be able to claim or acknowledge its events in main.",
+        "The agent will be able to publish events to 0 other agents in other.",
     ):
         assert expected in text, expected
     changes = [item.attributes["value"] for item in desk.admin.page.all("input", name="change")]
@@ -140,9 +145,9 @@ def test_preview_warns_about_affected_callbacks(desk: ScopeSetup) -> None:
     call_out_to(desk.world)
     assert decided(admin, registered(hooked), "approve").status_code == 200
     desk.sends(PREVIEW, desk.change("-", "agent:main:callback", hooked.id))
-    assert "Its 1 active callback sends nothing of that any more." in desk.admin.page.text
+    assert "The agent has 1 active webhook." in desk.admin.page.text
     desk.sends(PREVIEW, desk.change("-", "agent:main:publish"))
-    assert "active callback" not in desk.admin.page.text
+    assert "active webhook" not in desk.admin.page.text
 
 
 def test_template_prefills_the_form_without_saving(desk: ScopeSetup) -> None:
@@ -158,7 +163,7 @@ def test_template_prefills_the_form_without_saving(desk: ScopeSetup) -> None:
     }
     assert "agent:other:read" not in desk.held()
     desk.admin.get("/scopes/templates")
-    assert "Works and answers" in desk.admin.page.text
+    assert "Consumer and publisher" in desk.admin.page.text
 
 
 def test_form_never_preselects_all_projects(desk: ScopeSetup) -> None:

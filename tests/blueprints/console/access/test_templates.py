@@ -38,7 +38,7 @@ def changes(browser: Browser) -> list[str]:
 def test_template_is_created_previewed_applied_and_removed(desk: ScopeSetup) -> None:
     admin, agent = desk.admin, desk.agent
     admin.get("/scopes/templates")
-    assert "No template of your own yet" in admin.page.text
+    assert "No custom templates yet" in admin.page.text
     path = create_template(admin, "Writer", main="read", other="read publish")
     entry = audit_entries(desk.world)[-1]
     assert (entry.action, entry.target) == ("scope_template.create", path.rpartition("/")[2])
@@ -57,10 +57,13 @@ def test_template_is_created_previewed_applied_and_removed(desk: ScopeSetup) -> 
         f"+{agent.id}.agent:other:read",
         f"-{agent.id}.agent:main:claim",
     ]
-    assert "It can no longer claim or settle its mail in main." in admin.page.text
+    assert (
+        "The agent will no longer be able to claim or acknowledge its events in main."
+        in admin.page.text
+    )
     assert desk.held() == ["agent:main:claim", "agent:main:read"]
     form = {**admin.page.form("/scopes/apply"), "change": changes(admin)}
-    assert form["why"] == "template Writer"
+    assert form["why"] == "Apply template Writer"
     admin.post("/scopes/apply", form)  # type: ignore[arg-type]  # repeated field
     assert admin.answer.headers["Location"] == "/scopes?applied=3"
     assert desk.held() == ["agent:main:read", "agent:other:publish", "agent:other:read"]
@@ -76,7 +79,7 @@ def test_template_copied_from_agent_replaces_other_grants(desk: ScopeSetup) -> N
     other = desk.world.agent("acme", "desktop", verbs("other", "read"))
     admin = desk.admin
     admin.get(f"/scopes/{desk.agent.id}")
-    (link,) = [a for a in admin.page.all("a") if a.text == "Keep as a template…"]
+    (link,) = [a for a in admin.page.all("a") if a.text == "Save as template…"]
     admin.get(link.attributes["href"])
     check_markup(admin.page)
     check_style_size(admin.page)
@@ -126,7 +129,7 @@ def test_invalid_template_returns_422_and_is_not_saved(desk: ScopeSetup) -> None
     admin.get(NEW)
     admin.send(NEW, **{"name": "x", "pattern-0": "main", "verb-0": "fly"})
     assert admin.answer.status_code == 422
-    assert "no such verb" in admin.page.one("div", role="alert").text
+    assert "must be one of read, claim" in admin.page.one("div", role="alert").text
     path = create_template(admin, "Other", other="read")
     for agents in ("", "nobody", "\n".join(f"a{n}" for n in range(21))):
         admin.get(path)

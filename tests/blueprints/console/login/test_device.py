@@ -49,20 +49,23 @@ def test_device_is_reviewed_approved_and_logs_in(
         world, dock.id, requested_scope=requested, host="dock", user_agent="restante-agent/1.4"
     )
     submit_code(browser, waiting.user_code.lower().replace("-", " "))
-    assert (browser.answer.status_code, browser.heading) == (200, "Approve dock-tablet?")
+    assert (browser.answer.status_code, browser.heading) == (
+        200,
+        "Approve this device for dock-tablet?",
+    )
     shown = browser.page.text
     for expected in (
         waiting.user_code,
         dock.id,
         "acme",
-        "host dock",
+        "Host: dock",
         "restante-agent/1.4",
         "192.0.2.1",
     ):
         assert expected in shown
-    assert "Unchecked" in shown
-    assert "not the address you come from (192.0.2.9)" in shown
-    assert "It asks for 2 of its 4 scopes" in shown
+    assert "Reported by the device (unverified)" in shown
+    assert "Different from your IP address (192.0.2.9)" in shown
+    assert "The device requests 2 of the agent\N{RIGHT SINGLE QUOTATION MARK}s 4 scopes" in shown
     assert [item.text for item in browser.page.all("ul")[0].all("code")] == [
         "agent:main:read",
         "agent:main:claim",
@@ -73,7 +76,7 @@ def test_device_is_reviewed_approved_and_logs_in(
     browser.send("/device/approve", same="yes")
     assert (browser.answer.status_code, browser.heading) == (
         200,
-        "dock-tablet may log in on this device",
+        "Device approved for dock-tablet",
     )
     world.pass_time(6)
     found = poll_device(world, waiting, dock.id)
@@ -99,8 +102,8 @@ def test_jo_081_link_prefills_the_code_without_approving(
     assert audit_entries(world) == before
     assert poll_device(world, waiting, dock.id) is DevicePollError.PENDING
     browser.send("/device")
-    assert "It came with the link" not in browser.answer.text
-    assert browser.heading == "Approve dock-tablet?"
+    assert "This code came from the link" not in browser.answer.text
+    assert browser.heading == "Approve this device for dock-tablet?"
 
 
 def test_approval_requires_confirming_the_code(
@@ -111,7 +114,7 @@ def test_approval_requires_confirming_the_code(
     assert "required" in browser.page.one("input", name="same").attributes
     browser.send("/device/approve")
     assert browser.answer.status_code == 422
-    assert browser.page.one("p", role="alert").text.startswith("Nothing was approved")
+    assert browser.page.one("p", role="alert").text.startswith("To approve the device, confirm")
     assert poll_device(world, waiting, dock.id) is DevicePollError.PENDING
     browser.send("/device/approve", same="yes")
     assert browser.answer.status_code == 200
@@ -121,7 +124,7 @@ def test_denied_device_gets_access_denied(world: World, browser: Browser, dock: 
     waiting = device(world, dock.id)
     submit_code(browser, waiting.user_code)
     browser.send("/device/refuse")
-    assert (browser.answer.status_code, browser.heading) == (200, "The device is refused")
+    assert (browser.answer.status_code, browser.heading) == (200, "Request denied")
     assert poll_device(world, waiting, dock.id) is DevicePollError.DENIED
     assert actions(world)[-1] == ("device.deny", "done")
 
@@ -133,7 +136,7 @@ def test_repeated_submit_keeps_the_first_decision(
     waiting = device(world, dock.id)
     submit_code(browser, waiting.user_code)
     form = browser.page.form("/device/approve") | {"same": "yes"}
-    heading = "dock-tablet may log in on this device"
+    heading = "Device approved for dock-tablet"
     for path in ("/device/approve", "/device/approve", "/device/refuse", "/device"):
         browser.post(path, form)
         assert (browser.answer.status_code, browser.heading) == (200, heading), path
@@ -141,7 +144,7 @@ def test_repeated_submit_keeps_the_first_decision(
     assert ("device.deny", "done") not in actions(world)
     colleague = signed_in(world, email="b@example.com", role=Role.TENANT_ADMIN)
     submit_code(colleague, waiting.user_code)
-    assert colleague.heading == "No device waits with this code"
+    assert colleague.heading == "Code not found"
 
 
 def test_jo_082_all_invalid_codes_get_the_same_page(
@@ -163,7 +166,7 @@ def test_jo_082_all_invalid_codes_get_the_same_page(
     submit_code(browser, over.user_code)
     pages.append(normalize_page(browser, over.user_code))
     assert set(pages) == {pages[0]}
-    assert "No device waits with this code" in pages[0]
+    assert "Code not found" in pages[0]
     assert actions(world).count(("device.refuse", "refused")) == 6
     assert not [e for e in audit_entries(world) if foreign.user_code in repr(e)]
 
@@ -209,18 +212,18 @@ def test_request_for_ungranted_scopes_can_only_be_denied(
     waiting = device(world, dock.id, requested_scope=asked)
     submit_code(browser, waiting.user_code)
     assert why in browser.page.text
-    assert browser.page.buttons() == ["Sign out", "Refuse"]
+    assert browser.page.buttons() == ["Sign out", "Deny request"]
     form = browser.page.form("/device/refuse") | {"same": "yes"}
     browser.post("/device/approve", form)
     assert browser.answer.status_code == 409
     assert poll_device(world, waiting, dock.id) is DevicePollError.PENDING
     browser.post("/device/refuse", form)
-    assert browser.heading == "The device is refused"
+    assert browser.heading == "Request denied"
 
 
 def test_other_logins_of_the_agent_are_counted(world: World, dock: Caller) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
-    for expected in ("Other logins none", "Other logins 1, last seen"):
+    for expected in ("Other logins None", "Other logins 1 login, last active"):
         waiting = device(world, dock.id)
         submit_code(browser, waiting.user_code)
         assert expected in browser.page.text

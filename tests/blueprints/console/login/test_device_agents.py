@@ -19,7 +19,7 @@ def test_admin_picks_the_agent_when_device_names_none(
     rival = world.agent("rival", "worker-of-a-rival", verbs("main"))
     waiting = device(world, ANY_AGENT)
     submit_code(browser, waiting.user_code)
-    assert (browser.answer.status_code, browser.heading) == (200, "Which agent is it?")
+    assert (browser.answer.status_code, browser.heading) == (200, "Select an agent")
     assert rival.id not in browser.answer.text
     listed = browser.page.all("button", name="agent")
     assert (len(listed), listed[0].text.split()[0]) == (12, "dock-tablet")
@@ -33,8 +33,11 @@ def test_admin_picks_the_agent_when_device_names_none(
         browser.send("/device", named=named)
         assert browser.page.all("button", name="agent") == []
     browser.send("/device", agent=dock.id)
-    assert browser.heading == "Approve dock-tablet?"
-    assert "It names no scopes, and gets 2 of its 4 scopes" in browser.page.text
+    assert browser.heading == "Approve this device for dock-tablet?"
+    assert (
+        "The device will get 2 of the agent\N{RIGHT SINGLE QUOTATION MARK}s 4 scopes"
+        in browser.page.text
+    )
     browser.send("/device/approve", same="yes")
     world.pass_time(1)
     found = poll_device(world, waiting)
@@ -53,9 +56,11 @@ def test_foreign_or_unknown_agent_cannot_be_picked(world: World, browser: Browse
         form = browser.page.form("/device/refuse") | {"same": "yes", "agent": agent}
         browser.post("/device/approve", form)
         assert browser.answer.status_code == 422
-    assert set(answers) == {(422, "There is no such agent, or it is not active any more.")}
+    assert set(answers) == {
+        (422, "That agent does not exist or is no longer active. Select another agent.")
+    }
     browser.post("/device/approve", browser.page.form("/device/refuse") | {"same": "yes"})
-    assert (browser.answer.status_code, browser.heading) == (409, "There is no agent yet")
+    assert (browser.answer.status_code, browser.heading) == (409, "No agents yet")
     assert poll_device(world, waiting) is DevicePollError.PENDING
     assert ("device.approve", "done") not in actions(world)
 
@@ -66,7 +71,7 @@ def test_agent_other_than_the_requested_one_is_rejected(
     other = world.agent("acme", "other", verbs("main"))
     waiting = device(world, dock.id)
     submit_code(browser, waiting.user_code, agent=other.id)
-    assert browser.heading == "Approve dock-tablet?"
+    assert browser.heading == "Approve this device for dock-tablet?"
     browser.send("/device/approve", same="yes", agent=other.id)
     assert browser.answer.status_code == 409
     assert poll_device(world, waiting, dock.id) is DevicePollError.PENDING

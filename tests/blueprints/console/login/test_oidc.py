@@ -92,13 +92,13 @@ def test_bound_operator_is_identified_by_subject_not_email(
 @pytest.mark.parametrize(
     ("claims", "words"),
     [
-        ({"email": "nobody@example.com"}, "invite exactly this address"),
+        ({"email": "nobody@example.com"}, "invite this email address"),
         ({"email_verified": False}, "not verified"),
         ({"email_verified": None}, "not verified"),
         ({"email_verified": "true"}, "not verified"),
         ({"email_verified": 1}, "not verified"),
-        ({"email": None}, "names no address"),
-        ({"email": ["ops@example.com"]}, "names no address"),
+        ({"email": None}, "did not send an email address"),
+        ({"email": ["ops@example.com"]}, "did not send an email address"),
         ({"email": "<script>alert(1)</script>@example.com"}, "&lt;script&gt;"),
     ],
 )
@@ -189,8 +189,8 @@ def test_tenant_chooser_mentions_only_one_membership(visitor: Visitor, world: Wo
     invited(world)
     visitor.sign_in("/account")
     shown = " ".join(visitor.get("/sign-in/which").text.split())
-    assert "more than one place" not in shown
-    assert "only, by this sign-in" in shown
+    assert "more than one tenant" not in shown
+    assert "gives you access only to" in shown
 
 
 @pytest.mark.parametrize("status", [400, 401, 403])

@@ -34,7 +34,7 @@ def test_state_must_be_known_and_is_single_use(visitor: Visitor) -> None:
     assert visitor.come_back({**params, "state": "x" * 10_000}).status_code == 400
     assert visitor.come_back(params).status_code == 303
     again = visitor.come_back(params)
-    assert (again.status_code, "over" in again.text) == (400, True)
+    assert (again.status_code, "no longer valid" in again.text) == (400, True)
 
 
 def test_state_expires_after_ten_minutes(visitor: Visitor, world: World) -> None:
@@ -92,7 +92,7 @@ def test_iss_is_required_when_provider_advertises_it(
 def test_provider_error_is_shown_and_audited(visitor: Visitor, world: World) -> None:
     params = visitor.provider.approve(visitor.leave())
     refused = visitor.come_back({"state": params["state"], "error": "access_denied"})
-    assert (refused.status_code, "did not let you in" in refused.text) == (403, True)
+    assert (refused.status_code, "denied the sign-in" in refused.text) == (403, True)
     assert "access_denied" in last_reason(world)
 
 

@@ -26,7 +26,7 @@ def assert_unavailable(visitor: Visitor) -> None:
     visitor.get("/sign-in")
     response = visitor.post("/sign-in/oidc")
     assert (response.status_code, response.headers["Retry-After"]) == (502, "10"), response.text
-    assert "cannot be asked" in response.text
+    assert "provider is unavailable" in response.text
     assert "127.0.0.1:" not in response.text.replace(visitor.provider.issuer.partition("//")[2], "")
 
 

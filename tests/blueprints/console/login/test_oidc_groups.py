@@ -75,7 +75,7 @@ def test_group_changes_apply_at_next_sign_in(
     assert not visitor.is_in(), "a session of the old role ends"
     out = Visitor(world, provider)
     refused = out.sign_in(groups=[])
-    assert (refused.status_code, "in no group" in refused.text) == (403, True)
+    assert (refused.status_code, "not in a group" in refused.text) == (403, True)
     assert not changed.is_in(), "leaving all groups ends the sessions"
     tenant_id = world.tenants["acme"]
     newest = world.house.database.run(lambda s: list_entries(s, tenant_id, limit=1)).entries[0]

@@ -86,7 +86,7 @@ def test_invalid_claims_are_rejected(
 ) -> None:
     refused = visitor.sign_in(**claims)
     assert refused.status_code == 400
-    assert "does not hold" in refused.text
+    assert "response is invalid" in refused.text
     assert not visitor.is_in()
     assert last_reason(world).startswith("the identity provider's response is invalid: ")
 

@@ -111,7 +111,7 @@ def test_wu_015_one_or_all_other_sessions_can_be_ended(world: World) -> None:
     here.get("/account")
     rows = here.page.one("tbody").all("tr")
     assert len(rows) == 4
-    assert ["this browser" in row.text for row in rows] == [True, False, False, False]
+    assert ["This browser" in row.text for row in rows] == [True, False, False, False]
     ends = [form.attributes["action"] for form in here.page.one("tbody").all("form")]
     assert all(session.public_id in " ".join(ends) for session in listed[:3])
     assert here.send(ends[0]).headers["Location"] == "/account"
@@ -125,7 +125,7 @@ def test_wu_015_one_or_all_other_sessions_can_be_ended(world: World) -> None:
     assert stranger.post(ends[1], own).status_code == 404, "another operator's session"
     assert stranger.post("/account/sessions/ses_nonsense/revoke", own).status_code == 404
     here.get("/account")
-    assert "End the 2 others" in here.page.buttons()
+    assert "End 2 other sessions" in here.page.buttons()
     here.send("/account/sessions/revoke-others")
     assert [is_cookie_valid(here, str(b.cookie())) for b in (here, there, elsewhere)] == [
         True,

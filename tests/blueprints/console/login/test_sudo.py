@@ -61,7 +61,7 @@ def test_reauthentication_is_required_after_ten_minutes(
     assert end_others(visitor, world) == "/account"
     visitor.pass_time(601)
     assert end_others(visitor, world).startswith(KEPT)
-    assert "End the other one" in visitor.get("/account").text, "nothing was done"
+    assert "End 1 other session" in visitor.get("/account").text, "nothing was done"
 
 
 def test_oidc_reauthentication_rotates_the_cookie(
@@ -120,7 +120,7 @@ def test_reauthentication_fails_if_the_session_ended(
     params = visitor.provider.approve(visitor.onward(visitor.post("/sign-in/again/oidc")))
     visitor.get("/account")
     visitor.post("/sign-out")
-    assert "session is over" in visitor.come_back(params).text
+    assert "session has expired" in visitor.come_back(params).text
     assert not visitor.is_in()
 
 
@@ -144,7 +144,7 @@ def test_reauthentication_by_own_fresh_link(visitor: Visitor, world: World, who:
     for wrong in ("", "nonsense", foreign):
         visitor.get(AGAIN)
         refused = visitor.post("/sign-in/again", link=wrong, next="/account")
-        assert (refused.status_code, "no fresh link" in refused.text) == (403, True)
+        assert (refused.status_code, "That link is invalid" in refused.text) == (403, True)
         assert foreign not in refused.text
     assert isinstance(world.house.database.run(lambda s: consume_link(s, foreign)), Operator)
     visitor.get(AGAIN)

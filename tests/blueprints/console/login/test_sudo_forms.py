@@ -60,11 +60,11 @@ def test_form_is_restored_after_reauthentication(
     assert location.startswith("/sign-in/again?next=/sign-in/again/kept/")
     assert "example" not in location
     reauthenticate(late, who)
-    assert late.heading == "Go on where you were"
+    assert late.heading == "Review and submit"
     assert "invite" not in str(actions(world)[-1]), "the action has not run yet"
     form = late.page.form(INVITE)
     assert (form["email"], form["role"]) == ("new@example.com", "tenant_admin")
-    assert "Invite the member" in late.page.buttons()
+    assert "Invite member" in late.page.buttons()
     late.send(INVITE, email="newer@example.com")  # The restored form is editable.
     assert "newer@example.com" in late.page.text
     assert ("operator.invite", "done") in actions(world)
@@ -78,11 +78,11 @@ def test_restored_form_keeps_reason_and_offers_cancel(
     form = {"csrf": late.token(), "why": "agreed & <checked>"}
     late.post(path, form, headers={"Referer": f"{base}/members"})
     late.follow()
-    assert "What you typed is kept for half an hour" in late.page.text
+    assert "Your form is saved for 30 minutes" in late.page.text
     late.post(path, form, headers={"Referer": f"{base}/members"})
     reauthenticate(late, who)
     assert late.page.form(path)["why"] == "agreed & <checked>"
-    assert late.page.one("a", href="/members").text == "Leave it, change nothing"
+    assert late.page.one("a", href="/members").text == "Cancel"
 
 
 def test_restored_scope_changes_are_previewed_again(

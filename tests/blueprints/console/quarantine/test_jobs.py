@@ -76,17 +76,17 @@ def test_last_admin_is_not_offered_disable_or_role_change(world: World) -> None:
         if a.attributes["href"].startswith("/members/opr_")
     ]
     admin.get(path)
-    assert not {"Disable this member", "Change the role"} & set(admin.page.buttons())
-    assert "the only one who can sign in" in admin.page.text
+    assert not {"Disable member", "Change role"} & set(admin.page.buttons())
+    assert "the only active tenant admin" in admin.page.text
     for verb, form in (("disable", {}), ("role", {"role": "operator"})):
         response = admin.post(f"{path}/{verb}", {"csrf": admin.token(), **form})
         assert response.status_code == 409
     make_operator(world, role=Role.TENANT_ADMIN, email="asked@example.com")  # Never signed in.
     admin.get(path)
-    assert "Disable this member" not in admin.page.buttons()
+    assert "Disable member" not in admin.page.buttons()
     signed_in(world, role=Role.TENANT_ADMIN, email="second@example.com")
     admin.get(path)
-    assert {"Disable this member", "Change the role"} <= set(admin.page.buttons())
+    assert {"Disable member", "Change role"} <= set(admin.page.buttons())
 
 
 def test_operator_sees_no_scope_form(world: World, alice: Caller) -> None:

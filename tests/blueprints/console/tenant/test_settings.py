@@ -82,7 +82,7 @@ def test_service_is_created_and_its_secret_shown_once(world: World, admin: Brows
     admin.get("/services")
     assert rows(admin) == ["ci"]
     admin.get(f"/services/{service_id}")
-    assert "Publish to every agent" in admin.page.text
+    assert "Publish events to any agent" in admin.page.text
     assert caller.secret not in admin.answer.text
     # A service has at most two secrets. The old one is valid until it is revoked.
     response = admin.send(f"/services/{service_id}/credentials")
@@ -103,10 +103,10 @@ def test_a_service_is_disabled_enabled_and_removed(
 ) -> None:
     path = f"/services/{ci.id}"
     for act, action, expected in (
-        ("disable", "service.disable", "It is disabled."),
-        ("enable", "service.enable", "Disable this service"),
-        ("disable", "service.disable", "It is disabled."),
-        ("remove", "service.remove", "It is removed, for good."),
+        ("disable", "service.disable", "This service is disabled."),
+        ("enable", "service.enable", "Disable service"),
+        ("disable", "service.disable", "This service is disabled."),
+        ("remove", "service.remove", "This service was permanently removed."),
     ):
         admin.get(path)
         assert admin.send(f"{path}/{act}").headers["Location"] == path
