@@ -24,11 +24,8 @@ class RestanteError(Exception):
         super().__init__(self.detail)
 
     def __str__(self) -> str:
-        """Return the detail, followed by the first few field errors and recipients."""
-        field_errors = [
-            f"{item['pointer']}: {item['detail']}" for item in self.members.get("errors", ())
-        ]
-        items = [*field_errors, *map(str, self.members.get("recipients", ()))]
+        """Return the detail, followed by the first few field errors."""
+        items = [f"{item['pointer']}: {item['detail']}" for item in self.members.get("errors", ())]
         if not items:
             return self.detail
         listed = "; ".join(item[:MAX_ITEM_CHARACTERS] for item in items[:MAX_LISTED_ITEMS])
@@ -158,6 +155,18 @@ class CursorGone(RestanteError):
 
 class RecipientRefused(RestanteError):
     """A recipient is unknown, was removed or has no access to the project."""
+
+    def __init__(self, recipients: Sequence[str] = ()) -> None:
+        listed = ", ".join(
+            f'"{text[:MAX_ITEM_CHARACTERS]}"' for text in recipients[:MAX_LISTED_ITEMS]
+        )
+        if len(recipients) > MAX_LISTED_ITEMS:
+            listed += f" and {len(recipients) - MAX_LISTED_ITEMS} more"
+        detail = (
+            f"Cannot deliver to {listed}. A recipient must be an existing agent with the read or "
+            "claim scope for the project. An administrator can check with `restante agent list`."
+        )
+        super().__init__(detail if recipients else None, recipients=list(recipients))
 
 
 class InboxFull(RestanteError):

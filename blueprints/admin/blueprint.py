@@ -12,7 +12,7 @@ admin = DbSessionBlueprint("admin", __name__, url_prefix="/api/v1/admin")
 
 
 def any_permission(*permissions: Permission) -> Access:
-    """Return an access rule for services whose scopes give any of these permissions (docs/reference/scopes-and-roles.md)."""
+    """Return an access rule for services whose scopes give any of these permissions."""
     return any_of(
         *dict.fromkeys(
             scope for permission in permissions for scope in scopes_for_permission(permission)

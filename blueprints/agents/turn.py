@@ -5,7 +5,7 @@ If any part fails, nothing is applied, and the `TurnConflict` response lists the
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, ClassVar
 
 from pydantic import (
@@ -44,6 +44,7 @@ from blueprints.producers.schemas import (
     AddressedPublication,
     AddressedPublicationBatch,
     build_publications,
+    list_addresses,
     validate_distinct_envelopes,
 )
 from restante.coordination.memory import (
@@ -61,10 +62,10 @@ from restante.errors import (
     InboxFull,
     NotFound,
     PayloadTooLarge,
-    RecipientRefused,
     TurnConflict,
     ValidationFailed,
 )
+from restante.inbox.publishing.addresses import report_addresses_as_given, resolve_addresses
 from restante.inbox.publishing.publication import Publication
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
@@ -202,11 +203,10 @@ def _build_settlements(part: str, items: Sequence[Any] | None, failures: TurnErr
     return settlements
 
 
-def _build_publications(call: ApiRequest) -> list[Publication]:
+def _build_publications(call: ApiRequest, agent_ids: Mapping[str, bytes]) -> list[Publication]:
     """Return the publications for the request's `publish` list.
 
     Raises:
-        TurnConflict: A recipient ID is invalid.
         ValidationFailed: A message is invalid.
         PayloadTooLarge: A payload exceeds the limit.
     """
@@ -217,36 +217,16 @@ def _build_publications(call: ApiRequest) -> list[Publication]:
         return build_publications(
             AddressedPublicationBatch.model_construct(events=messages),
             app_state().settings,
+            agent_ids,
             path_agent_id=None,
             traceparent=get_event_traceparent(call.http_request),
         )
-    except RecipientRefused as error:
-        raise TurnConflict(
-            list(_recipient_failures(messages, set(error.members["recipients"])))
-        ) from None
     except ValidationFailed as error:
         raise _rewrite_error_pointers(error) from None
     except PayloadTooLarge as error:
         if "pointer" in error.members:
             error.members["pointer"] = _rewrite_pointer(error.members["pointer"])
         raise
-
-
-def _recipient_failures(
-    messages: Sequence[AddressedPublication], invalid_ids: set[str]
-) -> Iterator[tuple[str, int, RecipientRefused]]:
-    """Yield a failure for each message that names one of `invalid_ids`.
-
-    A message with extra payloads stands for several consecutive entries of the request's list.
-    """
-    start = 0
-    for message in messages:
-        invalid = invalid_ids & {*message.recipients, message.reply_to or ""}
-        end = start + 1 + len(message.payload.siblings)
-        if invalid:
-            for index in range(start, end):
-                yield "publish", index, RecipientRefused(recipients=sorted(invalid))
-        start = end
 
 
 def _rewrite_error_pointers(error: ValidationFailed) -> ValidationFailed:
@@ -370,9 +350,12 @@ def commit_turn(session: Session, call: ApiRequest) -> ApiResponse:
     publications: list[Publication] = []
 
     def create() -> dict[str, Any]:
+        addresses = list_addresses(publish, None)
+        agent_ids = resolve_addresses(session, call.principal.tenant_id, addresses)
+        publications.extend(_build_publications(call, agent_ids))
         try:
-            publications.extend(_build_publications(call))
-            return _apply_turn(session, call, publications)
+            with report_addresses_as_given(agent_ids):
+                return _apply_turn(session, call, publications)
         except TurnConflict as conflict:
             conflict.members["failures"] = [
                 {"part": part, "index": index, "problem": serialize_problem(error)}

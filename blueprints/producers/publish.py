@@ -52,6 +52,7 @@ from blueprints.producers.schemas import (
     PublishRequest,
     PublishToAgentRequest,
     build_publications,
+    list_addresses,
 )
 from restante.errors import (
     EventFinal,
@@ -64,6 +65,7 @@ from restante.errors import (
     ValidationFailed,
 )
 from restante.inbox.cancel import CANCEL_REQUESTED, cancel
+from restante.inbox.publishing.addresses import report_addresses_as_given, resolve_addresses
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.reachability import MAX_RECIPIENTS_WITH_REACHABILITY
@@ -177,6 +179,8 @@ def get_grouping_key(request: ApiRequest) -> GroupingKey | None:
     if len(recipients) > 1 or any(message.idempotency_key for message in messages):
         return None
     (inbox,) = recipients
+    if decode_id(Prefix.AGENT, inbox) is None:  # A name does not sort like its inbox row.
+        return None
     return GroupingKey(kind=RequestKind.PUBLISH, order=inbox.encode(), events=event_count)
 
 
@@ -193,16 +197,21 @@ def handle_publish(
     session: Session, request: ApiRequest, *, path_agent_id: str | None = None
 ) -> ApiResponse:
     """Publish the events in the body. `path_agent_id` is the recipient, if the path names one."""
+    body = request.body
+    addresses = list_addresses(getattr(body, "events", [body]), path_agent_id)
+    agent_ids = resolve_addresses(session, request.principal.tenant_id, addresses)
     publications = build_publications(
-        request.body,
+        body,
         app_state().settings,
+        agent_ids,
         path_agent_id=path_agent_id,
         traceparent=get_event_traceparent(request.http_request),
     )
 
     def create() -> list[dict[str, Any]]:
         try:
-            published = publish(session, request.principal, publications)
+            with report_addresses_as_given(agent_ids):
+                published = publish(session, request.principal, publications)
         except ValidationFailed as error:
             raise (
                 error if hasattr(request.body, "events") else _strip_batch_pointers(error)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import accumulate, chain
 from typing import Annotated, Any, Literal
@@ -32,8 +32,8 @@ from blueprints.api.fields import (
     coerce_whole_float,
 )
 from blueprints.api.raw_json import RawJson
-from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
-from restante.errors import PayloadTooLarge, RecipientRefused, ValidationFailed
+from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_MESSAGE, has_no_controls
+from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.storage.ids import Prefix, decode_id
 from restante_server.config import Settings
@@ -44,6 +44,8 @@ MAX_EVENTS = 1000
 MAX_TOTAL_BYTES = 32 * 1024 * 1024
 
 _NO_REPORT: frozenset[str] = frozenset()
+AgentAddress = Annotated[PrintableText, Field(max_length=MAX_NAME_LENGTH)]
+"""The name or the id of an agent."""
 ShortText = Annotated[PrintableText, Field(min_length=1, max_length=200)]
 
 
@@ -118,10 +120,10 @@ class AgentPublication(RequestModel):
     causation_id: ShortText | None = Field(
         None, description="The ID of the event or request that caused this event."
     )
-    reply_to: IdText | None = Field(
+    reply_to: AgentAddress | None = Field(
         None,
-        description="The ID of the agent that should receive replies. The server does not send "
-        "replies automatically.",
+        description="The name or ID of the agent that should receive replies. The server does "
+        "not send replies automatically.",
     )
     ordering_key: ShortText | None = Field(
         None,
@@ -197,12 +199,12 @@ class AgentPublication(RequestModel):
 class AddressedPublication(AgentPublication):
     """An event to publish to each of its recipients."""
 
-    recipients: Annotated[list[IdText], Field(min_length=1, max_length=MAX_EVENTS)] = Field(
-        description="The IDs of the agents to publish to. Each agent gets its own event."
+    recipients: Annotated[list[AgentAddress], Field(min_length=1, max_length=MAX_EVENTS)] = Field(
+        description="The names or IDs of the agents to publish to. Each agent gets its own event."
     )
 
     def named_recipients(self) -> Sequence[str]:
-        """Return the recipients' ids as they were sent."""
+        """Return the recipients' names or ids as they were sent."""
         return self.recipients
 
 
@@ -272,14 +274,15 @@ class PublishToAgentRequest(RootModel[AgentPublication | AgentPublicationBatch])
 def build_publications(
     body: AgentPublication | AgentPublicationBatch | AddressedPublicationBatch,
     settings: Settings,
+    agent_ids: Mapping[str, bytes],
     *,
     path_agent_id: str | None,
     traceparent: str | None,
 ) -> list[Publication]:
     """Convert a request body to the engine's publications.
 
-    `path_agent_id` is the recipient, if the path names one. Raises PayloadTooLarge,
-    ValidationFailed and RecipientRefused.
+    `agent_ids` resolves everything that `list_addresses` returns. `path_agent_id` is the recipient,
+    if the path names one. Raises PayloadTooLarge and ValidationFailed.
     """
     is_batch = not isinstance(body, AgentPublication)
     messages: Sequence[AgentPublication] = (
@@ -291,14 +294,17 @@ def build_publications(
     ]
     payloads = [(message.payload, *message.payload.siblings) for message in messages]
     start_indexes = list(accumulate(map(len, payloads[:-1]), initial=0))
-    pointers = [f"/events/{start}" if is_batch else "" for start in start_indexes]
     check_size(payloads, recipient_lists, settings.payload_limit_bytes, is_batch=is_batch)
-    agent_ids = _decode_agent_ids(messages, recipient_lists, pointers)
     publications: list[Publication] = []
     for message, names, group, start in zip(
         messages, recipient_lists, payloads, start_indexes, strict=True
     ):
         recipients = tuple([agent_ids[text] for text in names])
+        if len(set(recipients)) < len(recipients):
+            raise ValidationFailed.at(
+                f"/events/{start}/recipients" if is_batch else "/recipients",
+                "The list contains the same agent twice. List each recipient once.",
+            )
         publication = _build_publication(message, recipients, agent_ids, traceparent=traceparent)
         if message.type is not None and message.idempotency_key is None:
             publication.extra_payloads = tuple([raw.text for raw in group[1:]])
@@ -314,30 +320,12 @@ def build_publications(
     return publications
 
 
-def _decode_agent_ids(
-    messages: Sequence[AgentPublication],
-    recipient_lists: Sequence[Sequence[str]],
-    pointers: Sequence[str],
-) -> dict[str, bytes]:
-    """Map each recipient and `reply_to` id to its bytes. Raises RecipientRefused if malformed."""
-    agent_ids: dict[str, bytes] = {}
-    malformed: list[str] = []
-    for message, names, pointer in zip(messages, recipient_lists, pointers, strict=True):
-        if len(set(names)) < len(names):
-            raise ValidationFailed.at(
-                f"{pointer}/recipients", "names a recipient twice: name each once"
-            )
-        for text in (*names, message.reply_to):
-            if text is None or text in agent_ids:
-                continue
-            raw = decode_id(Prefix.AGENT, text)
-            if raw is None:
-                malformed.append(text)
-            else:
-                agent_ids[text] = raw
-    if malformed:
-        raise RecipientRefused(recipients=sorted(set(malformed)))
-    return agent_ids
+def list_addresses(messages: Sequence[AgentPublication], path_agent_id: str | None) -> set[str]:
+    """Return the agent names and ids that a request uses as recipients or as `reply_to`."""
+    addresses = {path_agent_id}
+    for message in messages:
+        addresses.update(message.named_recipients(), [message.reply_to])
+    return {text for text in addresses if text is not None}
 
 
 def _resolve_type(message: AgentPublication, payload: RawJson, pointer: str) -> str:
@@ -355,7 +343,7 @@ def _resolve_type(message: AgentPublication, payload: RawJson, pointer: str) -> 
 def _build_publication(
     message: AgentPublication,
     recipients: tuple[bytes, ...],
-    agent_ids: dict[str, bytes],
+    agent_ids: Mapping[str, bytes],
     *,
     traceparent: str | None,
 ) -> Publication:

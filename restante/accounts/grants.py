@@ -21,9 +21,16 @@ from restante.audit.chain import record
 from restante.audit.entries import MAX_REASON_CHARACTERS as AUDIT_REASON_CHARACTERS
 from restante.audit.entries import Action, AuditEntry
 from restante.errors import ValidationFailed
-from restante.permissions.principal import PrincipalKind
+from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
-from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope, parse_scope
+from restante.permissions.scopes import (
+    ProjectScope,
+    Scope,
+    ScopeAction,
+    TenantScope,
+    covers,
+    parse_scope,
+)
 from restante.storage import pagination
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import granted_scope, principal
@@ -86,6 +93,17 @@ def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:
         select(granted_scope.c.scope).where(granted_scope.c.principal_id == principal_id)
     )
     return frozenset(scope for text in texts.scalars() if (scope := parse_scope(text)) is not None)
+
+
+def list_publishable_projects(session: Session, client: Principal) -> list[str]:
+    """Return the sorted slugs of the projects in which a client's grants allow publishing."""
+    grants = get_grants(session, client.id)
+    return [
+        slug
+        for slug in sorted(client.projects)
+        if TenantScope.EVENTS_PUBLISH in grants
+        or any(covers(grant, ProjectScope(slug, ScopeAction.PUBLISH)) for grant in grants)
+    ]
 
 
 def read_grants(session: Session, admin: Administrator, public_id: str) -> list[str]:

@@ -1,6 +1,7 @@
 """The inbox engine: publish, claim, settle and read events, and run their timers.
 
-An application that shares the database can publish in its own transaction (see docs/how-to/publish-in-a-transaction.md):
+An application that shares the database can publish in its own transaction
+(see docs/how-to/publish-in-a-transaction.md):
 
     producer = producer_of(session, "svc_…")
     publish(session, producer, [message(["agt_…"], project="p", payload={…})])

@@ -29,17 +29,17 @@ from restante_server.config import DEFAULT_PUBLIC_URL
 
 TENANT = "demo"
 PROJECT = "demo"
+AGENT = "demo-agent"
 OPERATOR = "operator@localhost"
-FIRST_EVENT = b'{"text": "Hello. This waited for you while you were away."}'
+FIRST_EVENT = b'{"text": "This event arrived while you were offline."}'
 
 
 @dataclass(frozen=True, slots=True)
 class Demo:
-    """The demo agent's id, and the shell files with the server URL and each client's credentials."""
+    """The shell files with the server URL and each client's credentials."""
 
     agent_file: Path
     producer_file: Path
-    agent_id: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ def make_demo(database: Database, folder: Path, url: str) -> Demo | None:
         return None
     for file in files:
         _update_url(file, url)
-    return Demo(*files, agent_id=_read_env_file(files[0])["RESTANTE_CLIENT_ID"])
+    return Demo(*files)
 
 
 def create_demo_link(database: Database, url: str) -> str:
@@ -93,8 +93,8 @@ def _create_demo_tenant(session: Session) -> _DemoClients | None:
         return None
     tenant = create_tenant(session, TENANT, require_signatures=False)
     project = create_project(session, tenant.id, PROJECT)
-    grants = [f"agent:{PROJECT}:{action}" for action in ("read", "claim", "publish")]
-    agent = create_agent(session, tenant.id, name="demo-agent", grants=grants)
+    grants = [f"agent:{PROJECT}:{action}" for action in ("read", "claim", "publish", "memory")]
+    agent = create_agent(session, tenant.id, name=AGENT, grants=grants)
     scopes = [TenantScope.EVENTS_PUBLISH.value]
     producer = create_service(session, tenant.id, name="demo-producer", scopes=scopes)
     author = Principal(
@@ -149,23 +149,23 @@ def format_demo_banner(demo: Demo, url: str, agent_program: Path, *, link: str) 
     agent, producer = (
         shlex.quote(_shorten_path(file)) for file in (demo.agent_file, demo.producer_file)
     )
-    publication = f"--to {demo.agent_id} --project {PROJECT} --type greeting"
     return f"""
-Restante serves on {url}
+Restante is running at {url}
 
-  Open, to sign in as the demo tenant's operator (once, within 15 minutes):
+  Receive events as the demo agent. One is already waiting. In a second terminal, run:
+
+    (. {agent} && {program} listen --print)
+
+  Publish an event to it. In a third terminal, run:
+
+    (. {producer} && {program} publish --to {AGENT} --type greeting '{{"text": "Hello again."}}')
+
+  Sign in to the console. This link works once, within 15 minutes:
 
     {link}
 
-  A new link:   {command} operator link --email {OPERATOR}
-
-  Paste into another terminal, to receive the first event as the demo agent:
-
-    (. {agent} && {program} listen --exec 'tee /dev/stderr')
-
-  And into a third, to publish another:
-
-    (. {producer} && {program} publish {publication} '{{"text": "Hello again."}}')
+  Get a new link:  {command} operator link --email {OPERATOR}
+  Documentation:   {url}/docs
 """
 
 

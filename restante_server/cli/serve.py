@@ -97,7 +97,7 @@ def start_server(
     """
     settings = load_serve_settings(host, port)
     banner_data: dict[str, Any] = {"url": settings.public_url}
-    text = f"Restante serves on {settings.public_url}"
+    text = f"Restante is running at {settings.public_url}"
     if settings.embedded:
         make_database_file(settings.database_file)
         lock_for_serving(settings.database_file)  # The lock survives exec and fork.

@@ -176,7 +176,7 @@ def test_logs_and_spans_contain_ids_but_no_payloads_or_secrets(
     assert one.served.stop() == 0
 
     text = one.served.log.read_text()
-    serving = text.partition("Restante serves on")[2].splitlines()[1:]
+    serving = text.partition("Restante is running at")[2].splitlines()[1:]
     lines = [json.loads(line) for line in serving]
     assert [line for line in lines if line["logger"] == "gunicorn.error"]
     requests = [line for line in lines if line["verb"] == "request"]

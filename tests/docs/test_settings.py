@@ -7,7 +7,10 @@ import re
 from restante_server.config import PREFIX, Settings
 from tests.docs.pages import ROOT
 
-TEXT = "".join((ROOT / "docs" / f"{page}.md").read_text() for page in ("reference/settings", "how-to/set-up-sign-in"))
+TEXT = "".join(
+    (ROOT / "docs" / f"{page}.md").read_text()
+    for page in ("reference/settings", "how-to/set-up-sign-in")
+)
 SAID = dict(re.findall(rf"^\| `{PREFIX}([A-Z_]+)` \| ([^|]*?) ?\|", TEXT, re.MULTILINE))
 
 

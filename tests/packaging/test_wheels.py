@@ -93,7 +93,7 @@ def serving(
     server = Process(argv, log=cwd / "serve.log", env=environment(folder, cwd, extra), cwd=cwd)
     try:
         wait_until(
-            lambda: "Restante serves on" in server.tail(60) or not server.is_running(),
+            lambda: "Restante is running at" in server.tail(60) or not server.is_running(),
             "the server has started or exited",
             timeout_seconds=100,
         )

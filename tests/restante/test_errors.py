@@ -17,9 +17,7 @@ def test_error_message_lists_fields_and_recipients() -> None:
         "/priority: must be a number from -100 to 100"
     )
     refused = RecipientRefused(recipients=["agt_1", "agt_2"])
-    assert str(refused) == (
-        "A recipient is unknown, was removed or has no access to the project: agt_1; agt_2"
-    )
+    assert str(refused).startswith('Cannot deliver to "agt_1", "agt_2".')
     assert refused.detail == "A recipient is unknown, was removed or has no access to the project."
     assert (
         str(InboxFull(recipients=[]))
@@ -30,7 +28,7 @@ def test_error_message_lists_fields_and_recipients() -> None:
 
 def test_error_message_is_truncated_and_omits_other_fields() -> None:
     many = RecipientRefused(recipients=[f"agt_{n}" for n in range(9)])
-    assert str(many).endswith(": agt_0; agt_1; agt_2; agt_3; agt_4; and 4 more")
+    assert '"agt_3", "agt_4" and 4 more.' in str(many)
     long = ValidationFailed(errors=[{"pointer": "/a", "detail": "y" * 999}], payload="hush")
     assert str(long).count("y") == MAX_ITEM_CHARACTERS - len("/a: ")
     assert "hush" not in str(long)

@@ -94,7 +94,7 @@ def message(
 ) -> Publication:
     """Validate a message and return it as a `Publication` for `publish`.
 
-    The arguments and their limits are those of the HTTP API (see docs/how-to/publish-in-a-transaction.md). Ids are
+    The arguments and their limits are those of the HTTP API. Ids are
     strings such as `agt_…`, and datetimes must have a time zone. `type` defaults to
     `payload["type"]`.
 

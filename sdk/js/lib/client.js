@@ -2,7 +2,7 @@
 import { ClientCore } from "./core.js";
 import { DoorbellStream } from "./doorbell.js";
 import { isObject, omitNulls, randomId } from "./encoding.js";
-import { ConfigurationError, StaleClaim, UnexpectedAnswer } from "./errors.js";
+import { ConfigurationError, InvalidScope, StaleClaim, UnexpectedAnswer } from "./errors.js";
 import { errorFromProblem, parseBody } from "./http.js";
 import { platform } from "./platform.js";
 import { syncMemory } from "./sync.js";
@@ -143,10 +143,11 @@ export class Client {
   }
 
   async turn(parts, { projects = [], idempotencyKey } = {}) {
+    const body = parts.publish ? { ...parts, publish: await withDefaultProject(this.core, parts.publish) } : parts;
     const response = await this.core.request("POST", `${this.core.agentPath}/inbox/turn`, {
-      body: parts,
+      body,
       headers: { "idempotency-key": idempotencyKey ?? randomId() },
-      scope: turnScope(parts, projects),
+      scope: turnScope(body, projects),
       probeOn413: true,
     });
     return { ...parseBody(response), replayed: isReplayed(response) };
@@ -165,12 +166,11 @@ export class Client {
   // Publishing
 
   async publish(publications, options) {
-    const body = Array.isArray(publications) ? { events: publications } : publications;
-    return sendPublish(this.core, EVENTS_PATH, body, [publications].flat(), options);
+    return sendPublish(this.core, EVENTS_PATH, publications, options);
   }
 
   async publishTo(agentId, publication, options) {
-    return sendPublish(this.core, `${agentPath(agentId)}/events`, publication, [publication], options);
+    return sendPublish(this.core, `${agentPath(agentId)}/events`, publication, options);
   }
 
   async receipt(eventId) {
@@ -239,10 +239,39 @@ const recoverLostResponse = (reason, response) => (error) => {
   throw error;
 };
 
-async function sendPublish(core, path, body, publications, { idempotencyKey } = {}) {
+/** Return the publications, with `project` set on those that name none. */
+export const fillInProject = (publications, project) =>
+  publications.map((item) => (isObject(item) ? { ...item, project: item.project ?? project } : item));
+
+async function withDefaultProject(core, publications) {
+  if (publications.every(({ project }) => project != null)) return publications;
+  core.defaultProject ??= await fetchDefaultProject(core);
+  return fillInProject(publications, core.defaultProject);
+}
+
+/** Return the only project in which the client may publish. */
+async function fetchDefaultProject(core) {
+  const remedy = "Set `project` on the publication.";
+  const { projects } = await core.json("GET", "/api/v1/publishable-projects").catch((error) => {
+    if (!(error instanceof InvalidScope)) throw error;
+    throw new ConfigurationError(
+      `The event names no project, and an agent without the read or claim scope cannot look one up. ${remedy}`,
+    );
+  });
+  if (projects.length === 1) return projects[0];
+  const clientId = core.credentials.principalId;
+  throw new ConfigurationError(
+    projects.length
+      ? `The event names no project, and ${clientId} may publish in several: ${projects.slice(0, 10).join(", ")}. ${remedy}`
+      : `${clientId} may not publish in any project. Ask an administrator for the publish scope.`,
+  );
+}
+
+async function sendPublish(core, path, content, { idempotencyKey } = {}) {
   const key = idempotencyKey ?? randomId();
+  const publications = await withDefaultProject(core, [content].flat());
   const response = await core.request("POST", path, {
-    body,
+    body: Array.isArray(content) ? { events: publications } : publications[0],
     headers: { "idempotency-key": key },
     scope: joinScopes(publications.map(({ project }) => `agent:${project}:publish`)), // Not in the default scope.
     expects: "events",

@@ -2,7 +2,7 @@
  * Settling an event. An outcome is an Ack, Release, Reject or Turn. outcomeOfResult() and outcomeOfError() derive it
  * from what a handler returned or threw, and the Settler sends it to the server.
  */
-import { turnScope } from "./client.js";
+import { fillInProject, turnScope } from "./client.js";
 import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import { PROXY_LIMIT } from "./http.js";
@@ -301,12 +301,12 @@ function normalizeTurn(delivery, turn, log) {
   const settlement = outcomeOfResult(delivery, turn[name] ?? new Ack(), log);
   if (settlement instanceof Reject && name !== "reject") return settlement; // An invalid result cancels the whole turn.
   const { project } = delivery.event;
-  const publish = turn.publish ?? [];
+  const publish = fillInProject(turn.publish ?? [], project);
   const memory = Array.isArray(turn.memory)
     ? turn.memory
     : Object.entries(turn.memory ?? {}).map(([key, value]) => ({ project, key, value: value ?? null }));
   if (![...memory, ...publish].every((part) => typeof part?.project === "string")) {
-    throw new TypeError("Each publication and each memory write of a Turn must name its project.");
+    throw new TypeError("Each publication and memory write of a Turn must be an object, and its project a string.");
   }
   try {
     toJsonValue(turn.memory, "memory", MAX_DEPTH + 2);

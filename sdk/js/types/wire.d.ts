@@ -112,8 +112,10 @@ export interface Failure {
 }
 
 export interface Publication {
+  /** The names or IDs of agents. */
   recipients?: string[];
-  project: string;
+  /** Default: the only project in which the client may publish. In a handler's Turn, the event's project. */
+  project?: string;
   type?: string;
   payload: JsonObject;
   priority?: number;

@@ -7,6 +7,7 @@ The `raw` attribute of a response holds the JSON object as the server sent it.
 from __future__ import annotations
 
 import dataclasses
+import json
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
@@ -18,9 +19,13 @@ from typing import Any, TypeVar
 
 from restante_agent import jsontext
 from restante_agent.errors import ApiError, UnexpectedAnswer
+from restante_agent.jsontext import escape_controls
 
 T = TypeVar("T")
 Decoder = Callable[[Any], Any]
+
+
+_MAX_PAYLOAD_PREVIEW = 200
 
 
 class EventStatus(StrEnum):
@@ -74,6 +79,15 @@ class Event:
     progress: Mapping[str, Any] | None = None
     """The last progress that a renewal reported. Set in claims and in `Client.event`."""
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+    def __str__(self) -> str:
+        """Return one line for people, such as ``#2 greeting from builds: {"text": "Hello"}``."""
+        sender = f" from {self.producer.name or self.producer.kind}" if self.producer else ""
+        payload = json.dumps(self.payload, ensure_ascii=False)
+        if len(payload) > _MAX_PAYLOAD_PREVIEW:
+            payload = payload[:_MAX_PAYLOAD_PREVIEW] + "…"
+        number = "" if self.sequence_number is None else f"#{self.sequence_number} "
+        return escape_controls(f"{number}{self.type}{sender}: {payload}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -323,6 +337,10 @@ class Publication:
     """A message to publish.
 
     Attributes:
+        payload: A JSON object.
+        project: The default is the only project in which the client may publish. In a `Turn` that a
+            handler returns, the default is the project of the event.
+        recipients: The names or IDs of agents.
         type: The event type. It may be omitted if the payload has a string field ``type``.
         available_at: When the event becomes claimable. Give either this or `delay_seconds`.
         expires_at: When the event expires. Give either this or `expires_in_seconds`.
@@ -333,7 +351,7 @@ class Publication:
     """
 
     payload: Mapping[str, Any]
-    project: str
+    project: str | None = None
     recipients: Sequence[str] = ()
     type: str | None = None
     priority: int | None = None

@@ -171,11 +171,13 @@ class RecipientRefused(ValidationFailed):
 
     @property
     def recipients(self) -> tuple[str, ...]:
-        """The IDs of the rejected recipients."""
+        """The names or IDs of the rejected recipients."""
         return tuple(map(str, self._get("recipients", list) or ()))
 
     def _format_details(self) -> str:
-        return ": ".join(filter(None, (super()._format_details(), ", ".join(self.recipients))))
+        details = super()._format_details()
+        unmentioned = [name for name in self.recipients if f'"{name}"' not in details]
+        return ": ".join(filter(None, (details, ", ".join(unmentioned))))
 
 
 class IdempotencyKeyReused(ValidationFailed):

@@ -209,3 +209,8 @@ def _check_floats(value: Any, path: str) -> None:
     elif isinstance(value, dict | list | tuple):
         for key, item in value.items() if isinstance(value, dict) else enumerate(value):
             _check_floats(item, f"{path}.{key}")
+
+
+def escape_controls(text: object) -> str:
+    """Replace control characters and text direction marks with visible escape sequences."""
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in str(text))

@@ -140,6 +140,7 @@ def test_members_agree_with_json_loads(text: str) -> None:
 
 
 _AGENTS = ["agt_" + digit * 32 for digit in "12"]
+_AGENT_IDS = {text: bytes.fromhex(text.removeprefix("agt_")) for text in _AGENTS}
 _PUBLICATIONS = st.builds(
     '{{"recipients":{},"project":"main"{},"payload":{}{}}}'.format,
     st.sampled_from([json.dumps(_AGENTS[:1])] * 3 + [json.dumps(_AGENTS)]),
@@ -155,7 +156,9 @@ def expanded(body: Any) -> list[Publication]:
     """Return one publication for each message of a validated body."""
     return [
         replace(one, payload=payload, extra_payloads=())
-        for one in build_publications(body, _SETTINGS, path_agent_id=None, traceparent=None)
+        for one in build_publications(
+            body, _SETTINGS, _AGENT_IDS, path_agent_id=None, traceparent=None
+        )
         for payload in (one.payload, *one.extra_payloads)
     ]
 

@@ -154,6 +154,7 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("GET", "/api/v1/events"): ValidRequest(query=lambda ids: f"?recipient={ids.other}"),
     ("GET", "/api/v1/events/<event_id>"): NO_BODY,
     ("POST", "/api/v1/events/<event_id>/cancel"): with_body(reason="no"),
+    ("GET", "/api/v1/publishable-projects"): NO_BODY,
     ("POST", "/api/v1/rooms"): ValidRequest(
         lambda ids: {"project": "main", "name": "new", "members": [ids.other]}
     ),

@@ -217,6 +217,23 @@ def test_listen_with_a_missing_program_claims_nothing(cli: Cli) -> None:
     assert cli.json("stats")["pending"] == 1
 
 
+def test_listen_print_shows_one_escaped_line_and_acknowledges(cli: Cli) -> None:
+    event_id = cli.server.inbox.publish({"text": "Grüße\n\u202e", "more": "x" * 500})
+    process = cli.run("listen", "--print", "--until-empty")
+    line, _summary = process.stdout.splitlines()
+    assert line.startswith("#1 ")
+    assert '{"text": "Grüße\\n\\u202e", "more": "xxx' in line
+    assert line.endswith("x…")
+    assert cli.server.inbox.rows[event_id].status == "completed"
+
+
+@pytest.mark.parametrize("options", [(), ("--print", "--exec", "cat")])
+def test_listen_needs_either_exec_or_print(cli: Cli, options: tuple[str, ...]) -> None:
+    process = cli.run("listen", *options)
+    assert process.returncode == 2
+    assert "either --exec COMMAND or --print" in process.stderr
+
+
 def test_listen_uses_a_shell_for_pipes(cli: Cli, tmp_path: Path) -> None:
     inbox = cli.server.inbox
     event_id = inbox.publish({"n": 5})

@@ -55,7 +55,7 @@ class Session:
         return Process(argv, log=self.home / "client.log", env=env, cwd=self.home)
 
     def run_documented(self, program: Path, **variables: str) -> Process:
-        """Run the commands that docs/how-to/write-an-agent.md gives for `program`, exactly as they are written."""
+        """Run the commands that the guide gives for `program`, exactly as they are written."""
         (commands,) = re.findall(
             rf"```sh\n({program.name} mcp add .*?)```", GUIDE.read_text(), re.DOTALL
         )

@@ -44,12 +44,17 @@ generation_option = click.option(
 @pass_connection
 @json_option
 @click.argument("payload", type=json_object, default="-", metavar="[PAYLOAD]")
-@click.option("--to", "recipients", multiple=True, required=True, help="Agent ID. Can be repeated.")
+@click.option(
+    "--to",
+    "recipients",
+    multiple=True,
+    required=True,
+    help="Name or ID of an agent. Can be repeated.",
+)
 @env_option(
     "--project",
     envvar="RESTANTE_PROJECT",
-    required=True,
-    help="Project of the event. Every recipient needs access to it.",
+    help="Project of the event. Default: the only project in which you may publish.",
 )
 @click.option("--type", help="Event type. Default: the payload's `type` field.")
 @click.option("--priority", type=int, help="From -100 to 100. The highest is claimed first.")
@@ -60,7 +65,7 @@ generation_option = click.option(
     "--correlation-id", help="ID that groups related events. Receipts can be listed by it."
 )
 @click.option("--causation-id", help="ID of the event or request that caused this event.")
-@click.option("--reply-to", help="ID of the agent that should receive replies.")
+@click.option("--reply-to", help="Name or ID of the agent that should receive replies.")
 @click.option("--delay", "delay_seconds", type=float, help="Seconds until it can be claimed.")
 @click.option(
     "--at",

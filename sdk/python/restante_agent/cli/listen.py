@@ -30,6 +30,7 @@ from restante_agent.cli.options import (
     pass_connection,
     projects_option,
 )
+from restante_agent.cli.output import print_text
 from restante_agent.errors import ConfigurationError
 from restante_agent.jsontext import parse_result
 from restante_agent.untrusted import render_untrusted
@@ -55,7 +56,13 @@ _PR_SET_PDEATHSIG = 1  # See prctl(2).
 @click.command()
 @pass_connection
 @json_option
-@click.option("--exec", "command", required=True, help="Command to run. Shell syntax is allowed.")
+@click.option("--exec", "command", help="Command to run. Shell syntax is allowed.")
+@click.option(
+    "--print",
+    "print_events",
+    is_flag=True,
+    help="Instead of running a command, print each event on one line and acknowledge it.",
+)
 @option_with_default(
     "--concurrency",
     type=click.IntRange(1, 1000),
@@ -111,7 +118,8 @@ _PR_SET_PDEATHSIG = 1  # See prctl(2).
 def listen(
     connection: Connection,
     *,
-    command: str,
+    command: str | None,
+    print_events: bool,
     delay_seconds: float,
     timeout_seconds: float | None,
     projects: tuple[str, ...],
@@ -134,20 +142,31 @@ def listen(
 
     After SIGTERM or Ctrl-C, running commands get --drain seconds to finish. A second signal stops them.
     """
-    level = logging.WARNING if quiet else logging.INFO
+    if print_events == (command is not None):
+        raise click.UsageError("Provide either --exec COMMAND or --print.")
+    if print_events and connection.as_json:
+        raise click.UsageError("--print cannot be combined with --json.")
+    level = logging.WARNING if quiet or print_events else logging.INFO
     logging.basicConfig(stream=sys.stderr, level=level, format="%(asctime)s %(message)s")
     logging.getLogger("httpx2").setLevel(logging.WARNING)
-    argv = _parse_command(command)
-    if shutil.which(argv[0]) is None:
-        raise click.BadParameter(f"cannot find the program {argv[0]!r}", param_hint="--exec")
-    environ = os.environ if pass_credentials else remove_secrets(os.environ)
-    handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced)
+    handler: Callable[[Delivery], Action] = _print_event
+    if command is not None:
+        argv = _parse_command(command)
+        if shutil.which(argv[0]) is None:
+            raise click.BadParameter(f"cannot find the program {argv[0]!r}", param_hint="--exec")
+        environ = os.environ if pass_credentials else remove_secrets(os.environ)
+        handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced)
     options |= {"projects": projects or None, "stream": not no_stream}
     with connection.client() as client:
         agent = Agent(client, handler, state_dir=connection.state_dir, **options)
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
     summary = "  ".join(f"{name} {count}" for name, count in counts.items() if count)
     connection.print_result(counts, summary or "no events handled")
+
+
+def _print_event(delivery: Delivery) -> Action:
+    print_text(str(delivery.event))
+    return Ack()
 
 
 def remove_secrets(environ: Mapping[str, str]) -> dict[str, str]:

@@ -23,6 +23,7 @@ from restante_agent.errors import (
     StaleClaim,
     Unauthenticated,
 )
+from restante_agent.jsontext import escape_controls
 
 EXIT_CODES_HELP = (
     "Exit codes: 0 success; 2 invalid usage or configuration; 3 the server rejected the request;"
@@ -58,13 +59,8 @@ def exit_with_error(error: RestanteError, *, as_json: bool, hint: str = "") -> N
     sys.exit(get_exit_code(error))
 
 
-def escape(text: object) -> str:
-    """Replace control characters and text direction marks with visible escape sequences."""
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in str(text))
-
-
 def print_text(text: str, *, stderr: bool = False) -> None:
-    print(escape(text), file=sys.stderr if stderr else sys.stdout, flush=True)
+    print(escape_controls(text), file=sys.stderr if stderr else sys.stdout, flush=True)
 
 
 def print_json(value: Any) -> None:
@@ -77,7 +73,7 @@ def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> Non
     for column in columns:
         table.add_column(column, overflow="fold")
     for row in rows:
-        table.add_row(*(Text(escape("" if cell is None else cell)) for cell in row))
+        table.add_row(*(Text(escape_controls("" if cell is None else cell)) for cell in row))
     console = Console()
     (console if console.is_terminal else Console(width=1000)).print(table)
 

@@ -21,6 +21,7 @@ from restante_agent.api_types import (
 from restante_agent.errors import (
     ApiError,
     ConfigurationError,
+    InvalidScope,
     StaleClaim,
     UnexpectedAnswer,
     build_api_error,
@@ -33,6 +34,7 @@ from restante_agent.protocol.session import ApiSession
 T = TypeVar("T")
 
 EVENTS_PATH = "/api/v1/events"
+PROJECTS_PATH = "/api/v1/publishable-projects"
 _OPERATIONS = {Ack: "ack", Release: "release", Reject: "reject", Renew: "renew"}
 
 
@@ -44,6 +46,7 @@ class Call(Generic[T]):
         recover: Given the error of a retry, returns the result of the earlier attempt if the error
             proves that it succeeded, or None.
         next_page: Given the result so far, returns the call for the next page, or None.
+        in_project: Set if the request lacks a project. Builds the call for the default project.
 
     """
 
@@ -51,9 +54,13 @@ class Call(Generic[T]):
     parse: Callable[[Response], T]
     recover: Callable[[ApiError], T | None] | None = None
     next_page: Callable[[T], Call[T] | None] | None = None
+    in_project: Callable[[str], Call[T]] | None = None
 
     def exchange(self, session: ApiSession) -> Exchange[T]:
         """Send the request, follow its pages, and return the parsed result."""
+        if self.in_project is not None:
+            project = yield from _fetch_default_project(session)
+            return (yield from self.in_project(project).exchange(session))
         call = self
         while True:
             result = yield from call._exchange_once(session)
@@ -352,7 +359,18 @@ class Calls:
             scope=get_turn_scope(memory, publish, projects),
             probe=self._probe_request(),
         )
-        return Call(request, _parser(api_types.Turned, replayed=_is_replayed))
+
+        def in_project(project: str) -> Call[api_types.Turned]:
+            return self.turn(
+                settlements,
+                memory=memory,
+                publish=fill_in_project(publish, project),
+                projects=projects,
+                idempotency_key=idempotency_key,
+            )
+
+        parse = _parser(api_types.Turned, replayed=_is_replayed)
+        return Call(request, parse, in_project=in_project if _lacks_project(publish) else None)
 
     def memory_get(self, project: str, key: str) -> Call[api_types.MemoryEntry]:
         """Return an entry of the agent's own memory. Raises NotFound if the key does not exist."""
@@ -441,26 +459,26 @@ class Calls:
                 repeat after a crash publishes only once. The default is a random key.
 
         Raises:
+            ConfigurationError: The project is missing, and the client has no default project.
             RecipientRefused: A recipient is unknown or not in the project.
             InboxFull: A recipient's inbox is at its limit.
             IdempotencyKeyReused: The key was already used with a different message.
 
         """
-        return _publish(EVENTS_PATH, publication.as_json(), [publication], idempotency_key)
+        return _publish(EVENTS_PATH, publication, idempotency_key)
 
     def publish_many(
         self, publications: Sequence[Publication], *, idempotency_key: str | None = None
     ) -> Call[api_types.Published]:
         """Publish several messages like `publish`, in order and in one transaction."""
-        body = {"events": [publication.as_json() for publication in publications]}
-        return _publish(EVENTS_PATH, body, publications, idempotency_key)
+        return _publish(EVENTS_PATH, publications, idempotency_key)
 
     def publish_to(
         self, agent_id: str, publication: Publication, *, idempotency_key: str | None = None
     ) -> Call[api_types.Published]:
         """Publish like `publish`, to one agent. Leave `publication.recipients` empty."""
         path = self._path("events", agent_id)
-        return _publish(path, publication.as_json(), [publication], idempotency_key)
+        return _publish(path, publication, idempotency_key)
 
     def receipt(self, event_id: str) -> Call[api_types.Receipt]:
         """Return the status and result of an event that this client published. Raises NotFound."""
@@ -567,13 +585,68 @@ def get_turn_scope(
 
 
 def _publish(
-    path: str, body: Mapping[str, Any], publications: Sequence[Publication], key: str | None
+    path: str, content: Publication | Sequence[Publication], key: str | None
 ) -> Call[api_types.Published]:
     key = key or generate_key()
-    headers, scope = {"idempotency-key": key}, get_turn_scope((), publications, ())
-    request = Request(method="POST", path=path, body=body, headers=headers, scope=scope)
+    is_single = isinstance(content, Publication)
+    publications = [content] if isinstance(content, Publication) else content
+    events = [publication.as_json() for publication in publications]
+    request = Request(
+        method="POST",
+        path=path,
+        body=events[0] if is_single else {"events": events},
+        headers={"idempotency-key": key},
+        scope=get_turn_scope((), publications, ()),
+    )
     parse = _parser(api_types.Published, replayed=_is_replayed, idempotency_key=lambda _: key)
-    return Call(request, parse)
+
+    def in_project(project: str) -> Call[api_types.Published]:
+        completed = fill_in_project(publications, project)
+        return _publish(path, completed[0] if is_single else completed, key)
+
+    return Call(request, parse, in_project=in_project if _lacks_project(publications) else None)
+
+
+def fill_in_project(publications: Sequence[Publication], project: str) -> list[Publication]:
+    """Return the publications, with `project` set on those that name none."""
+    return [
+        replace(item, project=project) if item.project is None else item for item in publications
+    ]
+
+
+def _lacks_project(publications: Sequence[Publication]) -> bool:
+    return any(publication.project is None for publication in publications)
+
+
+def _fetch_default_project(session: ApiSession) -> Exchange[str]:
+    """Return the only project in which the client may publish. The server is asked only once."""
+    if session.shared.default_project is None:
+        remedy = "Name the project with project= in Python, or --project on the command line."
+        try:
+            listed = yield from Call(_get(PROJECTS_PATH), _parser(_ProjectList)).exchange(session)
+        except InvalidScope as error:
+            raise ConfigurationError(
+                "The event names no project, and an agent without the read or claim scope cannot look"
+                f" one up. {remedy}"
+            ) from error
+        client_id = session.credentials.principal_id
+        if not listed.projects:
+            raise ConfigurationError(
+                f"{client_id} may not publish in any project. Ask an administrator for the publish"
+                " scope."
+            )
+        if len(listed.projects) > 1:
+            raise ConfigurationError(
+                f"The event names no project, and {client_id} may publish in several:"
+                f" {', '.join(listed.projects[:10])}. {remedy}"
+            )
+        session.shared.default_project = listed.projects[0]
+    return session.shared.default_project
+
+
+@dataclass(frozen=True, slots=True)
+class _ProjectList:
+    projects: tuple[str, ...]
 
 
 def _get(path: str, **parameters: object) -> Request:

@@ -72,6 +72,7 @@ class SharedState:
     signing: SigningState
     tokens: dict[str | None, Token] = field(default_factory=dict)
     server_version: str | None = None
+    default_project: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

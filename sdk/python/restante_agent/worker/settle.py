@@ -41,7 +41,7 @@ from restante_agent.errors import (
     get_retry_after,
 )
 from restante_agent.jsontext import to_json_value
-from restante_agent.protocol.calls import get_turn_scope
+from restante_agent.protocol.calls import fill_in_project, get_turn_scope
 from restante_agent.protocol.messages import NO_RETRY
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
 from restante_agent.worker.leases import LeaseRenewer
@@ -270,7 +270,8 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
     try:
         writes = [replace(item, value=to_json_value(item.value, "value")) for item in memory]
         publish = [
-            replace(item, payload=to_json_value(item.payload, "payload")) for item in turn.publish
+            replace(item, payload=to_json_value(item.payload, "payload"))
+            for item in fill_in_project(turn.publish, delivery.event.project)
         ]
         jsontext.dumps([item.as_json() for item in writes] + [item.as_json() for item in publish])
     except (AttributeError, TypeError, ValueError) as error:
