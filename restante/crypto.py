@@ -38,7 +38,7 @@ class Encryptor:
 
     def __init__(self, secret_keys: Sequence[str], purpose: str) -> None:
         if not secret_keys:
-            raise ValueError("sealing needs a secret key")
+            raise ValueError("Encryption needs a secret key. Set RESTANTE_SECRET_KEY.")
         self._ciphers = [AESGCM(derive_key(key, purpose)) for key in secret_keys]
 
     def encrypt(self, plaintext: bytes, context: str) -> bytes:

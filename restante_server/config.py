@@ -190,8 +190,8 @@ class Settings(BaseSettings):
         text = secret.get_secret_value()
         if text and (len(text) < MIN_SECRET_LENGTH or len(set(text)) < 8):
             raise ValueError(
-                f"is too easily guessed; take at least {MIN_SECRET_LENGTH} random characters "
-                f"({GENERATE_SECRET_COMMAND})"
+                f"is too easy to guess. Use at least {MIN_SECRET_LENGTH} random characters. "
+                f"Generate a key with `{GENERATE_SECRET_COMMAND}`"
             )
         return secret
 
@@ -202,7 +202,7 @@ class Settings(BaseSettings):
         if text and not (url.hostname and (url.scheme == "https" or is_loopback(url.hostname))):
             raise ValueError("must be an https URL")
         if url.query:
-            raise ValueError("has a query, which an issuer has not")
+            raise ValueError("must not contain a query string")
         parse_issuer(text)
         return text
 
@@ -221,11 +221,15 @@ class Settings(BaseSettings):
     @classmethod
     def _validate_ca_file(cls, file: Path | None) -> Path | None:
         if file is not None and not file.is_file():
-            raise ValueError(f"names {file}, which is no file")
+            raise ValueError(
+                f"is {file}, which is not a file. Set it to a PEM file of CA certificates"
+            )
         try:
             create_tls_context(file)
         except OSError as error:
-            raise ValueError(f"names {file}, which holds no certificate: {error}") from None
+            raise ValueError(
+                f"is {file}, which contains no readable PEM certificate: {error}"
+            ) from None
         return file
 
     @model_validator(mode="after")
@@ -234,20 +238,21 @@ class Settings(BaseSettings):
             object.__setattr__(self, "database_url", f"sqlite:///{self.instance / DATABASE_FILE}")
         if self.payload_limit_bytes > self.body_limit_bytes:
             raise ValueError(
-                "RESTANTE_PAYLOAD_LIMIT_BYTES is larger than RESTANTE_BODY_LIMIT_BYTES."
+                f"RESTANTE_PAYLOAD_LIMIT_BYTES ({self.payload_limit_bytes}) must not be larger "
+                f"than RESTANTE_BODY_LIMIT_BYTES ({self.body_limit_bytes})."
             )
         _ = self.oidc  # Raises if the OIDC settings are incomplete.
         if self.embedded and self.maintenance == "off":
             raise ValueError(
-                "RESTANTE_MAINTENANCE=off leaves SQLite without maintenance, since one process serves it: "
-                "remove the setting, or use MySQL or MariaDB."
+                "RESTANTE_MAINTENANCE=off is not supported with SQLite, because only the server "
+                "process can run maintenance. Unset the variable, or use MySQL or MariaDB."
             )
         if not self.secret_key.get_secret_value():
             if not self.embedded:
                 raise ValueError(
-                    "RESTANTE_SECRET_KEY is not set, and a database server needs one: take at least "
-                    f"{MIN_SECRET_LENGTH} random characters, the same for all "
-                    f"({GENERATE_SECRET_COMMAND}), and keep it."
+                    "RESTANTE_SECRET_KEY is not set. With MySQL or MariaDB, set it to at least "
+                    f"{MIN_SECRET_LENGTH} random characters. Use the same key on every host, and "
+                    f"back it up. Generate a key with `{GENERATE_SECRET_COMMAND}`."
                 )
             try:
                 object.__setattr__(
@@ -276,25 +281,25 @@ def check_origin(text: str) -> str:
     It must be a canonical origin: a scheme, a host and an optional port. Only loopback may use
     http.
     """
-    remedy = "; write https://host, or http:// on loopback, without a path"
+    remedy = "Use https://host or https://host:port, without a path. Only localhost can use http"
     try:
         url = urlsplit(text)
         host, port = url.hostname or "", url.port
     except ValueError:
-        raise ValueError(f"is no URL{remedy}") from None
+        raise ValueError(f"is not a valid URL. {remedy}") from None
     if url.scheme not in ("https", "http") or not host:
-        raise ValueError(f"is no URL{remedy}")
+        raise ValueError(f"is not a valid URL. {remedy}")
     if url.scheme == "http" and not is_loopback(host):
         raise ValueError(
-            f"is http for a host that is not loopback, so tokens would travel in the clear{remedy}"
+            f"uses http for a remote host, so tokens would be sent unencrypted. {remedy}"
         )
     name = f"[{host}]" if ":" in host else host
     canonical = f"{url.scheme}://{name}" + (f":{port}" if port is not None else "")
     plain = text.isascii() and not host.endswith(".")
     if text != canonical or not plain or (url.scheme, port) in (("https", 443), ("http", 80)):
         raise ValueError(
-            "must be an origin as browsers write it: lower case, other scripts as xn--, no dot at the end, "
-            f"no path, query, user or default port{remedy}"
+            "must be an origin in lowercase ASCII (xn-- for international names). It must not "
+            f"have a trailing slash or dot, a query, a user name or the default port. {remedy}"
         )
     return text
 
@@ -304,7 +309,7 @@ def _format_errors(error: ValidationError) -> Iterator[str]:
         text = field_error["msg"].removeprefix("Value error, ")
         name = PREFIX + str(field_error["loc"][0]).upper() if field_error["loc"] else ""
         if field_error["type"] != "value_error":
-            text = f"does not do: {text[:1].lower()}{text[1:]}"
+            text = f"is invalid: {text[:1].lower()}{text[1:]}"
         yield f"{name} {text}".strip().removesuffix(".") + "."
 
 

@@ -58,25 +58,34 @@ def _counter(name: str, description: str, *labels: str) -> Counter:
 
 
 COUNTERS = {
-    EngineMetric.CLAIMED: _counter("claims_total", "Events claimed.", "kind"),
+    EngineMetric.CLAIMED: _counter(
+        "claims_total",
+        "Events claimed, by kind: first for a first delivery, again for a redelivery.",
+        "kind",
+    ),
     EngineMetric.CLAIMED_NOTHING: _counter(
         "claims_empty_with_claimable_total",
-        "Claims that got nothing though something was claimable.",
+        "Claim requests that returned no events although the inbox had claimable events.",
     ),
     EngineMetric.LEASE_EXPIRED: _counter(
-        "lease_expirations_total", "Leases that ended by their time."
+        "lease_expirations_total", "Leases that expired before the event was settled."
     ),
     EngineMetric.ATTEMPT_FAILED: _counter(
-        "attempts_failed_total", "Attempts that failed.", "cause"
+        "attempts_failed_total", "Failed attempts to process an event, by cause.", "cause"
     ),
     EngineMetric.QUARANTINED: _counter(
-        "quarantined_total", "Events put into quarantine.", "reason"
+        "quarantined_total",
+        "Events moved to quarantine (the dead-letter queue), by reason.",
+        "reason",
     ),
     EngineMetric.STALE_SETTLE: _counter(
-        "stale_settles_total", "Settles refused.", "verb", "reason"
+        "stale_settles_total",
+        "Acks, releases, rejects and renewals that failed because the claim was stale.",
+        "verb",
+        "reason",
     ),
     EngineMetric.CALLBACK_TRIED: _counter(
-        "callback_attempts_total", "Deliveries to callbacks.", "outcome"
+        "callback_attempts_total", "Webhook delivery attempts, by outcome.", "outcome"
     ),
 }
 for _metric, _values in {
@@ -94,31 +103,42 @@ BUCKET_BOUNDS: dict[str, tuple[float, ...]] = {
 HISTOGRAMS = {
     EngineMetric.DELIVERED_MS: Histogram(
         "delivery_latency_ms",
-        "From available_at to ack.",
+        "Milliseconds from when an event became available until it was acknowledged.",
         buckets=_DELIVERY_BUCKETS_MS,
         registry=_REGISTRY,
     ),
     EngineMetric.COMPLETED_SECONDS: Histogram(
         "completion_seconds",
-        "From first claim to ack.",
+        "Seconds from an event's first claim until it was acknowledged.",
         buckets=_COMPLETION_BUCKETS_SECONDS,
         registry=_REGISTRY,
     ),
 }
 REQUESTS = Histogram(
     "http_request_seconds",
-    "Requests by route, excluding streams and long polls.",
+    "HTTP request duration in seconds, excluding streams and long polls.",
     ("method", "route", "status"),
     buckets=_REQUEST_BUCKETS_SECONDS,
     registry=_REGISTRY,
 )
-NOTIFICATIONS = _counter("rings_total", "Subscribers woken by a notification.")
-RETRIES = _counter("deadlock_retries_total", "Transactions retried.", "statement")
+NOTIFICATIONS = _counter(
+    "rings_total", "Notifications delivered to waiting streams and long polls."
+)
+RETRIES = _counter(
+    "deadlock_retries_total",
+    "Database transactions retried after a deadlock or another transient error.",
+    "statement",
+)
 RETRIES.labels("COMMIT")
-STREAMS = Gauge("streams_open", "Open streams.", registry=_REGISTRY, multiprocess_mode="livesum")
+STREAMS = Gauge(
+    "streams_open",
+    "Open server-sent event streams.",
+    registry=_REGISTRY,
+    multiprocess_mode="livesum",
+)
 LEASE_EXPIRY_RATE = Gauge(
     "lease_expiration_rate",
-    "Leases that ended by their time, a second, over the last minute.",
+    "Expired leases per second, averaged over the last minute.",
     registry=_REGISTRY,
     multiprocess_mode="livesum",
 )
@@ -134,7 +154,8 @@ class _SampleCollector(Collector):
     def collect(self) -> Iterable[Metric]:
         depth = GaugeMetricFamily(
             "inbox_depth_per_agent",
-            "Pending events; agents beyond the deepest are `rest`.",
+            "Pending events in the fullest inboxes. The agent label rest is the sum of all other "
+            "inboxes.",
             labels=["agent"],
         )
         for (scope, measure), amount in sorted(self._sample.items()):
@@ -144,8 +165,11 @@ class _SampleCollector(Collector):
                 depth.add_metric(["rest"], amount)
         yield depth
         for measure, description in (
-            (Measure.OLDEST_PENDING_AGE, "Age of the oldest pending event."),
-            (Measure.OLDEST_TIMER_AGE, "Age of the oldest timer that is due and has not run."),
+            (Measure.OLDEST_PENDING_AGE, "Age in seconds of the oldest pending event."),
+            (
+                Measure.OLDEST_TIMER_AGE,
+                "Seconds by which background maintenance is behind on its oldest overdue timer.",
+            ),
         ):
             yield GaugeMetricFamily(
                 measure.value, description, self._sample.get((GLOBAL_SCOPE, measure))
@@ -153,7 +177,7 @@ class _SampleCollector(Collector):
         sampled = self._sample.get((GLOBAL_SCOPE, Measure.SAMPLE_AGE))
         yield GaugeMetricFamily(
             Measure.SAMPLE_AGE.value,
-            "Age of the sample that the figures of the database come from.",
+            "Seconds since the inbox metrics were last sampled from the database.",
             None if sampled is None else sampled + self._age_seconds,
         )
 

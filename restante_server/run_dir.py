@@ -42,12 +42,13 @@ def run_folder(database_url: str) -> Path:
         status = folder.lstat()
     except OSError as error:
         raise RunFolderError(
-            f"{folder} cannot be made ({error.strerror}): set XDG_RUNTIME_DIR to a private folder."
+            f"Cannot create the runtime folder {folder}: {error.strerror}. Set XDG_RUNTIME_DIR to "
+            "a private folder that this user can write to."
         ) from None
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
         raise RunFolderError(
-            f"{folder} must be a folder of this user that nobody else can enter: remove it, "
-            "or set XDG_RUNTIME_DIR to a private folder."
+            f"The runtime folder {folder} must be owned by this user and closed to all others "
+            "(mode 700). Delete it, or set XDG_RUNTIME_DIR to a private folder."
         )
     return folder
 

@@ -38,9 +38,9 @@ from restante.storage.tables.stats import incarnation, sample
 from restante.storage.transaction import Database
 
 SKIPPED_TABLES = {
-    node: "which processes serve the old database",
-    open_stream: "the streams they have open",
-    notification: "rings that have been rung",
+    node: "the server processes of the source database",
+    open_stream: "the open streams of those processes",
+    notification: "notifications that were already sent",
 }
 """The tables that describe only the old deployment and are not copied, with their content."""
 
@@ -55,7 +55,7 @@ ProgressReporter = Callable[[str], None]
 
 
 class CopyError(RestanteError):
-    """The database cannot be copied like that."""
+    """The database could not be copied."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,13 +94,13 @@ def copy(source: Session, target: Database, report: ProgressReporter) -> dict[st
         actual = target.run(partial(checksum_table, table=table))
         if expected != actual:
             raise CopyError(
-                f"{table.name} is not the same in both databases ({expected.rows} rows here, "
-                f"{actual.rows} there): the old one was written to after the copy began. "
-                "Empty the target, run "
-                "`restante db upgrade` on it, and begin anew with everything stopped."
+                f"The table {table.name} has different contents in the source ({expected.rows} "
+                f"rows) and the target ({actual.rows} rows), because the source changed after the "
+                "copy began. Stop all Restante processes, empty the target, run `restante db "
+                "upgrade` on it, and copy again."
             )
         checksums[table.name] = actual
-        report(f"{table.name}: {actual.rows}")
+        report(f"Copied {table.name}: {actual.rows} rows")
     return checksums
 
 
@@ -145,14 +145,16 @@ def _mark_target(source: Session, session: Session) -> None:
     if present is not None and present.incarnation_id.startswith(COPYING):
         if (present.incarnation_id, present.checkpoint) != (mark, old["checkpoint"]):
             raise CopyError(
-                "The target is half a copy of another database, or of this one before it was served again: "
-                "empty it, run `restante db upgrade` on it, and begin anew."
+                "The target holds an unfinished copy of a different database, or of an earlier "
+                "state of this one. Empty the target, run `restante db upgrade` on it, and copy "
+                "again."
             )
         return
     if filled := non_empty_tables(session):
         raise CopyError(
-            f"The target holds rows already ({', '.join(filled[:5])}{', …' if filled[5:] else ''}), and a "
-            "copy goes into an empty one: name another, or empty it and `restante db upgrade` it."
+            "The target database is not empty. It has rows in "
+            f"{', '.join(filled[:5])}{', …' if filled[5:] else ''}. Choose another target, or "
+            "empty this one and run `restante db upgrade` on it."
         )
     connection.execute(delete(incarnation))
     connection.execute(insert(incarnation), {**old, "incarnation_id": mark})

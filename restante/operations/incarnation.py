@@ -26,7 +26,7 @@ from restante.storage.tables.stats import incarnation
 
 
 class DatabaseOlderThanSeen(RestanteError):
-    """This database is an earlier state of the one that was served from here: a backup was restored."""
+    """The database is older than when this server last used it. A backup was probably restored."""
 
 
 COPYING = "copying:"
@@ -34,7 +34,7 @@ COPYING = "copying:"
 
 
 class HalfCopied(RestanteError):
-    """This database is half a copy: run the `restante db copy` that was broken off again, to its end."""
+    """This database is an unfinished copy. Run the same `restante db copy` command again to finish it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,9 +91,10 @@ def check_seen(folder: Path, database_url: str, present: Incarnation) -> None:
     file = _seen_file(folder, database_url)
     if file.exists() and present.is_before(_load_seen(file)):
         raise DatabaseOlderThanSeen(
-            "The database is older than when it was last served from here, so a backup must have been "
-            "restored. Run `restante db restored` once: it begins new epochs, and agents fetch their "
-            f"state anew. (If this is another database on purpose, remove {file}.)"
+            "The database is older than when this server last used it, so it was probably "
+            "restored from a backup. Run `restante db restored` once, which tells agents to "
+            "reload their state. If you switched to a different database on purpose, delete "
+            f"{file} instead."
         )
 
 

@@ -33,7 +33,7 @@ def make_database_file(file: Path) -> None:
         make_folder(file.parent)
         os.close(os.open(file, os.O_RDONLY | os.O_CREAT, 0o600))
     except OSError as error:
-        raise InstanceError(f"{file} cannot be opened: {error.strerror}.") from None
+        raise InstanceError(f"Cannot open {file}: {error.strerror}.") from None
 
 
 def load_or_create_secret(folder: Path) -> str:
@@ -53,7 +53,8 @@ def load_or_create_secret(folder: Path) -> str:
             temporary.unlink()
     if file.stat().st_mode & 0o077:
         raise InstanceError(
-            f"{file} can be read by others: chmod 600 it, or replace the key it holds."
+            f"Other users can access {file}. Run `chmod 600` on it, and replace the key if it may "
+            "have leaked."
         )
     return file.read_text().strip()
 
@@ -96,8 +97,8 @@ def lock_for_serving(database_file: Path) -> int:
         holder = _read_holder(descriptor)
         os.close(descriptor)
         raise InstanceError(
-            f"Another `restante serve` (process {holder}) holds {file}: SQLite is served by one process. "
-            "Stop that one first, or use MySQL or MariaDB for several."
+            f"Another `restante serve` (process {holder}) has locked {file}. SQLite supports only "
+            "one server. Stop the other one first, or use MySQL or MariaDB."
         )
     os.ftruncate(descriptor, 0)
     os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)

@@ -50,22 +50,24 @@ def check_durability(variables: Mapping[str, str]) -> Iterator[Finding]:
         yield Finding(
             Severity.WARNING,
             "innodb_doublewrite",
-            "innodb_doublewrite is OFF: a power cut can leave pages that cannot be recovered. Set it to ON "
-            "in the server's configuration, unless its file system writes pages whole.",
+            "innodb_doublewrite is OFF, so a power failure can corrupt the database. Set it to ON "
+            "in the database server's configuration, unless the file system guarantees atomic "
+            "page writes.",
         )
     if int(variables.get("max_allowed_packet", MIN_PACKET_BYTES)) < MIN_PACKET_BYTES:
         yield Finding(
             Severity.WARNING,
             "max_allowed_packet",
-            f"max_allowed_packet is {variables['max_allowed_packet']} bytes, so large publications can fail. "
-            f"SET PERSIST max_allowed_packet = {MIN_PACKET_BYTES} (MariaDB: in its configuration).",
+            f"max_allowed_packet is {variables['max_allowed_packet']} bytes, so large publications "
+            f"can fail. Run `SET PERSIST max_allowed_packet = {MIN_PACKET_BYTES}`. On MariaDB, set "
+            "it in the configuration file.",
         )
     if binary_log and variables.get("binlog_row_image") == "FULL":
         yield Finding(
             Severity.NOTE,
             "binlog_row_image",
-            "binlog_row_image is FULL, so every claim and ack logs whole rows. MINIMAL logs a third of "
-            "that, where nothing else reads the binary log.",
+            "binlog_row_image is FULL, so every claim and ack logs whole rows. If no other tool "
+            "needs full rows, set it to MINIMAL to shrink the binary log by two thirds.",
         )
 
 
@@ -73,8 +75,8 @@ def _data_loss_warning(name: str, variables: Mapping[str, str], *, required: str
     return Finding(
         Severity.WARNING,
         name,
-        f"{name} is {variables[name]}: a power cut can lose events that were acknowledged. "
-        f"SET GLOBAL {name} = {required}, and put it into the server's configuration.",
+        f"{name} is {variables[name]}, so a power failure can lose committed events. Run `SET "
+        f"GLOBAL {name} = {required}`, and add the setting to the database server's configuration.",
     )
 
 
@@ -140,8 +142,7 @@ def _check_version(product: str, version: tuple[int, ...]) -> Iterator[Finding]:
         found, required = (".".join(map(str, numbers)) for numbers in (version, minimum))
         yield _fatal(
             "version",
-            f"{product} {found} is too old: claims need SKIP LOCKED and checked constraints. "
-            f"Use {product} {required} or newer.",
+            f"{product} {found} is too old. Upgrade to {product} {required} or newer.",
         )
 
 
@@ -155,18 +156,20 @@ def _check_isolation(variables: dict[str, str], connection: Connection) -> Itera
     if connection.execute(text(f"SELECT @@SESSION.{name}")).scalar() != "READ-COMMITTED":
         yield _fatal(
             "isolation",
-            "Connections do not get READ COMMITTED, which claims rely on: a proxy between here and the "
-            "server seems to keep its own. Let it pass SET SESSION TRANSACTION through.",
+            "Connections do not use the READ COMMITTED isolation level, which Restante needs. If "
+            "there is a database proxy, configure it to forward SET SESSION TRANSACTION.",
         )
     if variables.get("log_bin") == "ON" and variables.get("binlog_format", "ROW") == "STATEMENT":
         yield _fatal(
             "binlog_format",
-            "binlog_format is STATEMENT, with which READ COMMITTED cannot write. "
-            "SET GLOBAL binlog_format = ROW, and put it into the server's configuration.",
+            "binlog_format is STATEMENT, which does not allow writes under READ COMMITTED. Run "
+            "`SET GLOBAL binlog_format = ROW`, and add the setting to the database server's "
+            "configuration.",
         )
     if variables.get("read_only") not in (None, "OFF", "0"):
         yield _fatal(
-            "read_only", "The server is read-only: connect to the primary, not to a replica."
+            "read_only",
+            "The database server is read-only. Connect to the primary, not to a replica.",
         )
 
 
@@ -174,8 +177,9 @@ def _check_cluster(variables: dict[str, str], connection: Connection) -> Iterato
     if variables.get("wsrep_on") == "ON":
         yield _fatal(
             "galera",
-            "This is a Galera cluster, which does not know other nodes' row locks: two agents could hold "
-            "one event. Use a single server, or MySQL Group Replication in single-primary mode.",
+            "Galera clusters are not supported. Their nodes do not share row locks, so two "
+            "consumers could claim the same event. Use a single server, or MySQL Group "
+            "Replication in single-primary mode.",
         )
     if "group_replication_group_name" not in variables:
         return
@@ -188,21 +192,22 @@ def _check_cluster(variables: dict[str, str], connection: Connection) -> Iterato
     except DBAPIError as error:
         yield _fatal(
             "group_replication",
-            f"The server does not tell whether it is in a group ({error.orig}): {REQUIRED_GRANT} "
-            "TO the user of RESTANTE_DATABASE_URL.",
+            f"Cannot read the Group Replication status: {error.orig}. Run `{REQUIRED_GRANT}` for "
+            "the user in RESTANTE_DATABASE_URL.",
         )
         return
     if variables.get("group_replication_single_primary_mode") != "ON":
         yield _fatal(
             "group_replication",
-            "The group has several primaries, which do not know each other's row locks: "
-            "SELECT group_replication_switch_to_single_primary_mode().",
+            "The replication group has several primaries, which do not share row locks. Run "
+            "`SELECT group_replication_switch_to_single_primary_mode()`.",
         )
     if variables.get("group_replication_consistency", "EVENTUAL") == "EVENTUAL":
         yield _fatal(
             "group_replication_consistency",
-            "group_replication_consistency is EVENTUAL, so a new primary may show an earlier state: "
-            "SET PERSIST group_replication_consistency = 'BEFORE_ON_PRIMARY_FAILOVER' on every member.",
+            "group_replication_consistency is EVENTUAL, so a new primary can return stale data "
+            "after a failover. Run `SET PERSIST group_replication_consistency = "
+            "'BEFORE_ON_PRIMARY_FAILOVER'` on every member.",
         )
 
 
@@ -210,14 +215,14 @@ def _check_sqlite(connection: Connection) -> Iterator[Finding]:
     if connection.execute(text("PRAGMA journal_mode")).scalar() != "wal":
         yield _fatal(
             "journal_mode",
-            "SQLite cannot write ahead here, which network file systems do not allow: put the file on a "
-            "local disk, or use MySQL or MariaDB.",
+            "SQLite cannot enable write-ahead logging (WAL). The usual cause is a network file "
+            "system. Move the file to a local disk, or use MySQL or MariaDB.",
         )
     yield Finding(
         Severity.NOTE,
         "sqlite",
-        "SQLite is the embedded default: one process, meant for up to 50 agents, 200 streams and "
-        "100,000 live events. For more, set RESTANTE_DATABASE_URL to MySQL or MariaDB.",
+        "SQLite supports one server process with up to 50 agents, 200 streams and 100,000 stored "
+        "events. For larger workloads, set RESTANTE_DATABASE_URL to a MySQL or MariaDB database.",
     )
 
 

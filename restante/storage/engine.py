@@ -72,18 +72,18 @@ def parse_database_url(text: str) -> DatabaseUrl:
     """Parse a database URL. Raises ArgumentError if it is malformed."""
     parts = _URL_PARTS.fullmatch(text)
     if parts is None:
-        raise ArgumentError("no database URL")
+        raise ArgumentError("The database URL is malformed.")
     before, hosts, after = parts.groups()
     # Otherwise part of the password would be displayed as the host or database name.
     if hosts and "@" in hosts + after.partition("?")[0]:
-        raise ArgumentError("an @ in a password is written %40")
+        raise ArgumentError("An @ in the password must be written as %40.")
     try:
         urls = [make_url(f"{before}{host}{after}") for host in hosts.split(",")]
     except ValueError as error:  # The port is not a number.
         raise ArgumentError(str(error)) from None
     servers = tuple((url.host, url.port or DEFAULT_PORT) for url in urls if url.host)
     if len(urls) > 1 and len(set(servers)) != len(urls):
-        raise ArgumentError("a host is missing between commas, or named twice")
+        raise ArgumentError("The host list has an empty or duplicate entry.")
     return DatabaseUrl(urls[0], servers)
 
 
@@ -93,19 +93,28 @@ def check_database_url(text: str) -> str:
         address = parse_database_url(text)
     except ArgumentError:
         raise ValueError(
-            "is no database URL; write mysql://user:password@host/name (an @ in the password as %40)"
+            "is not a valid database URL. Use mysql://user:password@host/name, and write an @ in "
+            "the password as %40"
         ) from None
     url = address.url
     if url.get_backend_name() not in BACKENDS:
         raise ValueError(
-            "names a database that is not supported; use mysql://, mariadb:// or sqlite:///"
+            "uses an unsupported database. Start the URL with mysql://, mariadb:// or sqlite:///"
         )
     if not url.database:
-        raise ValueError("names no database; put its name (SQLite: its file) after the last slash")
+        raise ValueError(
+            "has no database name. Add the name, or the path of the SQLite file, after the last "
+            "slash"
+        )
     if url.get_backend_name() == "mariadb" and len(address.hosts) > 1:
-        raise ValueError("names several hosts, which only a MySQL group has; use mysql:// for it")
+        raise ValueError(
+            "lists several hosts, which works only with MySQL Group Replication. Start the URL "
+            "with mysql://, or list one host"
+        )
     if url.get_backend_name() == "sqlite" and url.database == ":memory:":
-        raise ValueError("is SQLite in memory, which forgets everything; name a file")
+        raise ValueError(
+            "is an in-memory SQLite database, which loses all events at exit. Use a file instead"
+        )
     return text
 
 

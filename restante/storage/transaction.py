@@ -98,7 +98,9 @@ def transaction_state(session: Session) -> TransactionState:
     """
     state: TransactionState | None = session.info.get(TransactionState)
     if state is None:
-        raise TypeError("Nothing would write this at commit: call join_transaction(session) first.")
+        raise TypeError(
+            "The session is not set up for Restante's writes. Call join_transaction(session) first."
+        )
     return state
 
 

@@ -116,7 +116,9 @@ def _begin_sqlite(engine: Engine) -> Connection:
             if getattr(error.orig, "sqlite_errorcode", 0) & 0xFF != sqlite3.SQLITE_BUSY:
                 raise
             if not reported:
-                log.warning("Another upgrade or writer has the database. Waiting for it to finish.")
+                log.warning(
+                    "Another upgrade or writer has locked the database. Waiting for it to finish."
+                )
                 reported = True
         else:
             return connection

@@ -39,16 +39,21 @@ def pagination_options(command: Command) -> Command:
         type=click.IntRange(1, MAX_PAGE_SIZE),
         default=100,
         show_default=True,
-        help="At most.",
+        help="The maximum number of rows to print.",
     )
-    token = click.option("--page-token", "token", metavar="P", help="Where the last page ended.")
+    token = click.option(
+        "--page-token",
+        "token",
+        metavar="TOKEN",
+        help="Continue from the token that the previous page printed.",
+    )
     return limit(token(command))
 
 
 status_option = click.option(
     "--status",
     type=click.Choice([status.value for status in ClientStatus]),
-    help="Left out: all that are not removed.",
+    help="Show only this status. By default, every status except removed is shown.",
 )
 
 
@@ -57,7 +62,10 @@ status_option = click.option(
 @json_option
 @handle_errors
 def list_all_tenants(*, limit: int, token: str | None, as_json: bool) -> None:
-    """List tenants by name. --json adds the number of projects, agents and services."""
+    """List tenants, sorted by name.
+
+    With --json, the result also counts each tenant's projects and services.
+    """
 
     def work(session: Session) -> Page:
         tenants, next_token = load_tenant_page(session, limit=limit, token=token)
@@ -72,7 +80,7 @@ def list_all_tenants(*, limit: int, token: str | None, as_json: bool) -> None:
 @json_option
 @handle_errors
 def list_tenant_projects(tenant: str, *, limit: int, token: str | None, as_json: bool) -> None:
-    """List a tenant's projects by slug."""
+    """List a tenant's projects, sorted by slug."""
 
     def work(session: Session) -> Page:
         page = list_projects(session, _get_administrator(session, tenant), limit=limit, token=token)
@@ -88,7 +96,7 @@ def list_tenant_projects(tenant: str, *, limit: int, token: str | None, as_json:
 @json_option
 @handle_errors
 def list_agents(*, as_json: bool, **options: Any) -> None:
-    """List a tenant's agents by name. Secrets are never shown."""
+    """List a tenant's agents, sorted by name. Secrets are never shown."""
     work = partial(_list_clients, kind=PrincipalKind.AGENT, serialize=_serialize_agent, **options)
     _print_page("agents", work, ("agent_id", "name", "status", "last_seen_at"), as_json=as_json)
 
@@ -100,7 +108,7 @@ def list_agents(*, as_json: bool, **options: Any) -> None:
 @json_option
 @handle_errors
 def list_services(*, as_json: bool, **options: Any) -> None:
-    """List a tenant's services by name. Secrets are never shown."""
+    """List a tenant's services, sorted by name. Secrets are never shown."""
     work = partial(
         _list_clients, kind=PrincipalKind.SERVICE, serialize=_serialize_client, **options
     )
@@ -108,12 +116,16 @@ def list_services(*, as_json: bool, **options: Any) -> None:
 
 
 @click.command("list")
-@click.option("--tenant", metavar="T", help="Its id or name. Left out: the platform's admins.")
+@click.option(
+    "--tenant",
+    metavar="TENANT",
+    help="The tenant's ID or name. Omit it to list the platform administrators.",
+)
 @pagination_options
 @json_option
 @handle_errors
 def list_operators(tenant: str | None, *, limit: int, token: str | None, as_json: bool) -> None:
-    """List the operators of a tenant or of the platform."""
+    """List a tenant's operators or the platform admins."""
 
     def work(session: Session) -> Page:
         if tenant is None:
@@ -173,7 +185,9 @@ def _print_page(
         as_json=as_json,
     )
     if next_token is not None and not as_json:
-        click.echo(f"There are more: --page-token {next_token}", err=True)
+        click.echo(
+            f"For the next page, repeat the command with --page-token {next_token}", err=True
+        )
 
 
 def _serialize_tenant(tenant: TenantSummary) -> dict[str, Any]:

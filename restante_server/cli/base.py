@@ -30,10 +30,18 @@ COMMAND_READ_TIMEOUT_SECONDS = 3600
 BUSY_TIMEOUT_SECONDS = 10
 
 Command = TypeVar("Command", bound=Callable[..., Any])
-json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-tenant_option = click.option(
-    "--tenant", required=True, metavar="T", help="The tenant's id or name."
+json_option = click.option(
+    "--json", "as_json", is_flag=True, help="Print the result as a JSON object."
 )
+tenant_option = click.option(
+    "--tenant", required=True, metavar="TENANT", help="The tenant's ID or name."
+)
+
+
+def format_examples(*commands: str) -> str:
+    """Format shell commands as a help epilog that click does not rewrap."""
+    heading = "Example:" if len(commands) == 1 else "Examples:"
+    return "\n  ".join([f"\b\n{heading}", *(text.replace("\n", " \\\n    ") for text in commands)])
 
 
 def handle_errors(command: Command) -> Command:
@@ -54,7 +62,10 @@ def handle_errors(command: Command) -> Command:
         except RestanteError as error:
             raise click.ClickException(error.detail) from None
         except DBAPIError as error:
-            raise click.ClickException(f"The database refused: {error.orig}") from None
+            raise click.ClickException(
+                f"The database returned an error: {error.orig}. Run `restante doctor` to check the "
+                "database."
+            ) from None
 
     return run  # type: ignore[return-value]  # The wrapper has the command's signature.
 

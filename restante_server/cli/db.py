@@ -33,6 +33,7 @@ from restante_server.app_root import MIGRATIONS
 from restante_server.cli.base import (
     COMMAND_READ_TIMEOUT_SECONDS,
     command_audit_context,
+    format_examples,
     handle_errors,
     json_option,
     open_database,
@@ -44,14 +45,22 @@ from restante_server.config import Settings, load_settings
 
 @click.group()
 def db() -> None:
-    """Manage the database."""
+    """Upgrade, copy or recover the database."""
 
 
-@db.command("upgrade")
+@db.command(
+    "upgrade",
+    epilog=format_examples(
+        "RESTANTE_DATABASE_URL=mysql://user:password@host/restante\nrestante db upgrade"
+    ),
+)
 @json_option
 @handle_errors
 def db_upgrade(*, as_json: bool) -> None:
-    """Create or upgrade Restante's tables. If it is interrupted, run it again."""
+    """Create or upgrade Restante's tables.
+
+    If the upgrade is interrupted, run the command again to resume it.
+    """
     settings = load_settings()
     warn_if_default_database(settings)
     if settings.embedded:
@@ -68,7 +77,9 @@ def db_upgrade(*, as_json: bool) -> None:
     with open_database():  # Raises if the database is an unfinished copy.
         pass
     result = {"revision": revision, "database": settings.redacted_database_url}
-    text = f"The schema is at revision {revision}, in {settings.redacted_database_url}."
+    text = (
+        f"The database {settings.redacted_database_url} is up to date (schema revision {revision})."
+    )
     print_result(result, text, as_json=as_json)
 
 
@@ -76,7 +87,11 @@ def db_upgrade(*, as_json: bool) -> None:
 @json_option
 @handle_errors
 def db_restored(*, as_json: bool) -> None:
-    """Start new inbox epochs after restoring a backup. Stop every `serve` first."""
+    """Recover after restoring the database from a backup.
+
+    Stop all servers first, then run this command once. It starts a new epoch in every inbox, which
+    tells agents to reload their state. It also signs out all devices and operators.
+    """
     settings = load_settings()
     warn_if_default_database(settings)
     with open_database() as database:
@@ -109,24 +124,34 @@ def db_restored(*, as_json: bool) -> None:
             "sessions": ended.sessions,
             "database": settings.redacted_database_url,
         },
-        f"In {settings.redacted_database_url} {inboxes} inboxes have begun a new epoch; their agents will be "
-        "told to fetch their state. "
-        f"{ended.logins} logins of devices and {ended.sessions} sessions have ended: log in again, and make "
-        "new links for operators who sign in by them. "
-        "Whatever was revoked or disabled after the backup was made is not so any more: do it again.",
+        f"Recovered {settings.redacted_database_url}.\nInboxes with a new epoch: {inboxes}. Their "
+        f"agents will be told to reload their state.\nDevice logins revoked: {ended.logins}. Those "
+        f"devices must sign in again.\nConsole sessions closed: {ended.sessions}. Create new "
+        "sign-in links for operators who need them.\nIf you revoked or disabled anything after "
+        "the backup was taken, do so again now.",
         as_json=as_json,
     )
 
 
-@db.command("copy")
-@click.option("--to", "url", required=True, metavar="URL", help="An empty database, upgraded.")
+@db.command(
+    "copy", epilog=format_examples("restante db copy --to mysql://user:password@host/restante")
+)
+@click.option(
+    "--to",
+    "url",
+    required=True,
+    metavar="URL",
+    help="The URL of the target database. It must be empty, and `restante db upgrade` must have "
+    "been run on it.",
+)
 @json_option
 @handle_errors
 def db_copy(url: str, *, as_json: bool) -> None:
-    """Copy everything to another database. Stop all other Restante processes first.
+    """Copy all data to another database.
 
-    Ids, sequence numbers, generations and epochs are preserved, and the old database is not
-    changed. If the copy is interrupted, run the command again to resume it.
+    Use this command to move from SQLite to MySQL or MariaDB. Stop all other Restante processes
+    first. The copy keeps all IDs, sequence numbers, claim generations and epochs, and does not
+    change the source database. If it is interrupted, run the command again to resume it.
     """
     settings = load_settings()
     try:
@@ -134,17 +159,20 @@ def db_copy(url: str, *, as_json: bool) -> None:
     except ValueError as error:
         raise click.ClickException(f"--to {error}.") from None
     if _database_identity(settings) == _database_identity(target_settings):
-        raise CopyError("The old and the new database are the same: name another.")
+        raise CopyError(
+            "The source and the target are the same database. Pass a different URL to --to."
+        )
     with (
-        open_idle_database(settings, "old") as source,
-        open_idle_database(target_settings, "new") as target,
+        open_idle_database(settings, "source") as source,
+        open_idle_database(target_settings, "target") as target,
     ):
         contents, source_state = source.run(lambda session: _copy_tables(session, target))
-        _require_idle(source, "old")
+        _require_idle(source, "source")
         if source.run(copy.checksum_activity) != source_state[1]:
             raise CopyError(
-                "The old database was written to while it was copied, so the copy is not whole. Stop every "
-                "`serve`, `maintain` and command, empty the target, `restante db upgrade` it, begin anew."
+                "The source database changed during the copy, so the copy is incomplete. Stop all "
+                "Restante processes, empty the target, run `restante db upgrade` on it, and copy "
+                "again."
             )
         chains = _verify_audit_log(target)
         target.run(lambda session: copy.finish(session, source_state[0]))
@@ -159,10 +187,10 @@ def db_copy(url: str, *, as_json: bool) -> None:
         "audit": {"chains": chains.chains, "entries": chains.entries},
     }
     text = (
-        f"{result['rows']} rows in {len(contents)} tables are there as they are here, "
-        "and the audit is whole. "
-        "Set RESTANTE_DATABASE_URL to the new database, keep RESTANTE_SECRET_KEY (on SQLite: what secret.key "
-        "of the instance folder holds), and do not serve the old one again."
+        f"Copied and verified {result['rows']} rows in {len(contents)} tables. The audit log is "
+        "intact.\nSet RESTANTE_DATABASE_URL to the target database, and keep the same "
+        "RESTANTE_SECRET_KEY. If you used SQLite without that variable, the key is in secret.key "
+        "in the instance folder.\nDo not start a server on the source database again."
     )
     print_result(result, text, as_json=as_json)
 
@@ -170,10 +198,14 @@ def db_copy(url: str, *, as_json: bool) -> None:
 def warn_if_default_database(settings: Settings) -> None:
     """Print a warning if the default database is used, in case another one was intended."""
     if settings.uses_default_database:
-        suffix = "" if settings.database_file.exists() else ", which is made now"
+        suffix = (
+            ""
+            if settings.database_file.exists()
+            else " The file does not exist yet and will be created."
+        )
         click.echo(
-            "RESTANTE_DATABASE_URL names no other, so the database is "
-            f"{settings.redacted_database_url}{suffix}.",
+            f"Using the default database, {settings.redacted_database_url}.{suffix} Set "
+            "RESTANTE_DATABASE_URL to use a different one.",
             err=True,
         )
 
@@ -182,15 +214,15 @@ def warn_if_default_database(settings: Settings) -> None:
 def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
     """Open a database for copying. It must have this release's schema and no running server.
 
-    `label` is "old" or "new", for error messages.
+    `label` is "source" or "target", for error messages.
     """
     engine = open_engine(settings)
     try:
         revision, newest = schema.revision(engine), schema.newest(MIGRATIONS)
         if revision != newest:
             raise CopyError(
-                f"The {label} database's schema is at revision {revision or 'none'}, and this release copies "
-                f"{newest}: run `restante db upgrade` of this release on it, both have to be alike."
+                f"The {label} database is at schema revision {revision or 'none'}, but this "
+                f"release needs {newest}. Run `restante db upgrade` on it with this release."
             )
         if settings.embedded:
             lock_for_serving(settings.database_file)  # Held until the command exits.
@@ -213,8 +245,9 @@ def _database_identity(settings: Settings) -> Any:
 def _require_idle(database: Database, label: str) -> None:
     if nodes := database.run(count_live_nodes):
         raise CopyError(
-            f"The {label} database is served by {nodes} processes: stop every `serve` and `maintain` first "
-            "(one that was killed is taken for gone after half a minute)."
+            f"The {label} database is in use (running processes: {nodes}). Stop every `restante "
+            "serve` and `restante maintain` first. If a process was killed, wait 30 seconds and "
+            "try again."
         )
 
 
@@ -231,7 +264,8 @@ def _verify_audit_log(database: Database) -> VerificationProgress:
         progress = database.run(functools.partial(verify_batch, progress=progress))
     if (broken := progress.broken) is not None:
         raise CopyError(
-            f"The audit is broken at entry {broken.number} of {broken.tenant_id or 'the platform'}: "
-            f"{broken.problem}. It is so in the old database too; see `restante audit verify`."
+            f"The audit log of {broken.tenant_id or 'the platform'} is broken at entry "
+            f"{broken.number}: {broken.problem}. The source database has the same problem. Run "
+            "`restante audit verify` on it."
         )
     return progress

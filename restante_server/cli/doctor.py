@@ -58,24 +58,24 @@ def check_settings(settings: Settings) -> Iterator[Finding]:
     if url.scheme == "https" and not settings.trusted_proxies:
         yield _warning(
             "trusted_proxies",
-            "RESTANTE_PUBLIC_URL is https, which a proxy speaks for this server, and "
-            "RESTANTE_TRUSTED_PROXIES is 0: every caller has the proxy's address, in the audit and "
-            "for what is limited by address. Set it to the number of proxies that set X-Forwarded-*.",
+            "RESTANTE_PUBLIC_URL uses https, which needs a proxy, but RESTANTE_TRUSTED_PROXIES is "
+            "0. The audit log and rate limits will see the proxy's IP address for every client. "
+            "Set RESTANTE_TRUSTED_PROXIES to the number of proxies that set X-Forwarded-* headers.",
         )
     if is_loopback(url.hostname or "") and url.scheme == "http" and settings.trusted_proxies:
         yield _warning(
             "trusted_proxies",
-            f"RESTANTE_TRUSTED_PROXIES is {settings.trusted_proxies}, and RESTANTE_PUBLIC_URL is on "
-            "loopback, where no proxy is: who calls directly can claim any address. Remove the one, "
-            "or set the other.",
+            f"RESTANTE_TRUSTED_PROXIES is {settings.trusted_proxies}, but RESTANTE_PUBLIC_URL is a "
+            "loopback URL, so there is probably no proxy. A client that connects directly can "
+            "forge its IP address. Unset RESTANTE_TRUSTED_PROXIES, or set RESTANTE_PUBLIC_URL to "
+            "the proxy's URL.",
         )
     if settings.heartbeat_seconds >= TYPICAL_PROXY_TIMEOUT_SECONDS:
         yield _warning(
             "heartbeat_seconds",
-            f"RESTANTE_HEARTBEAT_SECONDS is {settings.heartbeat_seconds:g}: most proxies end a stream after "
-            f"{TYPICAL_PROXY_TIMEOUT_SECONDS} s of silence, "
-            "and withdrawn access ends a stream at its heartbeat. "
-            "Take 30.",
+            f"RESTANTE_HEARTBEAT_SECONDS is {settings.heartbeat_seconds:g}, but most proxies close "
+            f"a stream that is idle for {TYPICAL_PROXY_TIMEOUT_SECONDS} s. A client whose access "
+            "was revoked also stays connected until the next heartbeat. Set it to 30.",
         )
     wide = [
         str(network)
@@ -85,16 +85,17 @@ def check_settings(settings: Settings) -> Iterator[Finding]:
     if wide:
         yield _warning(
             "egress_allow",
-            f"RESTANTE_EGRESS_ALLOW has {', '.join(wide)}, which lets tenants have every address of your "
-            "networks called. Name the networks, or host:port, that are meant.",
+            f"RESTANTE_EGRESS_ALLOW contains {', '.join(wide)}, so tenants can send webhooks to "
+            "any IP address in your private networks. List only the networks or host:port pairs "
+            "that they need.",
         )
 
     if not is_loopback(url.hostname or "") and not settings.egress_own:
         yield Finding(
             Severity.NOTE,
             "egress_own",
-            f"RESTANTE_EGRESS_OWN is empty, so of this installation only {url.hostname} is known not to be "
-            "called: put the public addresses of your servers there.",
+            "RESTANTE_EGRESS_OWN is empty, so webhooks to your own servers are blocked only for "
+            f"{url.hostname}. Set it to the public IP addresses of your servers.",
         )
 
 
@@ -103,15 +104,16 @@ def check_host(settings: Settings, environ: Mapping[str, str], *, files: int) ->
     if 0 <= files < settings.max_streams + REQUEST_CONNECTIONS:
         yield _warning(
             "open_files",
-            f"A process may open {files} files, and RESTANTE_MAX_STREAMS is {settings.max_streams}: "
-            f"it will take fewer streams. Raise the limit to {settings.max_streams + REQUEST_CONNECTIONS} "
-            "(systemd: LimitNOFILE=; docker: --ulimit nofile=), or lower the setting.",
+            f"The limit on open files is {files}, which is too low for "
+            f"RESTANTE_MAX_STREAMS={settings.max_streams}. The server will accept fewer streams. "
+            f"Raise the limit to {settings.max_streams + REQUEST_CONNECTIONS} (systemd: "
+            "LimitNOFILE=; Docker: --ulimit nofile=), or lower the setting.",
         )
     if is_tracing_configured(environ) and not is_exporter_installed():
         yield _warning(
             "tracing",
-            "A collector of traces is named (OTEL_EXPORTER_OTLP_ENDPOINT), and what sends them is "
-            "not installed: pip install 'restante[otel]', or remove the variable.",
+            "OTEL_EXPORTER_OTLP_ENDPOINT is set, but the OpenTelemetry exporter is not installed. "
+            "Run `pip install 'restante[otel]'`, or unset the variable.",
         )
     try:
         run_folder(settings.database_url)
@@ -125,10 +127,9 @@ def check_max_connections(settings: Settings, max_connections: int) -> Iterator[
     if needed > max_connections:
         yield _warning(
             "max_connections",
-            f"The database gives {max_connections} connections, and two processes of `serve` here "
-            f"may want {needed}: "
-            "others are refused, and calls answered 503. Raise its max_connections, or lower "
-            "RESTANTE_DATABASE_SLOTS.",
+            f"The database allows {max_connections} connections, but two server workers can need "
+            f"{needed}. Requests that get no connection fail with 503. Raise the database's "
+            "max_connections, or lower RESTANTE_DATABASE_SLOTS.",
         )
 
 
@@ -141,8 +142,8 @@ def check_database_grants(grants: Iterable[str]) -> Iterator[Finding]:
         yield Finding(
             Severity.NOTE,
             "database_user",
-            "The user of RESTANTE_DATABASE_URL has rights on every database of its server: give it "
-            "one of its own, with GRANT ALL ON this database alone.",
+            "The user in RESTANTE_DATABASE_URL has privileges on every database of the server. "
+            "Create a user that can access only Restante's database (GRANT ALL ON name.*).",
         )
 
 
@@ -151,9 +152,8 @@ def check_sqlite_size(agents: int, pending: float) -> Iterator[Finding]:
     if agents > 50 or pending > 100_000:
         yield _warning(
             "sqlite_size",
-            f"SQLite has {agents} agents and {pending:.0f} pending events, and is meant for up to 50 "
-            "and 100,000: calls will wait for each other. `restante db copy --to` takes all of it "
-            "to MySQL or MariaDB.",
+            f"SQLite holds {agents} agents and {pending:.0f} pending events. Above 50 agents or "
+            "100,000 events, requests slow down. Move to MySQL or MariaDB with `restante db copy`.",
         )
 
 
@@ -165,14 +165,14 @@ def check_timer_lag(
     if lag > MAX_TIMER_LAG_SECONDS:
         off = settings.maintenance == "off"
         remedy = (
-            "RESTANTE_MAINTENANCE is off here: start `restante maintain`."
+            "RESTANTE_MAINTENANCE is off, so start `restante maintain`."
             if off
-            else "Start `restante serve` or `restante maintain`, and see what their lines say."
+            else "Start `restante serve` or `restante maintain`. If one is running, check its log."
         )
         yield _warning(
             "maintenance",
-            f"A timer has been due for {lag:.0f} s, and nothing has run it: mail that is due is not rung "
-            f"for. {remedy}",
+            f"Background maintenance is {lag:.0f} s behind, so agents are not notified of retries "
+            f"and scheduled events. {remedy}",
         )
 
 
@@ -208,7 +208,10 @@ class Doctor:
             return
         self.database = settings.redacted_database_url
         if settings.embedded and not settings.database_file.exists():
-            sentence = f"{settings.database_file} is not there yet: run `restante db upgrade`."
+            sentence = (
+                f"The SQLite file {settings.database_file} does not exist. Run `restante db "
+                "upgrade` to create it."
+            )
             self.findings.append(_fatal("database", sentence))
             return
         _, files = resource.getrlimit(resource.RLIMIT_NOFILE)  # `serve` raises its limit to this.
@@ -219,8 +222,8 @@ class Doctor:
             self._check_database(engine, settings, migrations)
         except DBAPIError as error:
             sentence = (
-                f"The database, {self.database}, does not answer: {error.orig}. See that it runs, and that "
-                "RESTANTE_DATABASE_URL has its right host, port, user and password."
+                f"Cannot connect to the database {self.database}: {error.orig}. Check that it is "
+                "running, and check the host, port, user and password in RESTANTE_DATABASE_URL."
             )
             if permission_remedy(error) is not None:
                 sentence = explain_error(error)
@@ -283,8 +286,10 @@ def check_unknown_settings(environ: Mapping[str, str]) -> Iterator[Finding]:
             and not name.startswith(_NON_SERVER_PREFIXES)
         ):
             suggestion = _suggest_name(suffix, known)
-            hint = f"; did you mean {PREFIX}{suggestion}?" if suggestion else "."
-            yield Finding(Severity.WARNING, name, f"{name} is no setting and has no effect{hint}")
+            hint = f" Did you mean {PREFIX}{suggestion}?" if suggestion else ""
+            yield Finding(
+                Severity.WARNING, name, f"{name} is not a known setting and has no effect.{hint}"
+            )
 
 
 def _suggest_name(name: str, known: Collection[str]) -> str | None:
@@ -308,8 +313,9 @@ def check_clock(database: Database) -> Iterator[Finding]:
         yield Finding(
             Severity.WARNING,
             "clock",
-            f"The database's clock differs from this machine's by {difference:+.0f} s. Restante goes by "
-            "the database's; signed requests of agents with a right clock would be refused. Run NTP on both.",
+            f"The database's clock differs from this machine's by {difference:+.0f} s. Restante "
+            "uses the database's clock, so it can reject valid signed requests. Run NTP on both "
+            "machines.",
         )
 
 
@@ -359,14 +365,16 @@ def check_identity_provider(settings: Settings, database: Database) -> Iterator[
         yield Finding(
             Severity.WARNING,
             "identity_provider",
-            f"RESTANTE_OIDC_ISSUER does not do, so nobody can sign in through it: {error.note}.",
+            f"Operators cannot sign in through the identity provider: {error.note}. Check "
+            "RESTANTE_OIDC_ISSUER.",
         )
     for name in oidc_config.tenants:
         try:
             database.run(partial(find_tenant, text=name))
         except NotFound as error:
             sentence = (
-                f"RESTANTE_OIDC_GROUPS gives a role in a tenant that is not there. {error.detail}"
+                "RESTANTE_OIDC_GROUPS assigns a role in a tenant that does not exist. "
+                f"{error.detail}"
             )
             yield Finding(Severity.WARNING, "identity_provider", sentence)
 

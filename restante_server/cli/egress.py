@@ -8,7 +8,7 @@ import click
 
 from restante.egress.explain import UrlExplanation, explain_url
 from restante.egress.policy import Purpose
-from restante_server.cli.base import handle_errors, json_option, print_result
+from restante_server.cli.base import format_examples, handle_errors, json_option, print_result
 from restante_server.config import load_settings
 from restante_server.extensions import system_resolver
 
@@ -18,17 +18,27 @@ MAX_LISTED_ADDRESSES = 10
 
 @click.group()
 def egress() -> None:
-    """Check outbound requests to webhooks and the identity provider."""
+    """Check the rules for outbound requests, such as webhooks."""
 
 
-@egress.command("check")
+@egress.command(
+    "check", epilog=format_examples("restante egress check https://hooks.example.com/restante")
+)
 @click.argument("url")
-@click.option("--oidc", is_flag=True, help="As for the identity provider, not for a webhook.")
+@click.option(
+    "--oidc",
+    is_flag=True,
+    help="Apply the rules for the identity provider instead of the rules for webhooks.",
+)
 @json_option
 @click.pass_context
 @handle_errors
 def egress_check(context: click.Context, url: str, *, oidc: bool, as_json: bool) -> None:
-    """Explain whether requests to URL are allowed, without sending one. Exits with 1 if not."""
+    """Explain whether the server may send requests to URL.
+
+    The command resolves the host name but sends no request. It exits with status 1 if the URL is
+    blocked.
+    """
     explanation = explain_url(
         url,
         load_settings().egress_policy,
@@ -41,11 +51,11 @@ def egress_check(context: click.Context, url: str, *, oidc: bool, as_json: bool)
 
 
 def _format_explanation(explanation: UrlExplanation) -> str:
-    verdict = "Allowed" if explanation.allowed else f"Refused ({explanation.reason})"
+    verdict = "Allowed" if explanation.allowed else f"Blocked ({explanation.reason})"
     lines = [f"{verdict}: {explanation.why}."]
     addresses = sorted(explanation.addresses, key=lambda entry: entry.refused is None)
     lines += [
-        f"  {entry.address}: {'refused, ' if entry.refused else ''}{entry.why}"
+        f"  {entry.address}: {'blocked, ' if entry.refused else ''}{entry.why}"
         for entry in addresses[:MAX_LISTED_ADDRESSES]
     ]
     if len(addresses) > MAX_LISTED_ADDRESSES:

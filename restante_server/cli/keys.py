@@ -14,6 +14,7 @@ from restante.operations.reencrypt import ENCRYPTED_COLUMNS, EncryptedColumn, re
 from restante.storage.transaction import Database
 from restante_server.cli.base import (
     command_audit_context,
+    format_examples,
     handle_errors,
     json_option,
     open_database,
@@ -28,13 +29,19 @@ def keys() -> None:
 
 
 @keys.command("rotate")
-@click.option("--emergency", metavar="KID", help="Remove this key at once, with all it signed.")
+@click.option(
+    "--emergency",
+    metavar="KID",
+    help="Remove the key with this ID immediately, for example after a leak. Everything that it "
+    "signed becomes invalid.",
+)
 @json_option
 @handle_errors
 def keys_rotate(emergency: str | None, *, as_json: bool) -> None:
-    """Create new signing keys, which take over after five and a half minutes.
+    """Replace the signing keys.
 
-    The old keys remain valid for verification until everything they signed has expired.
+    The server starts to sign with the new keys after five and a half minutes. The old keys remain
+    valid for verification until everything they signed has expired.
     """
     secret_keys = load_settings().secret_keys
     with open_database() as database:
@@ -70,35 +77,45 @@ def _serialize_key(key: ServerKey) -> dict[str, Any]:
 
 
 def _describe_rotation(rotation: RotationResult, removed: str | None) -> list[str]:
-    lines = [] if removed is None else [f"{removed} is removed: what it signed is refused."]
+    lines = (
+        [] if removed is None else [f"Removed {removed}. Everything that it signed is now invalid."]
+    )
     signing: set[str] = set()
     for key in rotation.keys:
         label = f"{key.kid} ({key.purpose})"
         if not key.may_sign(rotation.now):
-            lines.append(f"{label} verifies until {key.verifies_until} UTC.")
+            lines.append(f"{label} is used only for verification, until {key.verifies_until} UTC.")
         elif key.purpose in signing:
-            lines.append(f"{label} is published, and signs when those before it have ended.")
+            lines.append(
+                f"{label} is published. It becomes the signing key when the previous key retires."
+            )
         else:
             until = "" if key.signs_until is None else f" until {key.signs_until} UTC"
-            lines.append(f"{label} signs{until}.")
+            lines.append(f"{label} is the signing key{until}.")
             signing.add(key.purpose)
     return lines
 
 
 @click.group()
 def secrets() -> None:
-    """Manage the data that is encrypted with RESTANTE_SECRET_KEY."""
+    """Manage data that is encrypted with RESTANTE_SECRET_KEY."""
 
 
-@secrets.command("rotate")
+@secrets.command(
+    "rotate",
+    epilog=format_examples(
+        'RESTANTE_SECRET_KEY="$NEW_KEY" RESTANTE_SECRET_KEY_PREVIOUS="$OLD_KEY"\nrestante secrets rotate'
+    ),
+)
 @json_option
 @click.pass_context
 @handle_errors
 def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
-    """Re-encrypt data from RESTANTE_SECRET_KEY_PREVIOUS to RESTANTE_SECRET_KEY.
+    """Re-encrypt stored secrets with a new secret key.
 
-    If the command is interrupted, run it again to resume. Exits with 1 if neither key can decrypt a
-    value.
+    Put the new key in RESTANTE_SECRET_KEY and the old key in RESTANTE_SECRET_KEY_PREVIOUS. If the
+    command is interrupted, run it again to resume. It exits with status 1 if neither key can
+    decrypt a value.
     """
     secret_keys = load_settings().secret_keys
     with open_database() as database:
@@ -109,9 +126,9 @@ def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
         reencrypted = sum(counts["resealed"] for counts in columns.values())
         unchanged = sum(counts["already"] for counts in columns.values())
         undecryptable = [
-            f"{name} of {row}" for name, counts in columns.items() for row in counts["unopened"]
+            f"{name} in row {row}" for name, counts in columns.items() for row in counts["unopened"]
         ]
-        reason = f"resealed {reencrypted}, unopened {len(undecryptable)}"
+        reason = f"re-encrypted {reencrypted}, could not decrypt {len(undecryptable)}"
         entry = AuditEntry(None, command_audit_context(), Action.SECRETS_ROTATE, reason=reason)
         database.run(lambda s: record(s, entry))
     result = {
@@ -121,8 +138,14 @@ def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
         "columns": columns,
     }
     lines = [
-        f"Resealed {reencrypted}; {unchanged} were under the newest key already.",
-        *(f"No secret key opens {value}." for value in undecryptable),
+        (
+            f"Values re-encrypted: {reencrypted}. Values that already used the current key: "
+            f"{unchanged}."
+        ),
+        *(
+            f"Cannot decrypt {value} with RESTANTE_SECRET_KEY or RESTANTE_SECRET_KEY_PREVIOUS."
+            for value in undecryptable
+        ),
     ]
     print_result(result, "\n".join(lines), as_json=as_json)
     context.exit(1 if undecryptable else 0)

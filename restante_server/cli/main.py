@@ -23,6 +23,7 @@ from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant
 from restante.audit.verify import VerificationProgress, verify_batch
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.diagnostics import Severity
 from restante.storage.ids import Prefix, encode_id
 from restante_server.app_root import MIGRATIONS
@@ -34,6 +35,7 @@ from restante_server.cli.accounts import (
 )
 from restante_server.cli.base import (
     command_audit_context,
+    format_examples,
     format_result,
     handle_errors,
     json_option,
@@ -52,16 +54,30 @@ from restante_server.config import load_settings
 from restante_server.jobs.maintain import run_maintenance
 
 GRANT_HELP = (
-    "agent:<project or *>:<action>, where the action is read, claim, publish, memory, callback or "
-    "peer_memory. Repeatable. Changed at /api/v1/admin."
+    "A scope that the agent may request, as agent:PROJECT:ACTION. Use * for all projects. "
+    f"The actions are {', '.join(ScopeAction)}. Repeat the option for more scopes. "
+    "You can change them later in the console or through the admin API."
 )
-SCOPE_HELP = "tenant:events:publish or agent:<project or *>:publish; repeatable. Not changed later."
+SCOPE_HELP = (
+    "A scope that the service may request. Use agent:PROJECT:publish to publish in one project, or "
+    f"any of {', '.join(TenantScope)}. Repeat the option for more scopes."
+)
+# The text output of `maintain --once` uses these labels for the keys of its JSON output.
+_COUNT_LABELS = {"told": "escalated", "made": "created"}
 
 
-@click.group()
+@click.group(
+    epilog=format_examples(
+        "restante serve --demo", "restante doctor", "restante agent create --help"
+    )
+)
 @click.version_option(__version__, prog_name="restante")
 def main() -> None:
-    """Run and manage Restante, a durable inbox for agents that are not always online."""
+    """Run and manage Restante, a durable inbox for AI agents that are often offline.
+
+    Commands read their settings from RESTANTE_* environment variables. Without
+    RESTANTE_DATABASE_URL, they use a SQLite file in the instance folder.
+    """
     logging.getLogger("alembic").setLevel(logging.WARNING)
 
 
@@ -74,19 +90,23 @@ main.add_command(secrets)
 
 @main.group()
 def tenant() -> None:
-    """Manage tenants. Each tenant is isolated from the others."""
+    """Manage tenants, which are isolated from each other."""
 
 
 tenant.add_command(list_all_tenants)
 
 
-@tenant.command("create")
+@tenant.command("create", epilog=format_examples("restante tenant create acme"))
 @click.argument("name")
-@click.option("--unsigned-ok", is_flag=True, help="Its agents need not sign.")
+@click.option(
+    "--unsigned-ok",
+    is_flag=True,
+    help="Allow this tenant's agents to call the API without HTTP message signatures (RFC 9421).",
+)
 @json_option
 @handle_errors
 def tenant_create(name: str, *, unsigned_ok: bool, as_json: bool) -> None:
-    """Create a tenant."""
+    """Create a tenant called NAME."""
     with open_database() as database:
         created = database.run(
             lambda s: create_tenant(
@@ -94,24 +114,28 @@ def tenant_create(name: str, *, unsigned_ok: bool, as_json: bool) -> None:
             )
         )
     tenant_id = encode_id(Prefix.TENANT, created.id)
-    print_result({"tenant_id": tenant_id}, f"Tenant {name}: {tenant_id}", as_json=as_json)
+    print_result({"tenant_id": tenant_id}, f"Created tenant {name}: {tenant_id}", as_json=as_json)
 
 
 @main.group()
 def project() -> None:
-    """Manage projects, which group events and limit what a scope grants."""
+    """Manage projects, which group events and permissions."""
 
 
 project.add_command(list_tenant_projects)
 
 
-@project.command("create")
+@project.command("create", epilog=format_examples("restante project create --tenant acme shop"))
 @tenant_option
 @click.argument("slug")
 @json_option
 @handle_errors
 def project_create(tenant: str, slug: str, *, as_json: bool) -> None:
-    """Create a project of a tenant."""
+    """Create a project in a tenant.
+
+    SLUG is the project's name in scopes and events. It can have up to 64 letters, digits, hyphens
+    and underscores.
+    """
     with open_database() as database:
         created = database.run(
             lambda s: create_project(
@@ -119,7 +143,9 @@ def project_create(tenant: str, slug: str, *, as_json: bool) -> None:
             )
         )
     project_id = encode_id(Prefix.PROJECT, created.id)
-    print_result({"project_id": project_id}, f"Project {slug}: {project_id}", as_json=as_json)
+    print_result(
+        {"project_id": project_id}, f"Created project {slug}: {project_id}", as_json=as_json
+    )
 
 
 @main.group()
@@ -130,17 +156,33 @@ def agent() -> None:
 agent.add_command(list_agents)
 
 
-@agent.command("create")
+@agent.command(
+    "create",
+    epilog=format_examples(
+        "restante agent create --tenant acme --name packer\n--grant agent:shop:read --grant agent:shop:claim"
+    ),
+)
 @tenant_option
-@click.option("--name", required=True)
+@click.option(
+    "--name", required=True, metavar="NAME", help="The agent's name, unique in the tenant."
+)
 @click.option("--grant", "grants", multiple=True, metavar="SCOPE", help=GRANT_HELP)
-@click.option("--capability", "capabilities", multiple=True, metavar="C")
+@click.option(
+    "--capability",
+    "capabilities",
+    multiple=True,
+    metavar="NAME",
+    help="A skill that is used to route assignments to the agent. Repeat the option for more skills.",
+)
 @json_option
 @handle_errors
 def agent_create(
     tenant: str, name: str, *, grants: tuple[str, ...], capabilities: tuple[str, ...], as_json: bool
 ) -> None:
-    """Create an agent. Its client_secret is shown only once."""
+    """Create an agent and print its credentials.
+
+    The client secret is shown only once.
+    """
 
     def work(session: Session) -> Any:
         owner = find_tenant(session, tenant)
@@ -159,25 +201,39 @@ def agent_create(
         "agent", encode_id(Prefix.AGENT, created.id), created.client_secret, as_json=as_json
     )
     if not grants:
-        click.echo("It has no grants: it can do nothing.", err=True)
+        click.echo(
+            "Warning: the agent has no scopes, so it cannot read or publish events. Grant scopes "
+            "in the console or through the admin API.",
+            err=True,
+        )
 
 
 @main.group()
 def service() -> None:
-    """Manage services: clients that have no inbox."""
+    """Manage services: clients without an inbox, such as producers."""
 
 
 service.add_command(list_services)
 
 
-@service.command("create")
+@service.command(
+    "create",
+    epilog=format_examples(
+        "restante service create --tenant acme --name checkout\n--scope agent:shop:publish"
+    ),
+)
 @tenant_option
-@click.option("--name", required=True)
+@click.option(
+    "--name", required=True, metavar="NAME", help="The service's name, unique in the tenant."
+)
 @click.option("--scope", "scopes", multiple=True, required=True, metavar="SCOPE", help=SCOPE_HELP)
 @json_option
 @handle_errors
 def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], as_json: bool) -> None:
-    """Create a service. Its client_secret is shown only once."""
+    """Create a service and print its credentials.
+
+    The client secret is shown only once.
+    """
     with open_database() as database:
         created = database.run(
             lambda s: create_service(
@@ -196,15 +252,15 @@ def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], as_json: 
 def _print_credentials(kind: str, public_id: str, secret: str, *, as_json: bool) -> None:
     print_result(
         {f"{kind}_id": public_id, "client_id": public_id, "client_secret": secret},
-        f"{kind + '_id:':<15}{public_id}\nclient_id:     {public_id}\nclient_secret: {secret}\n"
-        "(The secret is not shown again.)",
+        f"{kind + '_id:':<15}{public_id}\nclient_id:     {public_id}\nclient_secret: "
+        f"{secret}\nSave the secret now. It will not be shown again.",
         as_json=as_json,
     )
 
 
 @main.group()
 def audit() -> None:
-    """Check the audit log, which records who did what in hash chains."""
+    """Verify the audit log."""
 
 
 @audit.command("verify")
@@ -212,30 +268,55 @@ def audit() -> None:
 @click.pass_context
 @handle_errors
 def audit_verify(context: click.Context, *, as_json: bool) -> None:
-    """Verify the audit log. Exits with 1 at the first missing, changed or misplaced entry."""
+    """Check that the audit log has not been tampered with.
+
+    The command verifies the hash chain of each tenant. At the first missing, changed or misplaced
+    entry, it prints that entry's number and exits with status 1.
+    """
     progress = VerificationProgress()
     with open_database() as database:
         while not progress.finished:
             progress = database.run(functools.partial(verify_batch, progress=progress))
     result: dict[str, Any] = {"chains": progress.chains, "entries": progress.entries}
-    text = f"{progress.entries} entries in {progress.chains} chains are what was written."
+    text = (
+        f"The audit log is intact. Verified {progress.entries} entries in {progress.chains} chains."
+    )
     if (broken := progress.broken) is not None:
         result["broken"] = broken.to_dict()
-        text = f"Entry {broken.number} of {broken.tenant_id or 'the platform'}: {broken.problem}."
+        text = (
+            f"The audit log of {broken.tenant_id or 'the platform'} is broken at entry "
+            f"{broken.number}: {broken.problem}."
+        )
     print_result({"ok": broken is None, **result}, text, as_json=as_json)
     context.exit(0 if broken is None else 1)
 
 
-@main.command("leak-test")
-@click.option("--database-url", required=True, metavar="U", help="One that nobody needs.")
-@click.option("--seed", type=click.IntRange(0, 2**32 - 1), help="To try the same again.")
+@main.command(
+    "leak-test",
+    epilog=format_examples("restante leak-test --database-url sqlite:////tmp/leak-test.db"),
+)
+@click.option(
+    "--database-url",
+    required=True,
+    metavar="URL",
+    help="The URL of a disposable database. The test writes to it.",
+)
+@click.option(
+    "--seed",
+    type=click.IntRange(0, 2**32 - 1),
+    help="The random seed. Pass the seed of an earlier run to repeat that run.",
+)
 @json_option
 @click.pass_context
 @handle_errors
 def leak_test(
     context: click.Context, *, database_url: str, seed: int | None, as_json: bool
 ) -> None:
-    """Test on a disposable database whether this build loses events. Exits with 1 if it does."""
+    """Test that this installation does not lose events.
+
+    The test checks the delivery guarantees on a disposable database, and kills publishers and
+    consumers while they work. It exits with status 1 if a check fails.
+    """
     from restante_server.leak_test.child import silence_retry_logs  # noqa: PLC0415 - Rarely needed.
     from restante_server.leak_test.run import run_leak_test  # noqa: PLC0415 - Rarely needed.
 
@@ -247,20 +328,48 @@ def leak_test(
         report = run_leak_test(engine, MIGRATIONS, seed=seed)
     finally:
         engine.dispose()
-    lines = [f"{'ok ' if c.ok else 'LEAK'} {c.name}: {c.detail}" for c in report.checks]
+    lines = [f"{'ok  ' if c.ok else 'LEAK'} {c.name}: {c.detail}" for c in report.checks]
     print_result(report.to_dict(), "\n".join(lines), as_json=as_json)
     context.exit(0 if report.ok else 1)
 
 
-@main.command()
-@click.option("--host", default="127.0.0.1", show_default=True)
-@click.option("--port", default=8000, show_default=True, type=click.IntRange(1, 65535))
-@click.option("--workers", type=click.IntRange(1, 256), help="Processes. [default: 2; SQLite: 1]")
-@click.option("--demo", is_flag=True, help="Upgrade the database and make a demo tenant first.")
+@main.command(
+    epilog=format_examples(
+        "restante serve --demo",
+        "RESTANTE_PUBLIC_URL=https://inbox.example.com\nrestante serve --host 0.0.0.0",
+    )
+)
+@click.option(
+    "--host",
+    default="127.0.0.1",
+    show_default=True,
+    metavar="HOST",
+    help="The IP address to listen on. For anything but loopback, also set RESTANTE_PUBLIC_URL.",
+)
+@click.option(
+    "--port",
+    default=8000,
+    show_default=True,
+    type=click.IntRange(1, 65535),
+    help="The port to listen on.",
+)
+@click.option(
+    "--workers",
+    type=click.IntRange(1, 256),
+    help="The number of worker processes. The default is 2, or 1 with SQLite.",
+)
+@click.option(
+    "--demo",
+    is_flag=True,
+    help="Create the tables and a demo tenant before starting (SQLite only).",
+)
 @json_option
 @handle_errors
 def serve(host: str, port: int, *, workers: int | None, demo: bool, as_json: bool) -> None:
-    """Start the HTTP server. It also runs maintenance, unless RESTANTE_MAINTENANCE=off."""
+    """Start the HTTP server.
+
+    The server also runs background maintenance, unless RESTANTE_MAINTENANCE is off.
+    """
     from restante_server.logs import configure_logging  # noqa: PLC0415 - Keeps other commands fast.
 
     configure_logging("text")
@@ -274,15 +383,25 @@ def serve(host: str, port: int, *, workers: int | None, demo: bool, as_json: boo
     )
 
 
-@main.command()
-@click.option("--url", metavar="U", help="Test the server at this URL, and its proxy.")
-@click.option("--patient", is_flag=True, help="With --url: wait for a stream's first heartbeat.")
+@main.command(
+    epilog=format_examples("restante doctor", "restante doctor --url https://inbox.example.com")
+)
+@click.option(
+    "--url", metavar="URL", help="Test the running server at this URL, and its reverse proxy."
+)
+@click.option(
+    "--patient",
+    is_flag=True,
+    help="With --url, also check that an idle stream stays open until its first heartbeat. This "
+    "usually takes 30 seconds.",
+)
 @json_option
 @click.pass_context
 def doctor(context: click.Context, *, url: str | None, patient: bool, as_json: bool) -> None:
-    """Check the settings and database, then get a token, publish, claim and ack a test event.
+    """Check the settings and the database, and run a self-test.
 
-    Exits with 1 if `serve` would not start or a step fails. The test data is deleted afterwards.
+    The self-test gets a token, then publishes, claims and acknowledges an event. It deletes its data
+    afterwards. The command exits with status 1 if the server would not start or the self-test fails.
     """
     # SIGTERM acts like Ctrl-C, so that the test data is deleted.
     previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -314,19 +433,21 @@ def doctor(context: click.Context, *, url: str | None, patient: bool, as_json: b
 
 
 @main.command()
-@click.option("--once", is_flag=True, help="One pass of everything, then end.")
+@click.option("--once", is_flag=True, help="Run each job once, print the counts and exit.")
 @json_option
 @handle_errors
 def maintain(*, once: bool, as_json: bool) -> None:
-    """Run background maintenance: expire leases, apply retention and sample metrics.
+    """Run background maintenance in a separate process.
 
-    Any number of copies can run, next to any number of servers.
+    Maintenance expires leases, applies retention and samples metrics. `restante serve` already does
+    this unless RESTANTE_MAINTENANCE is off. It is safe to run several of these processes at once.
     """
     settings = load_settings()
     with open_database():
         pass  # Run the same database checks as `serve`.
     results = {name: dict(counts) for name, counts in run_maintenance(settings, once=once).items()}
     lines = (
-        f"{name}: {', '.join(f'{k} {v}' for k, v in c.items())}" for name, c in results.items()
+        f"{name}: {', '.join(f'{_COUNT_LABELS.get(k, k)} {v}' for k, v in c.items())}"
+        for name, c in results.items()
     )
-    print_result(results, "\n".join(lines) or "Stopped.", as_json=as_json)
+    print_result(results, "\n".join(lines) or "Maintenance stopped.", as_json=as_json)

@@ -28,6 +28,7 @@ from restante.permissions.roles import Role
 from restante_server.cli.accounts import list_operators
 from restante_server.cli.base import (
     command_audit_context,
+    format_examples,
     handle_errors,
     json_option,
     open_database,
@@ -35,8 +36,15 @@ from restante_server.cli.base import (
 )
 from restante_server.config import load_settings
 
-_tenant_option = click.option("--tenant", metavar="T", help="The tenant's id or name.")
-_email_option = click.option("--email", required=True, metavar="E")
+_tenant_option = click.option(
+    "--tenant",
+    metavar="TENANT",
+    help="The tenant's ID or name. Required only if the email address belongs to operators in "
+    "several tenants.",
+)
+_email_option = click.option(
+    "--email", required=True, metavar="EMAIL", help="The operator's email address."
+)
 
 
 @click.group()
@@ -47,10 +55,25 @@ def operator() -> None:
 operator.add_command(list_operators)
 
 
-@operator.command("invite")
-@_tenant_option
+@operator.command(
+    "invite",
+    epilog=format_examples(
+        "restante operator invite --tenant acme --email ada@example.com\n--role tenant_admin"
+    ),
+)
+@click.option(
+    "--tenant",
+    metavar="TENANT",
+    help="The tenant's ID or name. Required unless the role is platform_admin.",
+)
 @_email_option
-@click.option("--role", required=True, type=click.Choice([role.value for role in Role]))
+@click.option(
+    "--role",
+    required=True,
+    type=click.Choice([role.value for role in Role]),
+    help="The operator's role. An operator monitors and triages events, a tenant_admin "
+    "also manages access, and a platform_admin creates and manages tenants.",
+)
 @json_option
 @handle_errors
 def operator_invite(tenant: str | None, email: str, role: str, *, as_json: bool) -> None:
@@ -73,13 +96,16 @@ def operator_invite(tenant: str | None, email: str, role: str, *, as_json: bool)
     _print_link(work, as_json=as_json)
 
 
-@operator.command("link")
+@operator.command("link", epilog=format_examples("restante operator link --email ada@example.com"))
 @_tenant_option
 @_email_option
 @json_option
 @handle_errors
 def operator_link(tenant: str | None, email: str, *, as_json: bool) -> None:
-    """Print a one-time sign-in link that is valid for 15 minutes."""
+    """Print a sign-in link for an operator.
+
+    The link works once and is valid for 15 minutes.
+    """
 
     def work(session: Session) -> tuple[Operator, str]:
         account = find_operator(session, email, _find_tenant_id(session, tenant))
@@ -96,16 +122,22 @@ def operator_link(tenant: str | None, email: str, *, as_json: bool) -> None:
 @json_option
 @handle_errors
 def operator_unbind(tenant: str | None, email: str, *, as_json: bool) -> None:
-    """Unlink an operator from their identity provider account.
+    """Unlink an operator from the identity provider.
 
-    Their sessions end. The next person who signs in through the provider with this verified email
-    address becomes the operator.
+    The operator is signed out. The next person who signs in through the provider with this verified
+    email address gets the operator's account.
     """
 
     def work(session: Session, account: Operator) -> None:
         unbind_operator(session, account, audit=command_audit_context())
 
-    _update_operator(tenant, email, work, "His sessions have ended.", as_json=as_json)
+    _update_operator(
+        tenant,
+        email,
+        work,
+        "The operator is signed out and unlinked from the identity provider.",
+        as_json=as_json,
+    )
 
 
 @operator.command("disable")
@@ -119,10 +151,10 @@ def operator_unbind(tenant: str | None, email: str, *, as_json: bool) -> None:
 @json_option
 @handle_errors
 def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_json: bool) -> None:
-    """Block an operator's sign-in and end their sessions and links.
+    """Disable an operator and sign them out.
 
-    Lists the device logins that the operator approved. They keep working unless --revoke-logins is
-    given. The command can be repeated.
+    Their unused sign-in links stop working. The command lists the device logins that the operator
+    approved. Those logins keep working unless you also revoke them. It is safe to run the command again.
     """
 
     def work(session: Session) -> tuple[Operator, list[ApprovedLogin]]:
@@ -136,7 +168,7 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_
 
     with open_database() as database:
         account, logins = database.run(work)
-    lines = [f"operator_id: {account.public_id}", "(The operator is disabled and signed out.)"]
+    lines = [f"operator_id: {account.public_id}", "The operator is disabled and signed out."]
     if logins:
         lines.append(
             "Revoked these device logins, which the operator approved:"
@@ -173,12 +205,15 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_
 @json_option
 @handle_errors
 def operator_enable(tenant: str | None, email: str, *, as_json: bool) -> None:
-    """Allow an operator to sign in again. Use `operator link` to create a link."""
+    """Allow a disabled operator to sign in again.
+
+    Run `restante operator link` afterwards if they need a sign-in link.
+    """
 
     def work(session: Session, account: Operator) -> None:
         enable_operator(session, account, audit=command_audit_context())
 
-    _update_operator(tenant, email, work, "He may sign in again.", as_json=as_json)
+    _update_operator(tenant, email, work, "The operator can sign in again.", as_json=as_json)
 
 
 def _find_tenant_id(session: Session, tenant: str | None) -> bytes | None:
@@ -202,7 +237,7 @@ def _update_operator(
         account = database.run(run)
     print_result(
         {"operator_id": account.public_id},
-        f"operator_id: {account.public_id}\n({message})",
+        f"operator_id: {account.public_id}\n{message}",
         as_json=as_json,
     )
 
@@ -214,12 +249,12 @@ def _print_link(work: Any, *, as_json: bool) -> None:
     url = f"{settings.public_url}/sign-in/{secret}"
     if "public_url" not in settings.model_fields_set:
         click.echo(
-            f"RESTANTE_PUBLIC_URL is not set, so the link begins with {settings.public_url}:"
-            " set it as the server has it, or write the server's address instead.",
+            f"RESTANTE_PUBLIC_URL is not set, so the link starts with {settings.public_url}. If "
+            "your server has a different URL, set the variable or edit the link.",
             err=True,
         )
     print_result(
         {"operator_id": account.public_id, "url": url},
-        f"operator_id: {account.public_id}\nurl:         {url}\n(The link works once.)",
+        f"operator_id: {account.public_id}\nurl:         {url}\nThe link can be used only once.",
         as_json=as_json,
     )

@@ -64,7 +64,10 @@ def check_proxy(
     """
     url = url.rstrip("/")
     if not _ORIGIN.fullmatch(url):  # Do not echo the URL, which may contain a password.
-        sentence = "--url is a scheme, a host and perhaps a port: write https://inbox.example."
+        sentence = (
+            "--url must contain only a scheme, a host and an optional port, such as "
+            "https://inbox.example."
+        )
         yield Finding(Severity.FATAL, "url", sentence)
         return
     proxied = environ.get("RESTANTE_TRUSTED_PROXIES", "0") != "0"
@@ -75,27 +78,32 @@ def check_proxy(
             yield from _check_private_paths(url)
         yield from _check_stream(url, environ, patient=patient)
     except (OSError, HTTPException, ValueError) as error:
-        yield Finding(Severity.FATAL, "url", f"{url} does not answer as Restante does: {error}")
+        yield Finding(
+            Severity.FATAL,
+            "url",
+            f"Cannot reach Restante at {url}: {error}. Check the URL, the server and its proxy.",
+        )
 
 
 def _check_public_url(url: str) -> Iterator[Finding]:
     if not send_request(f"{url}{PUBLIC_PATH}").is_from_restante:
-        raise HTTPException("something else is there, or a proxy drops the Restante-Version field")
+        raise HTTPException("the response has no Restante-Version header")
     metadata = json.loads(send_request(f"{url}/.well-known/oauth-authorization-server").body)
     if metadata["issuer"] != url:
         yield Finding(
             Severity.WARNING,
             "public_url",
-            f"RESTANTE_PUBLIC_URL is {metadata['issuer']}, and this address is {url}: tokens and signatures "
-            "are made for the former, so clients have to use that one.",
+            f"The server's RESTANTE_PUBLIC_URL is {metadata['issuer']}, but --url is {url}. Tokens "
+            "and signatures are bound to RESTANTE_PUBLIC_URL, so clients must use that URL.",
         )
     elif send_request(f"{url}/sign-in").status == 421:
         yield Finding(
             Severity.WARNING,
             "host",
-            "The Host field does not arrive as it was sent, so pages and signed requests are "
-            "refused: let the proxy pass it on with its port (nginx: proxy_set_header Host "
-            "$http_host), or set it in X-Forwarded-Host and RESTANTE_TRUSTED_PROXIES to 1.",
+            "The proxy changes the Host header, so the server rejects console pages and signed "
+            "requests. Forward the header with its port (nginx: proxy_set_header Host "
+            "$http_host). Alternatively, send it as X-Forwarded-Host and set "
+            "RESTANTE_TRUSTED_PROXIES=1.",
         )
 
 
@@ -106,25 +114,28 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
         yield Finding(
             Severity.WARNING,
             "header_size",
-            f"A token of {len(INVALID_TOKEN)} bytes does not arrive, and one with many scopes is as long: "
-            "let fields have 16 KiB (nginx: large_client_header_buffers 4 16k).",
+            f"The proxy rejected a token of {len(INVALID_TOKEN)} bytes. Tokens with many scopes "
+            "can be that long. Allow headers of 16 KiB (nginx: large_client_header_buffers 4 16k).",
         )
     elif "invalid_token" not in large.headers.get("WWW-Authenticate", ""):
         yield Finding(
             Severity.FATAL,
             "authorization",
-            "The Authorization field does not arrive: let the proxy pass it on unchanged.",
+            "The Authorization header does not reach the server. Configure the proxy to forward "
+            "it unchanged.",
         )
     if not send_request(f"{url}{PUBLIC_PATH}", method="PUT").is_from_restante:
-        sentence = "PUT does not arrive: let the proxy pass every method on."
+        sentence = (
+            "PUT requests do not reach the server. Configure the proxy to forward all HTTP methods."
+        )
         yield Finding(Severity.WARNING, "methods", sentence)
     if any(send_request(f"{url}{path}").status != 404 for path in UNNORMALIZED_PATHS):
         yield Finding(
             Severity.WARNING,
             "paths",
-            "Paths arrive changed, and a signature is of the path as it was sent: let the proxy "
-            "neither merge slashes nor resolve dots nor decode (nginx: nothing after the name in "
-            "proxy_pass).",
+            "The proxy rewrites request paths, which breaks request signatures. It must not merge "
+            "slashes, resolve dot segments or decode paths (nginx: use proxy_pass without a path "
+            "or trailing slash).",
         )
     headers = {"Content-Type": "application/json"}
     try:
@@ -137,7 +148,8 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
         yield Finding(
             Severity.WARNING,
             "body_size",
-            "The proxy refuses bodies of 7 MiB: allow 8 MiB (nginx: client_max_body_size 8m).",
+            "The proxy rejected a request body of 7 MiB. Allow bodies of 8 MiB (nginx: "
+            "client_max_body_size 8m).",
         )
 
 
@@ -150,9 +162,9 @@ def _check_private_paths(url: str) -> Iterator[Finding]:
     if exposed:
         yield Finding(
             Severity.WARNING,
-            "inside",
-            f"{' and '.join(exposed)} can be read from the outside: they need no token, so let the "
-            "proxy answer 404 there (deploy/proxies has how).",
+            "private_paths",
+            f"Anyone who can reach this URL can read {' and '.join(exposed)} without a token. "
+            "Configure the proxy to return 404 instead. See deploy/proxies for examples.",
         )
 
 
@@ -160,7 +172,8 @@ def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Ite
     client_id, secret = environ.get("RESTANTE_CLIENT_ID"), environ.get("RESTANTE_CLIENT_SECRET")
     if not client_id or not secret:
         sentence = (
-            "Streams were not tried: set RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET of an agent."
+            "Streams were not tested. To test them, set RESTANTE_CLIENT_ID and "
+            "RESTANTE_CLIENT_SECRET to an agent's credentials."
         )
         yield Finding(Severity.NOTE, "streams", sentence)
         return
@@ -172,7 +185,11 @@ def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Ite
         body=b"grant_type=client_credentials",
     )
     if response.status != 200:
-        yield Finding(Severity.WARNING, "streams", "RESTANTE_CLIENT_ID and _SECRET got no token.")
+        sentence = (
+            f"Streams were not tested, because the token request returned {response.status}. "
+            "Check RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET."
+        )
+        yield Finding(Severity.WARNING, "streams", sentence)
         return
     headers = {
         "Authorization": f"Bearer {json.loads(response.body)['access_token']}",
@@ -184,13 +201,15 @@ def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Ite
     try:
         with _opener.open(request, timeout=FIRST_FRAME_SECONDS) as stream:
             if "Content-Encoding" in stream.headers:
-                yield _buffering_warning("it is compressed")
+                yield _buffering_warning("The proxy compresses event streams")
             stream.read(1)
             elapsed = time.monotonic() - started_at
             if elapsed > 1:
-                yield _buffering_warning(f"the first byte took {elapsed:.1f} s")
+                yield _buffering_warning(
+                    f"The first byte of an event stream took {elapsed:.1f} s to arrive"
+                )
     except TimeoutError:
-        yield _buffering_warning("nothing came")
+        yield _buffering_warning(f"An event stream sent no data within {FIRST_FRAME_SECONDS} s")
     else:
         if patient:
             yield from _check_idle_stream(stream_url, headers)
@@ -213,10 +232,10 @@ def _check_idle_stream(stream_url: str, headers: Mapping[str, str]) -> Iterator[
     if b"event: heartbeat" not in last_line:
         yield Finding(
             Severity.WARNING,
-            "silence",
-            f"A stream was ended after {time.monotonic() - started_at:.0f} s, "
-            "before its first heartbeat: let the "
-            "proxy wait for 90 s (nginx: proxy_read_timeout 90s; HAProxy: timeout server 90s).",
+            "idle_timeout",
+            f"An idle stream was closed after {time.monotonic() - started_at:.0f} s, before its "
+            "first heartbeat. Raise the proxy's timeout to 90 s (nginx: proxy_read_timeout 90s; "
+            "HAProxy: timeout server 90s).",
         )
 
 
@@ -224,8 +243,8 @@ def _buffering_warning(symptom: str) -> Finding:
     return Finding(
         Severity.WARNING,
         "streams",
-        f"A stream was opened and {symptom}: turn off buffering and compression for it "
-        "(nginx: proxy_buffering off, gzip off for text/event-stream).",
+        f"{symptom}. Turn off the proxy's buffering and compression for text/event-stream (nginx: "
+        "proxy_buffering off; gzip off).",
     )
 
 

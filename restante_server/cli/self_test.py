@@ -229,7 +229,10 @@ def explain_error(error: BaseException) -> str:
     if isinstance(error, Overloaded) and isinstance(error.__cause__, DBAPIError):
         error = error.__cause__
     if isinstance(error, Overloaded):
-        return "The database stayed locked. End the transaction that holds it, and try again."
+        return (
+            "The database stayed locked. Commit or roll back the transaction that holds the lock, "
+            "and try again."
+        )
     if not isinstance(error, DBAPIError):
         return f"The cause is {type(error).__name__}: {str(error) or 'no message'}. {_REINSTALL}"
     remedy = permission_remedy(error) or (

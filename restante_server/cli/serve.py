@@ -45,8 +45,8 @@ def require_free_port(host: str, port: int) -> None:
     while _is_port_in_use(host, port):
         if time.monotonic() > deadline:
             message = (
-                f"Another program serves on {host}, port {port}: stop that one, or serve on "
-                "another port (--port N)."
+                f"Port {port} on {host} is already in use. Stop the program that uses it, or "
+                "choose another port with --port."
             )
             raise SettingsError([message])
         time.sleep(_PORT_POLL_SECONDS)
@@ -72,8 +72,8 @@ def load_serve_settings(host: str, port: int) -> Settings:
         raise SettingsError(
             [
                 (
-                    f"RESTANTE_PUBLIC_URL is not set, and --host {host} lets others in: "
-                    "set it to the https address that they use."
+                    f"RESTANTE_PUBLIC_URL is not set, but --host {host} accepts remote "
+                    "connections. Set RESTANTE_PUBLIC_URL to the https URL that clients use."
                 )
             ]
         )
@@ -148,7 +148,8 @@ def start_server(
                     )
         elif demo:
             log.warning(
-                "Skipped the demo tenant, which is only for SQLite: RESTANTE_DATABASE_URL is set.",
+                "Did not create the demo tenant, because --demo works only with SQLite. Unset "
+                "RESTANTE_DATABASE_URL to try the demo.",
                 extra={"verb": "demo_skipped"},
             )
     finally:
@@ -169,8 +170,8 @@ def exec_gunicorn(
     if settings.embedded:
         if workers not in (None, 1):
             message = (
-                f"--workers {workers} does not do with SQLite, which one process serves: "
-                "leave it out, or use MySQL or MariaDB."
+                f"--workers {workers} is not supported with SQLite, which allows only one worker. "
+                "Omit --workers, or use MySQL or MariaDB."
             )
             raise SettingsError([message])
         workers = 1

@@ -121,7 +121,7 @@ def run_inbox_timers(job: PeriodicJob) -> JobResult:
         except (RestanteError, SQLAlchemyError) as error:
             failed += 1
             _warn(
-                "Could not run an inbox's timers.",
+                "Could not process an inbox's expired leases and due events.",
                 "timers_failed",
                 error,
                 recipient=recipient_id.hex(),
@@ -140,7 +140,7 @@ def reroute_unread_assignments(job: PeriodicJob) -> JobResult:
         except (RestanteError, SQLAlchemyError) as error:
             failed += 1
             _warn(
-                "Could not run an assignment's timer.",
+                "Could not reroute an overdue assignment.",
                 "assignment_failed",
                 error,
                 id=assignment_id.hex(),

@@ -109,7 +109,7 @@ class WebhookJob(BackgroundJob):
         except Exception as error:
             unexpected = not isinstance(error, TRANSIENT_ERRORS)
             log.warning(
-                "Could not deliver to a callback.",
+                "Could not deliver a webhook.",
                 extra={
                     "verb": "callback_turn_failed",
                     "callback": lease.callback.public_id,
@@ -131,7 +131,7 @@ class WebhookJob(BackgroundJob):
         except Exception as error:
             unexpected = not isinstance(error, TRANSIENT_ERRORS)
             log.warning(
-                "Could not send the due callback challenges.",
+                "Could not send the pending webhook verification requests.",
                 extra={"verb": "callback_challenges_failed", "error": type(error).__name__},
                 exc_info=unexpected,
             )

@@ -114,7 +114,10 @@ def check_no_loss(sandbox: Sandbox, url: str, plan: CrashPlan, counts: dict[str,
             "events": sum(len(inbox.rows()) for inbox in run.inboxes),
         }
         _verify(run)
-    return f"{counts['events']} events of {counts['publications']} publications, {run.kills} processes killed"
+    return (
+        f"all {counts['events']} events of {counts['publications']} publications survived "
+        f"{run.kills} process kills"
+    )
 
 
 def _run_with_kills(run: CrashRun) -> None:
@@ -128,8 +131,8 @@ def _run_with_kills(run: CrashRun) -> None:
     while kill_points or not _is_drained(run, total):
         expect(
             time.monotonic() < deadline,
-            f"after {TIMEOUT_SECONDS} s {run.count_acknowledged()} of {total} publications are acknowledged, "
-            f"and not all events are settled: {dict(_count_states(run))}",
+            f"timed out after {TIMEOUT_SECONDS} s with {run.count_acknowledged()} of {total} "
+            f"publications confirmed; events by state: {dict(_count_states(run))}",
         )
         run.read_new_events()
         if kill_points and run.count_acknowledged() >= kill_points[0]:
@@ -140,7 +143,7 @@ def _run_with_kills(run: CrashRun) -> None:
             run.start(name)
         for name, child in list(run.children.items()):
             code = child.poll()
-            expect(code in (None, 0), f"{name} ended with {code}")
+            expect(code in (None, 0), f"the process {name} exited with code {code}")
         time.sleep(PAUSE_SECONDS)
     run.read_new_events()
 
@@ -160,29 +163,41 @@ def _verify(run: CrashRun) -> None:
     for index, inbox in enumerate(run.inboxes):
         rows = inbox.rows()
         numbers = [row.sequence_number for row in rows]
-        expect(numbers == list(range(1, len(rows) + 1)), f"numbers of an inbox are {numbers}")
+        expect(
+            numbers == list(range(1, len(rows) + 1)),
+            f"an inbox has gaps or duplicates in its sequence numbers: {numbers}",
+        )
         by_id = {row.event_id: row for row in rows}
         acknowledged = 0
         for name in run.names("publish"):
             for line in read_journal(run.journal(name)):
-                expect("deleted" not in line, f"deleted from quarantine: {line.get('deleted')}")
+                expect(
+                    "deleted" not in line,
+                    f"a statement deleted a quarantined event: {line.get('deleted')}",
+                )
                 event_id, number = line["made"][index]
                 row = by_id.get(bytes.fromhex(event_id))
                 if row is None:
-                    raise GuaranteeViolated(f"an acknowledged event of {name} is lost: {event_id}")
-                expect(number in (None, row.sequence_number), f"{event_id} has another number")
+                    raise GuaranteeViolated(
+                        f"the event {event_id} is lost, although {name} received a confirmation"
+                    )
+                expect(
+                    number in (None, row.sequence_number),
+                    f"the sequence number of {event_id} changed",
+                )
                 _verify_final_state(
                     row, poison=line["number"] % POISON_INTERVAL == POISON_INTERVAL - 1
                 )
                 acknowledged += 1
         expect(
             acknowledged == len(rows),
-            f"{acknowledged} events acknowledged, {len(rows)} there: some came twice",
+            f"{acknowledged} events were published, but the inbox has {len(rows)}, so some are "
+            "duplicates",
         )
         _verify_acks(run, by_id)
         _verify_key_order(rows)
     stored_ids = [row.event_id for row in run.inboxes[0].rows()]
-    expect(run.read_ids == stored_ids, "a reader by cursor saw another log than there is")
+    expect(run.read_ids == stored_ids, "the events read by cursor differ from the stored events")
 
 
 def _verify_final_state(row: Any, *, poison: bool) -> None:
@@ -192,7 +207,7 @@ def _verify_final_state(row: Any, *, poison: bool) -> None:
     )
     expect(
         not poison or row.attempts == POISON_ATTEMPTS,
-        f"in quarantine after {row.attempts} attempts of {POISON_ATTEMPTS}",
+        f"an event was quarantined after {row.attempts} attempts instead of {POISON_ATTEMPTS}",
     )
 
 
@@ -218,6 +233,12 @@ def _verify_key_order(rows: list[Any]) -> None:
             keys[row.key_hash].append(row)
     for key_rows in keys.values():
         numbers = [row.ordering_sequence for row in key_rows]
-        expect(numbers == list(range(1, len(key_rows) + 1)), f"a key's numbers are {numbers}")
+        expect(
+            numbers == list(range(1, len(key_rows) + 1)),
+            f"an ordering key has gaps or duplicates in its sequence numbers: {numbers}",
+        )
         finish_times = [row.finished_at for row in key_rows]
-        expect(finish_times == sorted(finish_times), "events of a key were completed out of order")
+        expect(
+            finish_times == sorted(finish_times),
+            "events with the same ordering key were completed out of order",
+        )

@@ -15,7 +15,7 @@ from restante_server.jobs.cleanup import CleanupJob
 from restante_server.jobs.retention import RetentionJob
 from restante_server.leak_test.sandbox import Sandbox, SandboxEvent, SandboxInbox, expect
 
-TEST_FAILURE = Failure("leak_test", "It fails on purpose.")
+TEST_FAILURE = Failure("leak_test", "The leak test failed this event on purpose.")
 DAYS_PAST_RETENTION = 40
 _SINGLE_ATTEMPT: dict[str, Any] = {"max_attempts": 1, "backoff": (0.0, 0.0)}
 
@@ -36,13 +36,19 @@ def check_ordered_polling(sandbox: Sandbox) -> str:
     for _ in range(len(ids)):
         page = inbox.read_page(cursor, rng.randint(1, 7))
         numbers += [json.loads(text)["sequence_number"] for text in page.events]
-        expect(not numbers or page.next_cursor >= numbers[-1], "next_cursor is behind its own page")
+        expect(
+            not numbers or page.next_cursor >= numbers[-1],
+            "next_cursor is lower than the last sequence number of its page",
+        )
         cursor = page.next_cursor
         if not page.has_more:
             break
-    expect(numbers == list(range(1, len(ids) + 1)), f"a reader saw {numbers} of {len(ids)} events")
-    expect([row.event_id for row in inbox.rows()] == ids, "the order is not that of the commits")
-    return f"{len(ids)} events read once each, in order"
+    expect(
+        numbers == list(range(1, len(ids) + 1)),
+        f"a reader expected sequence numbers 1 to {len(ids)}, but got {numbers}",
+    )
+    expect([row.event_id for row in inbox.rows()] == ids, "the events are not in commit order")
+    return f"a reader got each of {len(ids)} events once, in order"
 
 
 def check_stale_claims(sandbox: Sandbox) -> str:
@@ -52,24 +58,32 @@ def check_stale_claims(sandbox: Sandbox) -> str:
     stale = _claim_one(inbox)
     _advance_clock(sandbox, seconds=61)
     current = _claim_one(inbox)
-    expect(current.generation == stale.generation + 1, "a second claim is no new generation")
+    expect(
+        current.generation == stale.generation + 1,
+        "a second claim did not increase claim_generation by one",
+    )
     before = inbox.rows()
     for settlement in (
         Ack(stale.id, stale.generation),
         Release(stale.id, stale.generation, error=TEST_FAILURE),
     ):
         expect(
-            _is_stale(inbox, settlement), f"a stale {type(settlement).__name__.lower()} was taken"
+            _is_stale(inbox, settlement),
+            f"a stale {type(settlement).__name__.lower()} was accepted",
         )
         expect(
-            inbox.rows() == before, f"a stale {type(settlement).__name__.lower()} changed something"
+            inbox.rows() == before, f"a stale {type(settlement).__name__.lower()} changed the event"
         )
     first = inbox.settle(Ack(current.id, current.generation))
     expect(
-        inbox.settle(Ack(current.id, current.generation)) == first, "an ack repeated is another one"
+        inbox.settle(Ack(current.id, current.generation)) == first,
+        "a repeated ack returned a different result",
     )
-    expect(_is_stale(inbox, Ack(stale.id, stale.generation)), "a stale ack was taken afterwards")
-    return "a lost claim is refused, an ack repeated is answered as it was"
+    expect(
+        _is_stale(inbox, Ack(stale.id, stale.generation)),
+        "a stale ack was accepted after the event was completed",
+    )
+    return "stale claims are rejected, and a repeated ack returns the same result"
 
 
 def check_poison_threshold(sandbox: Sandbox) -> str:
@@ -79,7 +93,7 @@ def check_poison_threshold(sandbox: Sandbox) -> str:
     good = inbox.publish(priority=-1).event_id
     for number in range(1, max_attempts + 1):
         event = _claim_one(inbox)
-        expect(event.id == poison, "what is pending is not handed out again")
+        expect(event.id == poison, "a failed event was not delivered again")
         if number % 2:
             inbox.settle(Release(event.id, event.generation, 0.0, TEST_FAILURE))
         else:
@@ -88,10 +102,14 @@ def check_poison_threshold(sandbox: Sandbox) -> str:
     fields = inbox.read(poison)
     expect(
         fields["status"] == "quarantined" and fields["attempts"] == max_attempts,
-        f"after {fields['attempts']} failures of at most {max_attempts} it is {fields['status']}",
+        f"the event is {fields['status']} after {fields['attempts']} failed attempts, with "
+        f"max_attempts={max_attempts}",
     )
-    expect([e.id for e in inbox.claim(limit=10)] == [good], "it is handed out, or in another's way")
-    return f"in quarantine after {max_attempts} attempts, and the next event was handed out"
+    expect(
+        [e.id for e in inbox.claim(limit=10)] == [good],
+        "a quarantined event was delivered, or it blocked the next event",
+    )
+    return f"an event was quarantined after {max_attempts} attempts, and the next one was delivered"
 
 
 def check_redrive(sandbox: Sandbox) -> str:
@@ -102,7 +120,10 @@ def check_redrive(sandbox: Sandbox) -> str:
     failed = _claim_one(inbox)
     inbox.settle(Release(failed.id, failed.generation, 0.0, TEST_FAILURE))
     before = inbox.read(event_id)
-    expect(before["status"] == "quarantined", f"after its only attempt it is {before['status']}")
+    expect(
+        before["status"] == "quarantined",
+        f"the event is {before['status']} after its only attempt, not quarantined",
+    )
     inbox.run(
         lambda session: redrive.redrive(
             session, sandbox.tenant_id, event_id, actor="leak_test", reason="leak test"
@@ -114,20 +135,29 @@ def check_redrive(sandbox: Sandbox) -> str:
     expect(not changed, f"a redrive changed {', '.join(changed)}")
     expect(
         (after["status"], after["redriven"], after["attempts"]) == ("pending", True, 0),
-        "no new budget",
+        "a redrive did not reset the event to pending with zero attempts",
     )
     reclaimed = _claim_one(inbox)
-    expect(reclaimed.id == event_id, "what was redriven is not handed out")
+    expect(reclaimed.id == event_id, "a redriven event was not delivered")
     expect(reclaimed.fields["payload"] == {"poison": 1}, "a redrive changed the payload")
-    expect(reclaimed.generation == failed.generation + 1, "the generation did not go on")
-    expect(reclaimed.fields["fence"] > failed.fields["fence"], "the fence did not go on")
-    expect(_is_stale(inbox, Ack(failed.id, failed.generation)), "the old claim settles again")
+    expect(
+        reclaimed.generation == failed.generation + 1,
+        "claim_generation did not increase by one after a redrive",
+    )
+    expect(
+        reclaimed.fields["fence"] > failed.fields["fence"],
+        "the fence did not increase after a redrive",
+    )
+    expect(
+        _is_stale(inbox, Ack(failed.id, failed.generation)),
+        "a claim from before the redrive could acknowledge the event",
+    )
     inbox.settle(Ack(reclaimed.id, reclaimed.generation))
     repeated = inbox.publish(
         payload=b'{"poison":1}', ordering_key="k", idempotency_key=key, **_SINGLE_ATTEMPT
     )
-    expect(repeated.event_id == event_id, "its idempotency key was forgotten")
-    return "id, number, keys and payload kept, generation and fence gone on"
+    expect(repeated.event_id == event_id, "the idempotency key no longer matched after a redrive")
+    return "a redrive keeps the ID, sequence number, keys and payload, and invalidates old claims"
 
 
 def check_quarantine_is_kept(sandbox: Sandbox) -> str:
@@ -148,9 +178,15 @@ def check_quarantine_is_kept(sandbox: Sandbox) -> str:
     for job in (RetentionJob(sandbox.database), CleanupJob(sandbox.database)):
         job.run_once()
     rows = inbox.rows()
-    expect([row.event_id for row in rows] == [poison], "retention left the wrong rows")
-    expect(inbox.read(poison) == before, "what is in quarantine has changed")
-    return f"whole after {DAYS_PAST_RETENTION} days, when what was completed was archived"
+    expect(
+        [row.event_id for row in rows] == [poison],
+        "retention did not keep exactly the quarantined event",
+    )
+    expect(inbox.read(poison) == before, "retention changed a quarantined event")
+    return (
+        f"after {DAYS_PAST_RETENTION} days, retention archived a completed event and kept a "
+        "quarantined one"
+    )
 
 
 def _publish_poison(inbox: SandboxInbox, *, max_attempts: int, **overrides: Any) -> bytes:
@@ -160,7 +196,7 @@ def _publish_poison(inbox: SandboxInbox, *, max_attempts: int, **overrides: Any)
 
 def _claim_one(inbox: SandboxInbox) -> SandboxEvent:
     events = inbox.claim()
-    expect(len(events) == 1, f"a claim of one took {len(events)}")
+    expect(len(events) == 1, f"a claim for one event returned {len(events)}")
     return events[0]
 
 

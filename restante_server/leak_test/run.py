@@ -87,9 +87,11 @@ def _run_check(name: str, step: Callable[[Sandbox], str], sandbox: Sandbox) -> C
 
 def _check_deletions(deletions: DeletionMonitor) -> str:
     if deletions.violations:
-        raise GuaranteeViolated(f"sent on a quarantined row: {deletions.violations[0]}")
+        raise GuaranteeViolated(
+            f"a statement deleted a quarantined event: {deletions.violations[0]}"
+        )
     if not deletions.checked:
         raise GuaranteeViolated(
-            "no deletion was seen, so nothing was looked at: retention did not run"
+            "retention did not run, so there were no DELETE statements to check"
         )
-    return f"{deletions.checked} deletions looked at, none of what is in quarantine"
+    return f"none of {deletions.checked} DELETE statements touched a quarantined event"

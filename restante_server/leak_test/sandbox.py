@@ -140,8 +140,8 @@ def create_sandbox(engine: Engine, migrations: Path, seed: int) -> Sandbox:
     present = set(inspect(engine).get_table_names())
     if others := sorted(present - schema.TABLE_NAMES):
         raise NotDisposable(
-            f"The database has tables of something else ({', '.join(others[:3])}): a leak test is for one "
-            "that nobody needs. Make a new one for it."
+            f"The database contains another application's tables ({', '.join(others[:3])}). The "
+            "leak test needs a disposable database. Create an empty one for it."
         )
     if present:
         database.run(_require_unused)
@@ -159,9 +159,8 @@ def _require_unused(session: Session) -> None:
         foreign_names += list(connection.execute(select(operator.c.email).limit(1)).scalars())
     if foreign_names or ("restante_node" in tables and count_live_nodes(session)):
         raise NotDisposable(
-            f"The database is somebody's ({', '.join(foreign_names[:3]) or 'it is being served'}): "
-            "a leak test is "
-            "for one that nobody needs. Make a new one for it."
+            f"The database is in use ({', '.join(foreign_names[:3]) or 'a server is running'}). "
+            "The leak test needs a disposable database. Create an empty one for it."
         )
 
 

@@ -60,8 +60,8 @@ def check_unique_idempotency(sandbox: Sandbox) -> str:
             session.connection().execute(insert(table), row)
             session.connection().execute(insert(table), row)
 
-        expect(_is_rejected(sandbox, insert_twice), f"{table.name} takes the same key twice")
-    return "idempotency_key, publication_key and claim_record refuse a key that is there"
+        expect(_is_rejected(sandbox, insert_twice), f"{table.name} accepted a duplicate key")
+    return "idempotency_key, publication_key and claim_record reject duplicate keys"
 
 
 def check_claim_index(sandbox: Sandbox) -> str:
@@ -69,7 +69,7 @@ def check_claim_index(sandbox: Sandbox) -> str:
     indexes = inspect(sandbox.database.engine).get_indexes(agent_inbox.name)
     columns = [index["column_names"] for index in indexes]
     expect(CLAIM_INDEX in columns, f"restante_agent_inbox has no index on {', '.join(CLAIM_INDEX)}")
-    return f"restante_agent_inbox has the index {', '.join(CLAIM_INDEX)}"
+    return f"restante_agent_inbox has an index on {', '.join(CLAIM_INDEX)}"
 
 
 def check_row_constraints(sandbox: Sandbox) -> str:
@@ -79,23 +79,25 @@ def check_row_constraints(sandbox: Sandbox) -> str:
     now = inbox.run(database_now)
     row = dict(inbox.rows()[0]._mapping)  # noqa: SLF001 - It is public in SQLAlchemy.
     invalid = {
-        "the same sequence number twice": insert(agent_inbox).values(row | {"event_id": bytes(16)}),
-        "the same event twice": insert(agent_inbox).values(row | {"sequence_number": 2**40}),
+        "a duplicate sequence number": insert(agent_inbox).values(row | {"event_id": bytes(16)}),
+        "a duplicate event ID": insert(agent_inbox).values(row | {"sequence_number": 2**40}),
         "a claim without a deadline": _build_update(row, state=State.CLAIMED, consumer="x"),
-        "a claim without a holder": _build_update(row, state=State.CLAIMED, claim_expires_at=now),
-        "an end without an instant": _build_update(row, state=State.COMPLETED, due_at=None),
-        "an end with a timer": _build_update(
+        "a claim without a consumer": _build_update(row, state=State.CLAIMED, claim_expires_at=now),
+        "a completed event without finished_at": _build_update(
+            row, state=State.COMPLETED, due_at=None
+        ),
+        "a completed event with a timer": _build_update(
             row, state=State.COMPLETED, finished_at=now, due_at=now
         ),
-        "a state that there is none of": _build_update(row, state=9, finished_at=now),
+        "an unknown state": _build_update(row, state=9, finished_at=now),
     }
     for description, statement in invalid.items():
         is_rejected = _is_rejected(
             sandbox, lambda session, s=statement: session.connection().execute(s)
         )
-        expect(is_rejected, f"restante_agent_inbox takes {description}")
-    expect(len(inbox.rows()) == 1, "a refused row is there")
-    return f"{len(invalid)} kinds of impossible rows are refused"
+        expect(is_rejected, f"restante_agent_inbox accepted {description}")
+    expect(len(inbox.rows()) == 1, "a rejected row was stored anyway")
+    return f"the database rejects {len(invalid)} kinds of invalid rows"
 
 
 def _is_rejected(sandbox: Sandbox, work: Any) -> bool:

@@ -154,7 +154,12 @@ def main() -> None:
     parser.add_argument("--host", required=True)
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--workers", type=int, required=True)
-    parser.add_argument("--banner-fd", type=int, required=True, help="holds the startup message")
+    parser.add_argument(
+        "--banner-fd",
+        type=int,
+        required=True,
+        help="a file descriptor from which to read the startup message",
+    )
     args = parser.parse_args()
     configure_logging(settings.log_format)
     raise_file_limit()

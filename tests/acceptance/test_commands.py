@@ -104,7 +104,7 @@ def test_agent_create_prints_secret_in_text_output(here: RestanteCommand) -> Non
     here.create_tenant("acme")
     output = here.run("agent", "create", "--tenant", "acme", "--name", "bob")
     assert "client_secret: rst_" in output.stdout
-    assert "no grants" in output.stderr
+    assert "no scopes" in output.stderr
 
 
 def test_maintain_once_reports_its_jobs(command: RestanteCommand) -> None:
@@ -255,7 +255,7 @@ def test_demo_on_busy_port_fails_without_writing_credentials(tmp_path: Path) -> 
         port = taken.getsockname()[1]
         result = here.run("serve", "--demo", "--port", str(port))
     assert (result.returncode, result.stdout) == (1, "")
-    assert f"port {port}" in result.stderr
+    assert f"Port {port} on" in result.stderr
     assert "--port" in result.stderr
     assert not list(tmp_path.glob("instance/demo-*"))
 
@@ -273,7 +273,8 @@ def test_audit_verify_detects_modified_entry(here: RestanteCommand, tmp_path: Pa
     broken = json.loads(result.stdout)["broken"]
     assert (broken["number"], broken["fault"]) == (2, "the entry was modified")
     assert broken["entry_id"].startswith("aud_")
-    assert "Entry 2 of ten_" in here.run("audit", "verify").stdout
+    text = here.run("audit", "verify").stdout
+    assert text.startswith(f"The audit log of {broken['tenant_id']} is broken at entry 2: ")
 
 
 def test_serve_prints_no_banner_when_bind_fails(here: RestanteCommand) -> None:
@@ -288,14 +289,16 @@ def test_commands_report_the_default_database(tmp_path: Path) -> None:
     folder = tmp_path / "instance"
     there = f"sqlite:///{folder / 'restante.db'}"
     here = RestanteCommand("", settings={"RESTANTE_INSTANCE": str(folder)})
-    for made in (", which is made now.", "."):
+    for note in (" The file does not exist yet and will be created.", ""):
         result = here.run("db", "upgrade", "--json")
         assert json.loads(result.stdout)["database"] == there
         assert (
-            f"RESTANTE_DATABASE_URL names no other, so the database is {there}{made}"
-            in result.stderr.splitlines()
+            f"Using the default database, {there}.{note} "
+            "Set RESTANTE_DATABASE_URL to use a different one." in result.stderr.splitlines()
         )
-    assert f", in {there}." in here.run("db", "upgrade").stdout
-    assert here.run("db", "restored").stdout.startswith(f"In {there} 0 inboxes")
+    assert f"The database {there} is up to date" in here.run("db", "upgrade").stdout
+    assert here.run("db", "restored").stdout.startswith(
+        f"Recovered {there}.\nInboxes with a new epoch: 0."
+    )
     assert here.run("doctor").stdout.startswith("Database: SQLite")
     assert here.json("doctor")["database"] == there

@@ -52,7 +52,7 @@ def test_cursors_and_leases_survive_copy(
     assert new.json("audit", "verify")["ok"] is True
     again = old.run("db", "copy", "--to", empty_database_url, "--json")
     assert (again.returncode, again.stdout) == (1, "")
-    assert "holds rows already" in again.stderr
+    assert "is not empty" in again.stderr
 
     stage.served = serve(empty_database_url, settings=settings)
     token = fetch_token(stage.served.url, stage.agent)
@@ -81,10 +81,10 @@ def test_copy_rejects_served_identical_or_unusable_database(tmp_path: Path) -> N
     )
     engine.dispose()
     for command, target, expected in (
-        (old, urls[1], "served by 1 process"),
-        (new, urls[0], "served by 1 process"),
+        (old, urls[1], "source database is in use (running processes: 1)"),
+        (new, urls[0], "target database is in use (running processes: 1)"),
         (new, urls[1], "are the same"),
-        (new, "postgresql://x/y", "--to names a database that is not supported"),
+        (new, "postgresql://x/y", "--to uses an unsupported database"),
         (new, f"sqlite:///{tmp_path / 'c.db'}", "restante db upgrade"),
     ):
         result = command.run("db", "copy", "--to", target, "--json")
@@ -131,6 +131,6 @@ def test_commands_reject_incomplete_copy(tmp_path: Path) -> None:
     ):
         result = command.run(*words)
         assert result.returncode == 1, words
-        assert "half a copy" in result.stderr
+        assert "an unfinished copy" in result.stderr
         assert "Traceback" not in result.stderr
-    assert "half a copy" in command.run("doctor").stdout
+    assert "an unfinished copy" in command.run("doctor").stdout

@@ -96,7 +96,7 @@ def test_used_database_and_invalid_url_are_rejected(
     owner = restante_command(url)
     owner.upgrade()
     owner.create_tenant("acme")
-    for target, expected in ((url, "acme"), ("mysql://x", "--database-url names no database")):
+    for target, expected in ((url, "acme"), ("mysql://x", "--database-url has no database name")):
         code, out, err = leak_test(target, restante_command, "--json")
         assert (code, out) == (1, ""), target
         assert expected in err

@@ -175,7 +175,7 @@ def test_removing_old_secret_key_too_early_fails_at_startup(house: House) -> Non
     assert len(columns["restante_server_key.private_encrypted"]["unopened"]) == 1
     words = early.run("secrets", "rotate")
     assert (
-        f"No secret key opens restante_signing_key.secret_encrypted of {house.signers[0].key_id}"
+        f"Cannot decrypt restante_signing_key.secret_encrypted in row {house.signers[0].key_id}"
         in (words.stdout)
     )
     assert NEWER_KEY not in words.stdout + words.stderr
@@ -201,7 +201,7 @@ def test_maintenance_rotates_old_token_key(migrated_database_url: str) -> None:
     assert command.json("maintain", "--once")["key_rotation"] == {"made": 1}
     assert command.json("maintain", "--once")["key_rotation"] == {"made": 0}
     told = command.text("keys", "rotate", f"--emergency={first}")
-    assert told.startswith(f"{first} is removed")
+    assert told.startswith(f"Removed {first}.")
     refused = command.run("keys", "rotate", "--emergency", "-none", "--json")
     assert (refused.returncode, refused.stdout) == (1, "")
     assert "No active key has the ID -none. Active keys: " in refused.stderr

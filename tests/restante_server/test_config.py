@@ -81,26 +81,26 @@ def test_settings_come_from_the_environment(
         ("maintenance", "maybe", "RESTANTE_MAINTENANCE"),
         ("heartbeat_seconds", -1, "RESTANTE_HEARTBEAT_SECONDS"),
         ("trusted_proxies", -1, "RESTANTE_TRUSTED_PROXIES"),
-        ("database_url", "not a url", "no database URL"),
-        ("database_url", "postgresql://h/d", "not supported"),
-        ("database_url", "mysql://h", "names no database"),
-        ("database_url", "mysql://h:port/d", "no database URL"),
-        ("database_url", "mysql://h,/d", "no database URL"),
-        ("database_url", "mariadb://h,i/d", "names several hosts"),
-        ("database_url", "sqlite://", "names no database"),
-        ("database_url", "sqlite:///:memory:", "forgets everything"),
-        ("public_url", "http://mail.example", "in the clear"),
-        ("public_url", "https://mail.example/restante", "no path"),
-        ("public_url", "https://mail.example/", "no path"),
-        ("public_url", "https://Mail.example", "lower case"),
+        ("database_url", "not a url", "not a valid database URL"),
+        ("database_url", "postgresql://h/d", "unsupported database"),
+        ("database_url", "mysql://h", "has no database name"),
+        ("database_url", "mysql://h:port/d", "not a valid database URL"),
+        ("database_url", "mysql://h,/d", "not a valid database URL"),
+        ("database_url", "mariadb://h,i/d", "lists several hosts"),
+        ("database_url", "sqlite://", "has no database name"),
+        ("database_url", "sqlite:///:memory:", "in-memory"),
+        ("public_url", "http://mail.example", "unencrypted"),
+        ("public_url", "https://mail.example/restante", "without a path"),
+        ("public_url", "https://mail.example/", "without a path"),
+        ("public_url", "https://Mail.example", "lowercase"),
         ("public_url", "https://mail.example:443", "default port"),
-        ("public_url", "https://u:p@mail.example", "no path, query, user"),
-        ("public_url", "https://mail.example.", "no dot at the end"),
-        ("public_url", "https://b\u00fccher.example", "as xn--"),
-        ("public_url", "ftp://mail.example", "is no URL"),
-        ("public_url", "https://mail.example:99999", "is no URL"),
-        ("secret_key", "short", "too easily guessed"),
-        ("secret_key", "a" * 64, "too easily guessed"),
+        ("public_url", "https://u:p@mail.example", "a user name"),
+        ("public_url", "https://mail.example.", "trailing slash or dot"),
+        ("public_url", "https://b\u00fccher.example", "xn--"),
+        ("public_url", "ftp://mail.example", "is not a valid URL"),
+        ("public_url", "https://mail.example:99999", "is not a valid URL"),
+        ("secret_key", "short", "too easy to guess"),
+        ("secret_key", "a" * 64, "too easy to guess"),
         ("oidc_issuer", "http://idp.example", "https"),
         ("oidc_issuer", "https://idp.example/?x=1", "query"),
         ("oidc_issuer", "https://user@idp.example", "is not a valid URL"),
@@ -116,7 +116,7 @@ def test_settings_come_from_the_environment(
         ("oidc_groups", '{"a": []}', "assigns no role"),
         ("oidc_groups", '{"a": 1}', "invalid role"),
         ("egress_allow", "10.0.0.0/8,host", "neither host:port nor a CIDR"),
-        ("egress_ca_file", "/nowhere/ca.pem", "no file"),
+        ("egress_ca_file", "/nowhere/ca.pem", "not a file"),
     ],
 )
 def test_error_names_the_invalid_setting(
@@ -191,7 +191,7 @@ def test_a_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
     load_or_create_secret(tmp_path)
     (tmp_path / "secret.key").chmod(0o644)
     (fault,) = setting_errors(tmp_path)
-    assert "can be read by others" in fault
+    assert "Other users can access" in fault
 
 
 def test_no_key_file_is_created_when_the_key_is_set(tmp_path: Path) -> None:
@@ -247,5 +247,5 @@ def test_new_sqlite_file_is_private_and_existing_file_is_untouched(tmp_path: Pat
     file.chmod(0o640)
     make_database_file(file)
     assert (file.read_bytes(), file.stat().st_mode & 0o777) == (b"x", 0o640)
-    with pytest.raises(InstanceError, match=r"x\.db cannot be opened: "):
+    with pytest.raises(InstanceError, match=r"Cannot open .*x\.db: "):
         make_database_file(file / "x.db")

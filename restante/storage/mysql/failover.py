@@ -74,7 +74,8 @@ class PrimaryLocator:
             connection.close()
             failures.append(f"{host}:{port} {problem}")
         raise pymysql.OperationalError(
-            CR.CR_CONN_HOST_ERROR, f"No primary among the hosts: {'; '.join(failures)}"
+            CR.CR_CONN_HOST_ERROR,
+            f"None of the database hosts is a usable primary: {'; '.join(failures)}",
         )
 
 
@@ -86,16 +87,19 @@ def check_primary(connection: Any) -> str | None:
             row = cursor.fetchone()
     except pymysql.MySQLError as error:
         if error.args[0] == ER.TABLEACCESS_DENIED_ERROR:
-            return f"does not tell its state: {REQUIRED_GRANT} TO the user of RESTANTE_DATABASE_URL"
-        return f"does not tell its state: {error}"
+            return (
+                f"denied access to its replication status (run `{REQUIRED_GRANT}` for the user in "
+                "RESTANTE_DATABASE_URL)"
+            )
+        return f"did not report its replication status: {error}"
     if row is None:
-        return "is in no group"
+        return "is not in a replication group"
     state, role, read_only, has_majority = row
     if (state, role) != ("ONLINE", "PRIMARY"):
         return f"is {state} {role}".rstrip()
     if read_only:
         return "is read-only"
-    return None if has_majority else "hears from no majority"
+    return None if has_majority else "cannot reach a majority of its group"
 
 
 def follow_primary(engine: Engine, hosts: Sequence[tuple[str, int]]) -> None:

@@ -264,9 +264,9 @@ class GroupCommitter:
                 request.outcome = outcome
         except GroupAborted as aborted:
             log.info(
-                "A group commit failed, so its calls run separately.",
+                "A group commit failed. Its operations will be retried one at a time.",
                 extra={
-                    "verb": "spoilt",
+                    "verb": "group_commit_failed",
                     "calls": len(requests),
                     "cause": type(aborted.__cause__).__name__,
                 },

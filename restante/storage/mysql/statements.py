@@ -280,7 +280,7 @@ def literal(driver: Any, value: Any) -> str:
         return str(int(value))
     if driver is None:
         if not str(value).isascii() or not str(value).replace("_", "a").isalnum():
-            raise TypeError(f"no constant of a statement: {value!r}")
+            raise TypeError(f"Cannot use {value!r} as an SQL literal.")
         return f"'{value}'"
     escaped: str = driver.escape(value)
     return escaped

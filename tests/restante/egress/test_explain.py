@@ -159,7 +159,7 @@ def test_command_prints_json_and_exits_by_verdict(tmp_path: Path) -> None:
 def test_command_prints_readable_text(tmp_path: Path) -> None:
     output = check(tmp_path, "https://10.0.0.1/").stdout
     assert output == (
-        "Refused (not_public): 10.0.0.1 is in 10.0.0.0/8: private use (RFC 1918).\n"
+        "Blocked (not_public): 10.0.0.1 is in 10.0.0.0/8: private use (RFC 1918).\n"
         "Add 10.0.0.1:443 to RESTANTE_EGRESS_ALLOW to allow this URL.\n"
     )
 
@@ -169,7 +169,7 @@ def test_refused_addresses_are_listed_first() -> None:
         "https://h.example.com/", *(f"1.1.1.{n}" for n in range(30)), "10.0.0.1"
     )
     lines = _format_explanation(explanation).splitlines()
-    assert lines[1].startswith("  10.0.0.1: refused")
+    assert lines[1].startswith("  10.0.0.1: blocked")
     assert lines[11] == "  and 21 more"
 
 
@@ -211,7 +211,7 @@ def test_invalid_setting_prevents_startup(
 def test_ca_file_without_certificates_prevents_startup(tmp_path: Path) -> None:
     empty = tmp_path / "ca.pem"
     empty.write_text("nothing\n")
-    with pytest.raises(SettingsError, match="holds no certificate"):
+    with pytest.raises(SettingsError, match="contains no readable PEM certificate"):
         load_settings(instance=tmp_path, egress_ca_file=empty)
 
 

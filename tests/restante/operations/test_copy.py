@@ -167,7 +167,7 @@ def test_partial_copy_of_another_source_is_rejected(
 ) -> None:
     old.run(lambda session: copy(session, database, lambda _: None))
     old.run(incarnation.advance)  # the source was used again
-    with pytest.raises(CopyError, match="served again"):
+    with pytest.raises(CopyError, match="an earlier state of this one"):
         move(old, database)
 
 
@@ -179,7 +179,7 @@ def test_row_added_during_copy_is_detected(old: TestDatabase, database: TestData
     database.run(lambda session: session.connection().execute(gone))
     changed = update(agent_inbox).values(attempts=3)
     old.run(lambda session: session.connection().execute(changed))
-    with pytest.raises(CopyError, match="restante_agent_inbox is not the same"):
+    with pytest.raises(CopyError, match="restante_agent_inbox has different contents"):
         move(old, database)
 
 

@@ -43,10 +43,13 @@ def test_command_has_its_expected_options(words: str) -> None:
         assert options[name].multiple, f"{name} is repeated, it takes no list"
 
 
-def test_operator_help_is_not_truncated() -> None:
-    group = find_command("operator")
+@pytest.mark.parametrize(
+    "words", ["", *(name for name, child in main.commands.items() if hasattr(child, "commands"))]
+)
+def test_command_summaries_are_not_truncated(words: str) -> None:
+    group = find_command(words)
     shown = group.get_help(click.Context(group, terminal_width=80))
-    assert "list" in shown
+    assert "Commands:" in shown
     assert "..." not in shown.partition("Commands:")[2]
 
 
@@ -63,4 +66,6 @@ def test_every_command_has_help_and_a_json_option() -> None:
 
     for words, command in leaves(main, ""):
         assert command.help, words
+        options = [option for option in command.params if isinstance(option, click.Option)]
+        assert not [option.name for option in options if not option.help], words
         assert "--json" in {name for option in command.params for name in option.opts}, words

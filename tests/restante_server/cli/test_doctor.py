@@ -157,16 +157,16 @@ def test_restored_database_is_fatal(
 @pytest.mark.parametrize(
     ("wrong", "hint"),
     [
-        ("RESTANTE_LEASES", "; did you mean RESTANTE_LEASE_SECONDS?"),
-        ("RESTANTE_LEASE_SECOND", "; did you mean RESTANTE_LEASE_SECONDS?"),
-        ("RESTANTE_DATABSE_URL", "; did you mean RESTANTE_DATABASE_URL?"),
-        ("RESTANTE_XEASE_SECONDS", "; did you mean RESTANTE_LEASE_SECONDS?"),
+        ("RESTANTE_LEASES", ". Did you mean RESTANTE_LEASE_SECONDS?"),
+        ("RESTANTE_LEASE_SECOND", ". Did you mean RESTANTE_LEASE_SECONDS?"),
+        ("RESTANTE_DATABSE_URL", ". Did you mean RESTANTE_DATABASE_URL?"),
+        ("RESTANTE_XEASE_SECONDS", ". Did you mean RESTANTE_LEASE_SECONDS?"),
         ("RESTANTE_QQQ", "."),
     ],
 )
 def test_unknown_setting_suggests_the_closest_name(wrong: str, hint: str) -> None:
     (finding,) = doctor.check_unknown_settings({wrong: "1", "RESTANTE_LEASE_SECONDS": "1"})
-    assert finding.sentence == f"{wrong} is no setting and has no effect{hint}"
+    assert finding.sentence == f"{wrong} is not a known setting and has no effect{hint}"
 
 
 def test_unreachable_database_is_named_without_its_password(
@@ -179,6 +179,6 @@ def test_unreachable_database_is_named_without_its_password(
     found = Doctor()
     found.run(MIGRATIONS, {})
     (silent,) = (f.sentence for f in found.findings if f.subject == "database")
-    assert silent.startswith(f"The database, {url.replace(':hush', '')}, does not answer: ")
-    assert silent.endswith("RESTANTE_DATABASE_URL has its right host, port, user and password.")
+    assert silent.startswith(f"Cannot connect to the database {url.replace(':hush', '')}: ")
+    assert silent.endswith("host, port, user and password in RESTANTE_DATABASE_URL.")
     assert "hush" not in silent

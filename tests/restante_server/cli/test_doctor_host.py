@@ -53,12 +53,12 @@ def test_good_settings_have_no_findings(given: dict[str, object]) -> None:
         (
             {**BEHIND_PROXY, "trusted_proxies": 0},
             "trusted_proxies",
-            "Set it to the number of proxies",
+            "to the number of proxies",
         ),
-        ({"trusted_proxies": 1}, "trusted_proxies", "Remove the one"),
-        ({"heartbeat_seconds": 60}, "heartbeat_seconds", "Take 30"),
-        ({"egress_allow": "0.0.0.0/0"}, "egress_allow", "Name the networks"),
-        ({"egress_allow": "::/0"}, "egress_allow", "Name the networks"),
+        ({"trusted_proxies": 1}, "trusted_proxies", "Unset RESTANTE_TRUSTED_PROXIES"),
+        ({"heartbeat_seconds": 60}, "heartbeat_seconds", "Set it to 30"),
+        ({"egress_allow": "0.0.0.0/0"}, "egress_allow", "List only the networks"),
+        ({"egress_allow": "::/0"}, "egress_allow", "List only the networks"),
     ],
 )
 def test_risky_setting_gets_a_warning_with_a_fix(

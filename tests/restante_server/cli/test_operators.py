@@ -85,7 +85,7 @@ def test_unbind_disable_and_doctor_oidc_checks(command: RestanteCommand, tmp_pat
             "RESTANTE_OIDC_GROUPS": '{"a": ["acme:operator", "nowhere:operator"]}',
         }
         reported = command.run("doctor").stdout
-        assert "RESTANTE_OIDC_ISSUER does not do" not in reported
+        assert "cannot sign in through the identity provider" not in reported
         assert "'nowhere'" in reported
         assert "identity_provider" in reported
         assert "'acme'" not in reported

@@ -106,17 +106,17 @@ def test_they_follow_it_when_another_takes_over() -> None:
         (("RECOVERING", "PRIMARY", 0, 1), "is RECOVERING PRIMARY"),
         (("OFFLINE", "", 0, 1), "is OFFLINE"),
         (("ONLINE", "PRIMARY", 1, 1), "is read-only"),
-        (("ONLINE", "PRIMARY", 0, 0), "hears from no majority"),
-        (None, "is in no group"),
+        (("ONLINE", "PRIMARY", 0, 0), "cannot reach a majority"),
+        (None, "is not in a replication group"),
         (pymysql.OperationalError(1142, "SELECT command denied"), REQUIRED_GRANT),
         (pymysql.ProgrammingError(1146, "no such table"), "no such table"),
         (CLOSED, "lost"),
         (REFUSES, "no such host"),
     ],
 )
-def test_who_is_no_primary_is_told_with_the_reason(row: Any, why: str) -> None:
+def test_error_says_why_each_host_is_not_the_primary(row: Any, why: str) -> None:
     servers, members = Servers(a=row, b=REFUSES, c=REFUSES), PrimaryLocator(HOSTS)
-    with pytest.raises(pymysql.OperationalError, match="No primary among the hosts") as caught:
+    with pytest.raises(pymysql.OperationalError, match="is a usable primary") as caught:
         servers.through(members)
     assert caught.value.args[0] == 2003
     assert f"a:1 {why}" in str(caught.value) or why in str(caught.value)

@@ -143,7 +143,7 @@ def test_large_calls_wait_for_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     house.end()
 
 
-def test_what_is_spoilt_runs_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_group_runs_its_operations_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
     house = House(monkeypatch)
     house.error = GroupAborted()
     house.fill()
