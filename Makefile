@@ -14,27 +14,27 @@ CHAOS_ARGS ?=
 PORT ?= 8000
 
 .PHONY: help
-help: ## list the targets
+help: ## List the targets
 	@grep -hE '^[a-z][a-z-]*:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-12s %s\n", $$1, $$2 }'
 
 .PHONY: serve
-serve: venv-runtime ## serve on 127.0.0.1:8000 (PORT=8001) with a demo tenant (SQLite under instance/)
+serve: venv-runtime ## Start a local server on SQLite with a demo tenant (options: PORT=8000)
 	@exec $(BIN)/restante serve --demo --port $(PORT)
 
 .PHONY: test
-test: venv ## the fast tests, under 5 minutes; PYTEST_ARGS="-k claim" selects some
+test: venv ## Run the fast tests, in under 5 minutes (options: PYTEST_ARGS="-k claim")
 	@exec $(BIN)/python -m pytest --tier fast $(PYTEST_ARGS)
 
 .PHONY: test-all
-test-all: test-tools ## the remaining tests: all databases, browsers, proxies, harnesses, faults
+test-all: test-tools ## Run the remaining tests: all databases, browsers, proxies, MCP clients and faults
 	@exec $(BIN)/python -m pytest --tier rest $(PYTEST_ARGS)
 
 .PHONY: test-tools
-test-tools: venv ## download the programs that test-all needs; as root, also install MariaDB and Chromium
+test-tools: venv ## Download the programs that test-all needs; as root, also install MariaDB and Chromium
 	@$(BIN)/python -m tests.fetch_tools
 
 .PHONY: venv
-venv: ## the environment for development, in .venv
+venv: ## Create the development environment in .venv
 	@sh deploy/bootstrap.sh dev
 
 .PHONY: venv-runtime
@@ -42,7 +42,7 @@ venv-runtime:
 	@sh deploy/bootstrap.sh runtime
 
 .PHONY: lint
-lint: venv ## ruff, djlint, mypy, deptry and the import rules
+lint: venv ## Run ruff, djlint, mypy, deptry and import-linter
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/djlint templates --check --lint
@@ -51,13 +51,13 @@ lint: venv ## ruff, djlint, mypy, deptry and the import rules
 	$(BIN)/lint-imports --no-logo
 
 .PHONY: format
-format: venv ## format the code and templates, and apply safe lint fixes
+format: venv ## Format the code and templates, and apply safe lint fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 	$(BIN)/djlint templates --reformat --quiet --warn
 
 .PHONY: ci
-ci: venv ## what CI runs: lint, test and test-all
+ci: venv ## Run everything that CI runs: lint, test and test-all
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync lint collected
 	@$(MAKE) --no-print-directory test
 	@$(MAKE) --no-print-directory test-all
@@ -68,53 +68,53 @@ collected: venv
 	@output=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$output"; exit 1; }
 
 .PHONY: bench
-bench: venv ## run the benchmarks (about an hour; BENCH_ARGS=--short takes 15 minutes)
+bench: venv ## Run the benchmarks, in about an hour (15 minutes with BENCH_ARGS=--short)
 	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: lock
-lock: ## regenerate the two lock files
+lock: ## Regenerate the two lock files
 	sh deploy/lock.sh
 
 .PHONY: demo
-demo: venv ## deliver real GitHub webhook payloads to offline agents while processes are killed; BACKEND=mariadb, mysql, sqlite
+demo: venv ## Deliver GitHub webhook payloads to offline agents while killing processes (options: BACKEND=mariadb/mysql/sqlite)
 	@exec $(BIN)/python -m tests.acceptance.full demo $(BACKEND)
 
 .PHONY: acceptance
-acceptance: venv ## the acceptance tests at full size, on MariaDB and MySQL (half an hour)
+acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL, in about 30 minutes
 	@for backend in mariadb mysql; do for name in fire demo webhooks; do \
 		$(BIN)/python -m tests.acceptance.full $$name $$backend || exit 1; done; done
 	@exec $(BIN)/python -m pytest --full tests/browser
 
 .PHONY: chaos
-chaos: venv ## inject faults under load and check the guarantees; BACKEND=mariadb, mysql, sqlite, cluster SECONDS=60 SEED=7 BROKEN=no_fence
+chaos: venv ## Inject faults under load and check the guarantees (options: BACKEND=mariadb/mysql/sqlite/cluster SECONDS=60 SEED=7 BROKEN=no_fence)
 	@exec $(BIN)/python -m tests.chaos.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
 .PHONY: stress
-stress: venv ## run random concurrent writes and check the guarantees; BACKEND=mariadb, mysql, sqlite SECONDS=60 SEED=7
+stress: venv ## Run random concurrent writes and check the guarantees (options: BACKEND=mariadb/mysql/sqlite SECONDS=60 SEED=7)
 	@exec $(BIN)/python -m tests.chaos.stress $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
 .PHONY: drill
-drill: venv ## a schema upgrade and rolling restart under load, and a restored backup; BACKEND=mariadb, mysql SEED=7
+drill: venv ## Rehearse a schema upgrade, a rolling restart and a restore from backup (options: BACKEND=mariadb/mysql SEED=7)
 	@$(BIN)/python -m tests.chaos.rolling $(or $(BACKEND),mariadb) $(if $(SEED),--seed $(SEED))
 	@exec $(BIN)/python -m tests.chaos.restoring $(or $(BACKEND),mariadb)
 
 .PHONY: herd
-herd: venv ## restart the server under 10,000 connected agents; BACKEND=mariadb, mysql AGENTS=10000 SEED=7
+herd: venv ## Restart the server while 10,000 agents are connected (options: BACKEND=mariadb/mysql AGENTS=10000 SEED=7)
 	@exec $(BIN)/python -m tests.chaos.herd $(or $(BACKEND),mariadb) --agents $(or $(AGENTS),10000) \
 		$(if $(SEED),--seed $(SEED))
 
 .PHONY: fuzz
-fuzz: venv ## send hostile input to every endpoint; BACKEND=sqlite, mariadb, mysql SECONDS=60 SEED=7
+fuzz: venv ## Send hostile input to every endpoint (options: BACKEND=sqlite/mariadb/mysql SECONDS=60 SEED=7)
 	@exec $(BIN)/python -m tests.fuzz.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED))
 
 .PHONY: screenshots
-screenshots: venv ## save a screenshot of every console page in screenshots/
+screenshots: venv ## Save a screenshot of every console page in screenshots/
 	@exec $(BIN)/python -m tests.browser.screenshots
 
 .PHONY: clean
-clean: ## remove the environment and caches (instance/ stays)
+clean: ## Delete .venv and the caches, but keep the data in instance/
 	rm -rf .venv .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache dist
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -62,14 +62,16 @@ def run(*argv: str | Path, why: str) -> None:
     )
     if done.returncode:
         last_lines = (done.stdout + done.stderr).strip().splitlines()[-15:]
-        sys.exit("\n".join([f"{why} failed (exit {done.returncode}):", *last_lines]))
+        sys.exit("\n".join([f"{why} failed (exit code {done.returncode}):", *last_lines]))
 
 
 def make_venv(venv: Path) -> None:
     """Create an empty environment with pip, which is downloaded if ensurepip is missing."""
     shutil.rmtree(venv, ignore_errors=True)
     if importlib.util.find_spec("venv") is None:
-        sys.exit("This Python has no venv module (Debian, Ubuntu: apt install python3-venv).")
+        sys.exit(
+            "This Python has no venv module. On Debian or Ubuntu, run `apt install python3-venv`."
+        )
     bundled = importlib.util.find_spec("ensurepip") is not None
     run(
         sys.executable,
@@ -77,7 +79,7 @@ def make_venv(venv: Path) -> None:
         "venv",
         *(() if bundled else ("--without-pip",)),
         venv,
-        why="making the environment",
+        why="Creating the virtual environment",
     )
     if bundled:
         return
@@ -85,7 +87,7 @@ def make_venv(venv: Path) -> None:
         try:
             wheel = fetch_pip(Path(folder))
         except NoPip as error:
-            sys.exit(f"This Python has no ensurepip, and pip could not be fetched: {error}")
+            sys.exit(f"This Python has no ensurepip, and pip could not be downloaded: {error}")
         # pip can run directly from its wheel.
         run(
             venv / "bin" / "python",
@@ -94,7 +96,7 @@ def make_venv(venv: Path) -> None:
             "--no-index",
             "--no-deps",
             wheel,
-            why="installing pip",
+            why="Installing pip",
         )
 
 
@@ -108,11 +110,11 @@ def install(kind: str, venv: Path) -> None:
         "install",
         "-q",
     ]
-    run(*pip, "--require-hashes", "-r", LOCKS[kind], why="installing the locked packages")
+    run(*pip, "--require-hashes", "-r", LOCKS[kind], why="Installing the locked packages")
     editable = [part for project in PROJECTS for part in ("-e", str(project))]
     # hatchling comes from the lock file, so nothing unlocked is downloaded.
     pip += ["--no-deps", "--no-build-isolation", "--no-index"]
-    run(*pip, *editable, why="installing the checkout")
+    run(*pip, *editable, why="Installing the checkout")
 
 
 def main() -> None:
@@ -128,7 +130,7 @@ def main() -> None:
     if is_current(args.kind, venv):
         return
     started = time.monotonic()
-    print(f"setting up {venv} ({args.kind}); the first time takes a minute or two", flush=True)
+    print(f"Setting up {venv} ({args.kind}). The first run takes a minute or two.", flush=True)
     stamp = venv / f"stamp-{args.kind}"
     # The environment is recreated if it was moved or Python has changed.
     made_for = venv / "made-for"
@@ -140,7 +142,7 @@ def main() -> None:
         old.unlink()
     install(args.kind, venv)
     stamp.write_text(fingerprint(args.kind, venv))
-    print(f"done in {time.monotonic() - started:.0f} s", flush=True)
+    print(f"Done in {time.monotonic() - started:.0f} s.", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Finds a Python that is new enough and hands over to bootstrap.py, with the arguments given here.
-# A candidate is run, not only looked up: version managers leave commands on PATH that name no Python.
+# Find Python 3.11 or newer, and run bootstrap.py with this script's arguments.
+# Each candidate is executed, because version managers can leave broken shims on PATH.
 set -eu
 
 here=$(dirname "$0")
@@ -12,10 +12,10 @@ for candidate in ${PYTHON:-python3 python3.13 python3.12 python3.11 python3.14 p
 done
 
 if [ -n "${PYTHON:-}" ]; then
-    echo "restante needs Python 3.11 or newer, and PYTHON=$PYTHON is none." >&2
+    echo "Restante needs Python 3.11 or newer, but PYTHON=$PYTHON is older or cannot be run." >&2
 else
-    found=$(python3 --version 2>/dev/null || echo "no python3 at all")
-    echo "restante needs Python 3.11 or newer; on PATH there is $found." >&2
-    echo "Install one (Debian, Ubuntu: apt install python3) or name it: make PYTHON=/path/to/python3.11 ..." >&2
+    found=$(python3 --version 2>/dev/null || echo "no python3")
+    echo "Restante needs Python 3.11 or newer, but found $found on PATH." >&2
+    echo "Install it (Debian, Ubuntu: apt install python3), or pass its path: make PYTHON=/path/to/python3.11 ..." >&2
 fi
 exit 1

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Resolves pyproject.toml and sdk/python/pyproject.toml into the two hashed locks, for every Python and
-# system at once. uv is used for this alone, in an environment that is thrown away; pip installs the locks.
-# LOCK_ARGS="--upgrade" takes newer releases, LOCK_ARGS="--upgrade-package flask" one.
+# Resolve pyproject.toml and sdk/python/pyproject.toml into two hashed lock files that cover every
+# Python version and platform. uv is installed temporarily for this; pip installs the lock files.
+# Set LOCK_ARGS="--upgrade" to upgrade all packages, or LOCK_ARGS="--upgrade-package flask" for one.
 set -eu
 
 cd "$(dirname "$0")/.."
@@ -17,4 +17,4 @@ compile() {
 }
 
 compile --group dev -o requirements-dev.lock
-compile -c requirements-dev.lock -o requirements.lock  # the same versions in both
+compile -c requirements-dev.lock -o requirements.lock  # Use the same versions in both files.

@@ -50,7 +50,7 @@ def settings() -> dict[str, str]:
         try:
             parser.read(path, encoding="utf-8")
         except (OSError, configparser.Error) as error:
-            raise NoPip(f"{path} cannot be read: {error}") from error
+            raise NoPip(f"cannot read {path}: {error}") from error
         for section in ("global", "install"):
             if parser.has_section(section):
                 found.update({key.replace("_", "-"): value for key, value in parser.items(section)})
@@ -148,7 +148,7 @@ def fetch_pip(folder: Path) -> Path:
                 raise NoPip(f"{page} does not offer {WHEEL}")
             data = client.read(with_login(links.found[WHEEL], index))[1]
             if hashlib.sha256(data).hexdigest() != SHA256:
-                raise NoPip(f"{WHEEL} from {page} is not the file whose hash is pinned here")
+                raise NoPip(f"{WHEEL} from {page} does not match the pinned hash")
         except NoPip as error:
             problems.append(str(error))
             continue

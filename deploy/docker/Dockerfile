@@ -1,8 +1,8 @@
 # docker build -f deploy/docker/Dockerfile -t restante .
-# Two stages: what builds is not in what runs.
+# The build has two stages, so that the final image does not contain the source tree.
 FROM python:3.13-slim-bookworm AS build
 WORKDIR /src
-# the lock first: it changes seldom, so its layer is kept; hashes are checked, whatever index it comes from
+# Install the lock file first. It rarely changes, so Docker can cache this layer.
 COPY requirements.lock ./
 RUN python -m venv /opt/restante \
     && /opt/restante/bin/pip install --no-cache-dir --disable-pip-version-check --require-hashes -r requirements.lock
@@ -15,26 +15,26 @@ COPY migrations migrations
 COPY static static
 COPY templates templates
 COPY docs docs
-# nothing unlocked: hatchling is in the lock
+# hatchling is in the lock file, so this step downloads nothing.
 RUN /opt/restante/bin/pip install --no-cache-dir --disable-pip-version-check --no-deps --no-build-isolation --no-index .
 
 FROM python:3.13-slim-bookworm
 COPY --from=build /opt/restante /opt/restante
-# a user of its own with nothing but the folder of its state
+# Run as an unprivileged user that owns only the state directory.
 RUN useradd --system --uid 10001 --home-dir /var/lib/restante --create-home restante
 ENV PATH=/opt/restante/bin:$PATH \
     PYTHONUNBUFFERED=1 \
     RESTANTE_INSTANCE=/var/lib/restante
 USER 10001
 WORKDIR /var/lib/restante
-# on SQLite the database too; on a server what was seen of it, so that a restored backup is noticed
+# Holds the checkpoint that detects a restored backup. With SQLite, it also holds the database.
 VOLUME /var/lib/restante
 EXPOSE 8000
-# SIGTERM drains, which `docker stop` has to wait for: -t 60, or stop_grace_period as in compose.yaml
+# SIGTERM starts a graceful shutdown. Allow time for it with `docker stop -t 60`.
 STOPSIGNAL SIGTERM
-# traffic may come: 503 while it drains or its database does not answer
+# The readiness check returns 503 during shutdown and while the database is unreachable.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
     CMD ["python", "-P", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8000/health/ready', timeout=4)"]
-# in the form of a list, so that the signal reaches it and no shell
+# Use the exec form, so that signals reach the server instead of a shell.
 ENTRYPOINT ["restante"]
 CMD ["serve", "--host", "0.0.0.0", "--port", "8000"]

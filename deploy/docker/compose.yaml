@@ -1,6 +1,6 @@
 # docker compose --env-file deploy/docker/.env -f deploy/docker/compose.yaml up -d --build --wait
-# Before: that file, here, with RESTANTE_SECRET_KEY, RESTANTE_PUBLIC_URL (https, what agents call) and DATABASE_PASSWORD,
-# which has letters and digits alone: it stands in a URL, too (docs/how-to/deploy.md makes it).
+# First create deploy/docker/.env with RESTANTE_SECRET_KEY, RESTANTE_PUBLIC_URL (the https URL that
+# agents use) and DATABASE_PASSWORD. The password is part of a URL, so use only letters and digits.
 name: restante
 
 x-restante: &restante
@@ -8,15 +8,15 @@ x-restante: &restante
   image: restante
   environment: &environment
     RESTANTE_DATABASE_URL: mysql://restante:${DATABASE_PASSWORD:?}@database/restante
-    RESTANTE_SECRET_KEY: ${RESTANTE_SECRET_KEY:?at least 32 random characters}
-    RESTANTE_PUBLIC_URL: ${RESTANTE_PUBLIC_URL:?the https address that agents call}
-    # the proxy that speaks TLS before it; with 0 every caller has the proxy's address
+    RESTANTE_SECRET_KEY: ${RESTANTE_SECRET_KEY:?set it to at least 32 random characters}
+    RESTANTE_PUBLIC_URL: ${RESTANTE_PUBLIC_URL:?set it to the https URL that agents use}
+    # Trust one reverse proxy, which terminates TLS. With 0, every client has the proxy's IP address.
     RESTANTE_TRUSTED_PROXIES: "1"
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # streams are files
+  # Each open stream uses a file descriptor.
   ulimits: {nofile: 65536}
 
 services:
@@ -27,7 +27,7 @@ services:
       MYSQL_USER: restante
       MYSQL_PASSWORD: ${DATABASE_PASSWORD:?}
       MYSQL_RANDOM_ROOT_PASSWORD: "yes"
-    # two thirds less in the binary log; what makes a commit durable is MySQL's default and stays
+    # MINIMAL shrinks the binary log by two thirds. MySQL's durability defaults are unchanged.
     command: [--binlog-row-image=MINIMAL, --character-set-server=utf8mb4]
     volumes: ["database:/var/lib/mysql"]
     healthcheck:
@@ -35,7 +35,7 @@ services:
       interval: 5s
       retries: 24
 
-  # once before each start: the schema only grows, so old processes go on meanwhile
+  # Runs before each start. Migrations only add to the schema, so running servers keep working.
   migrate:
     <<: *restante
     command: [db, upgrade]
@@ -43,14 +43,14 @@ services:
 
   restante:
     <<: *restante
-    # to the host alone: a proxy (deploy/proxies) lets others in
+    # Listen on loopback only. Clients connect through a reverse proxy (see deploy/proxies).
     ports: ["127.0.0.1:8000:8000"]
     volumes: ["state:/var/lib/restante"]
     depends_on:
       database: {condition: service_healthy}
       migrate: {condition: service_completed_successfully}
     restart: unless-stopped
-    # draining takes 10 s, calls in progress have 30
+    # Shutdown takes 10 s to drain streams, and up to 30 s to finish requests.
     stop_grace_period: 60s
 
 volumes:

@@ -1,6 +1,6 @@
 # Recording rules and alerts for Restante. Each alert has a section in docs/how-to/respond-to-alerts.md.
-# What a sample says of the database is the same from every node, so it is taken once (max); what processes
-# count is summed. job="restante" is the name of the scrape in prometheus.yml.
+# Every host reports the same database metrics, so the rules take their maximum. Per-process
+# counters are summed. job="restante" is the scrape job in prometheus.yml.
 groups:
   - name: restante-records
     rules:
@@ -38,82 +38,94 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ with $labels.instance }}{{ . }} does not answer scrapes{{ else }}Nothing is scraped{{ end }}."
+          summary: "Restante is down."
+          description: "{{ with $labels.instance }}Prometheus cannot scrape {{ . }}{{ else }}Prometheus has no Restante target{{ end }}. Check the service and the scrape configuration."
           runbook: docs/how-to/respond-to-alerts.md#restantedown
       - alert: RestanteErrors
         expr: restante:request_errors:ratio5m > 0.02
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of requests fail with 5xx."
+          summary: "Many requests are failing."
+          description: "{{ $value | humanizePercentage }} of requests failed with a 5xx status in the last 5 minutes. Check the database and the server log."
           runbook: docs/how-to/respond-to-alerts.md#restanteerrors
       - alert: RestanteMaintenanceBehind
         expr: max(oldest_expired_lease_age_seconds{job="restante"}) > 30
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "A timer has been due for {{ $value | humanizeDuration }}, and nothing has run it."
+          summary: "Background maintenance is behind."
+          description: "Maintenance is {{ $value | humanizeDuration }} behind, so retries and scheduled events are late. Check that it is running."
           runbook: docs/how-to/respond-to-alerts.md#restantemaintenancebehind
-      - alert: RestanteFiguresStale
+      - alert: RestanteMetricsStale
         expr: min(sample_age_seconds{job="restante"}) > 600 or absent(sample_age_seconds{job="restante"})
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "The figures of inboxes are old: no sample has been taken for ten minutes."
-          runbook: docs/how-to/respond-to-alerts.md#restantefiguresstale
+          summary: "Inbox metrics are out of date."
+          description: "Restante has not sampled its inbox metrics for at least 10 minutes. Check that maintenance is running."
+          runbook: docs/how-to/respond-to-alerts.md#restantemetricsstale
       - alert: RestanteSlow
         expr: max(restante:request_seconds:p99_5m) > 1
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "One request in a hundred of a route takes {{ $value | humanizeDuration }}."
+          summary: "Requests are slow."
+          description: "The slowest route has a p99 latency of {{ $value | humanizeDuration }}. Check the load on the server and the database."
           runbook: docs/how-to/respond-to-alerts.md#restanteslow
-      - alert: RestanteMailWaits
+      - alert: RestanteEventsPendingTooLong
         expr: max(oldest_pending_age_seconds{job="restante"}) > 3600
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "An event has waited for {{ $value | humanizeDuration }}."
-          runbook: docs/how-to/respond-to-alerts.md#restantemailwaits
+          summary: "An event has been pending for over an hour."
+          description: "The oldest pending event has waited for {{ $value | humanizeDuration }}. Check whether its agent is offline, paused or overloaded."
+          runbook: docs/how-to/respond-to-alerts.md#restanteeventspendingtoolong
       - alert: RestanteInboxNearlyFull
         expr: max by (agent) (inbox_depth_per_agent{job="restante",agent!="rest"}) > 80000
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.agent }} has {{ $value }} pending events; at RESTANTE_MAX_PENDING it takes no more."
+          summary: "An inbox is nearly full."
+          description: "{{ $labels.agent }} has {{ $value }} pending events. The inbox rejects new events when it reaches its limit (RESTANTE_MAX_PENDING)."
           runbook: docs/how-to/respond-to-alerts.md#restanteinboxnearlyfull
-      - alert: RestanteQuarantineGrows
+      - alert: RestanteQuarantineGrowing
         expr: sum by (reason) (increase(quarantined_total{job="restante"}[15m])) > 10
         for: 0m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanize }} events went into quarantine in 15 minutes ({{ $labels.reason }})."
-          runbook: docs/how-to/respond-to-alerts.md#restantequarantinegrows
-      - alert: RestanteLeasesExpire
+          summary: "Events are being quarantined."
+          description: "{{ $value | humanize }} events were quarantined in the last 15 minutes (reason: {{ $labels.reason }}). Review them in the console."
+          runbook: docs/how-to/respond-to-alerts.md#restantequarantinegrowing
+      - alert: RestanteLeasesExpiring
         expr: restante:lease_expirations:ratio10m > 0.05
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of claims end by their time and not by a settle."
-          runbook: docs/how-to/respond-to-alerts.md#restanteleasesexpire
+          summary: "Many leases are expiring."
+          description: "{{ $value | humanizePercentage }} of leases expired before the event was settled. Check whether agents are crashing or need longer leases."
+          runbook: docs/how-to/respond-to-alerts.md#restanteleasesexpiring
       - alert: RestanteStaleSettles
         expr: restante:stale_settles:ratio10m > 0.02
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of claims are settled too late."
+          summary: "Agents are settling events too late."
+          description: "{{ $value | humanizePercentage }} of claims were settled after the lease was lost, so work may be done twice. Use longer leases or renew them."
           runbook: docs/how-to/respond-to-alerts.md#restantestalesettles
       - alert: RestanteRetries
         expr: sum(rate(deadlock_retries_total{job="restante"}[10m])) > 5
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanize }} transactions a second are begun again."
+          summary: "Database transactions are often retried."
+          description: "Restante retries {{ $value | humanize }} transactions per second. Check the database for deadlocks and lock waits."
           runbook: docs/how-to/respond-to-alerts.md#restanteretries
-      - alert: RestanteCallbacksFail
+      - alert: RestanteWebhooksFailing
         expr: restante:callback_failures:ratio15m > 0.5
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of deliveries to callbacks do not arrive."
-          runbook: docs/how-to/respond-to-alerts.md#restantecallbacksfail
+          summary: "Webhook deliveries are failing."
+          description: "{{ $value | humanizePercentage }} of webhook deliveries failed or were blocked in the last 15 minutes. Check the webhooks in the console."
+          runbook: docs/how-to/respond-to-alerts.md#restantewebhooksfailing

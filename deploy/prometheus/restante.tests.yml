@@ -1,8 +1,9 @@
-# `promtool test rules restante.tests.yml`: each alert fires on what it is for, and not on a healthy server.
+# Check that each alert fires when it should, and that none fires on a healthy server.
+# Run with `promtool test rules restante.tests.yml`.
 rule_files: [restante.rules.yml]
 evaluation_interval: 1m
 tests:
-  - name: a healthy server alerts nobody
+  - name: no alert fires on a healthy server
     interval: 1m
     input_series:
       - {series: 'up{job="restante",instance="a:8000"}', values: "1x60"}
@@ -27,15 +28,15 @@ tests:
       - {eval_time: 50m, alertname: RestanteDown}
       - {eval_time: 50m, alertname: RestanteErrors}
       - {eval_time: 50m, alertname: RestanteMaintenanceBehind}
-      - {eval_time: 50m, alertname: RestanteFiguresStale}
+      - {eval_time: 50m, alertname: RestanteMetricsStale}
       - {eval_time: 50m, alertname: RestanteSlow}
-      - {eval_time: 50m, alertname: RestanteMailWaits}
+      - {eval_time: 50m, alertname: RestanteEventsPendingTooLong}
       - {eval_time: 50m, alertname: RestanteInboxNearlyFull}
-      - {eval_time: 50m, alertname: RestanteQuarantineGrows}
-      - {eval_time: 50m, alertname: RestanteLeasesExpire}
+      - {eval_time: 50m, alertname: RestanteQuarantineGrowing}
+      - {eval_time: 50m, alertname: RestanteLeasesExpiring}
       - {eval_time: 50m, alertname: RestanteStaleSettles}
       - {eval_time: 50m, alertname: RestanteRetries}
-      - {eval_time: 50m, alertname: RestanteCallbacksFail}
+      - {eval_time: 50m, alertname: RestanteWebhooksFailing}
     promql_expr_test:
       - expr: restante:delivery_ms:p95_5m
         eval_time: 50m
@@ -44,7 +45,7 @@ tests:
         eval_time: 50m
         exp_samples: [{labels: 'restante:request_errors:ratio5m', value: 0.009900990099009901}]
 
-  - name: a server that nobody uses alerts nobody either
+  - name: no alert fires on an idle server
     interval: 1m
     input_series:
       - {series: 'up{job="restante",instance="a:8000"}', values: "1x60"}
@@ -54,7 +55,7 @@ tests:
       - {series: 'http_request_seconds_count{job="restante",route="/r",status="200"}', values: "7x60"}
     alert_rule_test: *none
 
-  - name: everything is wrong
+  - name: every alert fires on an unhealthy server
     interval: 1m
     input_series:
       - {series: 'up{job="restante",instance="a:8000"}', values: "0x60"}
@@ -81,64 +82,100 @@ tests:
         alertname: RestanteDown
         exp_alerts:
           - exp_labels: {severity: page, job: restante, instance: "a:8000"}
-            exp_annotations: {summary: "a:8000 does not answer scrapes.", runbook: docs/how-to/respond-to-alerts.md#restantedown}
+            exp_annotations:
+              summary: "Restante is down."
+              description: "Prometheus cannot scrape a:8000. Check the service and the scrape configuration."
+              runbook: docs/how-to/respond-to-alerts.md#restantedown
       - eval_time: 50m
         alertname: RestanteErrors
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "25% of requests fail with 5xx.", runbook: docs/how-to/respond-to-alerts.md#restanteerrors}
+            exp_annotations:
+              summary: "Many requests are failing."
+              description: "25% of requests failed with a 5xx status in the last 5 minutes. Check the database and the server log."
+              runbook: docs/how-to/respond-to-alerts.md#restanteerrors
       - eval_time: 50m
         alertname: RestanteMaintenanceBehind
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "A timer has been due for 1m 30s, and nothing has run it.", runbook: docs/how-to/respond-to-alerts.md#restantemaintenancebehind}
+            exp_annotations:
+              summary: "Background maintenance is behind."
+              description: "Maintenance is 1m 30s behind, so retries and scheduled events are late. Check that it is running."
+              runbook: docs/how-to/respond-to-alerts.md#restantemaintenancebehind
       - eval_time: 50m
-        alertname: RestanteFiguresStale
+        alertname: RestanteMetricsStale
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "The figures of inboxes are old: no sample has been taken for ten minutes.", runbook: docs/how-to/respond-to-alerts.md#restantefiguresstale}
+            exp_annotations:
+              summary: "Inbox metrics are out of date."
+              description: "Restante has not sampled its inbox metrics for at least 10 minutes. Check that maintenance is running."
+              runbook: docs/how-to/respond-to-alerts.md#restantemetricsstale
       - eval_time: 50m
         alertname: RestanteSlow
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "One request in a hundred of a route takes 2.46s.", runbook: docs/how-to/respond-to-alerts.md#restanteslow}
+            exp_annotations:
+              summary: "Requests are slow."
+              description: "The slowest route has a p99 latency of 2.46s. Check the load on the server and the database."
+              runbook: docs/how-to/respond-to-alerts.md#restanteslow
       - eval_time: 50m
-        alertname: RestanteMailWaits
+        alertname: RestanteEventsPendingTooLong
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "An event has waited for 2h 0m 0s.", runbook: docs/how-to/respond-to-alerts.md#restantemailwaits}
+            exp_annotations:
+              summary: "An event has been pending for over an hour."
+              description: "The oldest pending event has waited for 2h 0m 0s. Check whether its agent is offline, paused or overloaded."
+              runbook: docs/how-to/respond-to-alerts.md#restanteeventspendingtoolong
       - eval_time: 50m
         alertname: RestanteInboxNearlyFull
         exp_alerts:
           - exp_labels: {severity: ticket, agent: agt_1}
-            exp_annotations: {summary: "agt_1 has 90000 pending events; at RESTANTE_MAX_PENDING it takes no more.", runbook: docs/how-to/respond-to-alerts.md#restanteinboxnearlyfull}
+            exp_annotations:
+              summary: "An inbox is nearly full."
+              description: "agt_1 has 90000 pending events. The inbox rejects new events when it reaches its limit (RESTANTE_MAX_PENDING)."
+              runbook: docs/how-to/respond-to-alerts.md#restanteinboxnearlyfull
       - eval_time: 50m
-        alertname: RestanteQuarantineGrows
+        alertname: RestanteQuarantineGrowing
         exp_alerts:
           - exp_labels: {severity: ticket, reason: attempts_exhausted}
-            exp_annotations: {summary: "30 events went into quarantine in 15 minutes (attempts_exhausted).", runbook: docs/how-to/respond-to-alerts.md#restantequarantinegrows}
+            exp_annotations:
+              summary: "Events are being quarantined."
+              description: "30 events were quarantined in the last 15 minutes (reason: attempts_exhausted). Review them in the console."
+              runbook: docs/how-to/respond-to-alerts.md#restantequarantinegrowing
       - eval_time: 50m
-        alertname: RestanteLeasesExpire
+        alertname: RestanteLeasesExpiring
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "25% of claims end by their time and not by a settle.", runbook: docs/how-to/respond-to-alerts.md#restanteleasesexpire}
+            exp_annotations:
+              summary: "Many leases are expiring."
+              description: "25% of leases expired before the event was settled. Check whether agents are crashing or need longer leases."
+              runbook: docs/how-to/respond-to-alerts.md#restanteleasesexpiring
       - eval_time: 50m
         alertname: RestanteStaleSettles
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "25% of claims are settled too late.", runbook: docs/how-to/respond-to-alerts.md#restantestalesettles}
+            exp_annotations:
+              summary: "Agents are settling events too late."
+              description: "25% of claims were settled after the lease was lost, so work may be done twice. Use longer leases or renew them."
+              runbook: docs/how-to/respond-to-alerts.md#restantestalesettles
       - eval_time: 50m
         alertname: RestanteRetries
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "10 transactions a second are begun again.", runbook: docs/how-to/respond-to-alerts.md#restanteretries}
+            exp_annotations:
+              summary: "Database transactions are often retried."
+              description: "Restante retries 10 transactions per second. Check the database for deadlocks and lock waits."
+              runbook: docs/how-to/respond-to-alerts.md#restanteretries
       - eval_time: 50m
-        alertname: RestanteCallbacksFail
+        alertname: RestanteWebhooksFailing
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "75% of deliveries to callbacks do not arrive.", runbook: docs/how-to/respond-to-alerts.md#restantecallbacksfail}
+            exp_annotations:
+              summary: "Webhook deliveries are failing."
+              description: "75% of webhook deliveries failed or were blocked in the last 15 minutes. Check the webhooks in the console."
+              runbook: docs/how-to/respond-to-alerts.md#restantewebhooksfailing
 
-  - name: a server that is not scraped at all
+  - name: alerts fire when there is no scrape target
     interval: 1m
     input_series: []
     alert_rule_test:
@@ -146,9 +183,15 @@ tests:
         alertname: RestanteDown
         exp_alerts:
           - exp_labels: {severity: page, job: restante}
-            exp_annotations: {summary: "Nothing is scraped.", runbook: docs/how-to/respond-to-alerts.md#restantedown}
+            exp_annotations:
+              summary: "Restante is down."
+              description: "Prometheus has no Restante target. Check the service and the scrape configuration."
+              runbook: docs/how-to/respond-to-alerts.md#restantedown
       - eval_time: 10m
-        alertname: RestanteFiguresStale
+        alertname: RestanteMetricsStale
         exp_alerts:
           - exp_labels: {severity: ticket, job: restante}
-            exp_annotations: {summary: "The figures of inboxes are old: no sample has been taken for ten minutes.", runbook: docs/how-to/respond-to-alerts.md#restantefiguresstale}
+            exp_annotations:
+              summary: "Inbox metrics are out of date."
+              description: "Restante has not sampled its inbox metrics for at least 10 minutes. Check that maintenance is running."
+              runbook: docs/how-to/respond-to-alerts.md#restantemetricsstale

@@ -42,13 +42,13 @@ def test_old_python_error_names_the_required_version(path: Path) -> None:
     put(path, "python3", OLD)
     done = run(path)
     assert done.returncode == 1
-    assert "needs Python 3.11 or newer; on PATH there is Python 3.9.2" in done.stderr
+    assert "needs Python 3.11 or newer, but found Python 3.9.2 on PATH" in done.stderr
 
 
 def test_missing_python_is_reported(path: Path) -> None:
     done = run(path)
     assert done.returncode == 1
-    assert "no python3 at all" in done.stderr
+    assert "found no python3 on PATH" in done.stderr
 
 
 def test_newer_python_is_preferred_to_old_python3(path: Path) -> None:
@@ -62,4 +62,4 @@ def test_explicit_python_is_the_only_one_tried(path: Path) -> None:
     put(path, "mine", OLD)
     done = run(path, PYTHON="mine")
     assert done.returncode == 1
-    assert "PYTHON=mine is none" in done.stderr
+    assert "PYTHON=mine is older or cannot be run" in done.stderr

@@ -85,7 +85,7 @@ def test_file_with_wrong_hash_is_rejected(
 ) -> None:
     pin(monkeypatch, b"another wheel")
     monkeypatch.setenv("PIP_INDEX_URL", simple(index))
-    with pytest.raises(pip_wheel.NoPip, match="hash is pinned"):
+    with pytest.raises(pip_wheel.NoPip, match="does not match the pinned hash"):
         pip_wheel.fetch_pip(tmp_path)
     assert not list(tmp_path.iterdir())
 
