@@ -86,7 +86,7 @@ def test_errors_go_to_stderr_without_traceback(here: RestanteCommand) -> None:
         (("project", "create", "--tenant", "acme", "not a slug"), "slug"),
         (
             ("agent", "create", "--tenant", "acme", "--name", "a", "--grant", "agent:zz:read"),
-            "no project 'zz'",
+            "project 'zz' does not exist",
         ),
         (
             ("service", "create", "--tenant", "acme", "--name", "s", "--scope", "agent:x"),

@@ -217,7 +217,7 @@ def test_blank_or_control_character_reason_returns_422(world: World, reason: str
         response = boss.post(path, {**body, "reason": reason})
         assert response.status_code == 422, response.text
         (error,) = response.json["errors"]
-        assert (error["pointer"], error["detail"][:12]) == ("/reason", "must not be blank")
+        assert (error["pointer"], error["detail"][:17]) == ("/reason", "must not be blank")
 
 
 def test_merge_patch_amends_many_events(
