@@ -18,6 +18,7 @@ from restante_agent.api_types import (
     Renew,
     Settlement,
 )
+from restante_agent.auth.tokens import ClientCredentials
 from restante_agent.errors import (
     ApiError,
     ConfigurationError,
@@ -623,12 +624,16 @@ def _fetch_default_project(session: ApiSession) -> Exchange[str]:
     if session.shared.default_project is None:
         remedy = "Name the project with project= in Python, or --project on the command line."
         try:
-            listed = yield from Call(_get(PROJECTS_PATH), _parser(_ProjectList)).exchange(session)
+            if isinstance(session.credentials, ClientCredentials):
+                yield from session.fetch_token(
+                    None
+                )  # Fetched here, so that its error can be caught.
         except InvalidScope as error:
             raise ConfigurationError(
                 "The event names no project, and an agent without the read or claim scope cannot look"
                 f" one up. {remedy}"
             ) from error
+        listed = yield from Call(_get(PROJECTS_PATH), _parser(_ProjectList)).exchange(session)
         client_id = session.credentials.principal_id
         if not listed.projects:
             raise ConfigurationError(
