@@ -14,6 +14,30 @@ from typing import Any
 MAX_LISTED_ITEMS = 5
 MAX_ITEM_CHARACTERS = 200
 
+# What happened, for each `reason` of a StaleClaim.
+_STALE_CLAIM_DETAILS = {
+    "lease_expired": (
+        "The lease of claim_generation {current} has expired. Stop working on the event and claim "
+        "again. To keep a lease longer, renew it before it expires."
+    ),
+    "released": (
+        "The event was already released under claim_generation {current}. Claim it again before "
+        "you settle or renew it."
+    ),
+    "reclaimed": (
+        "The request has claim_generation {sent}, but the event was claimed again and is now at "
+        "generation {current}. Stop working on the event."
+    ),
+    "never_claimed": (
+        "The request has claim_generation {sent}, which was never issued. The event is at "
+        "generation {current}. Send the claim_generation from the claim response."
+    ),
+    "completed": "The event is already completed. Stop working on it.",
+    "cancelled": "The event was cancelled. Stop working on it.",
+    "quarantined": "The event was moved to quarantine. Stop working on it.",
+    "expired": "The event has expired. Stop working on it.",
+}
+
 
 class RestanteError(Exception):
     """The operation failed."""
@@ -40,7 +64,7 @@ class UnsupportedSession(RestanteError):
 
 
 class ValidationFailed(RestanteError):
-    """The request has fields that are missing, unknown or out of range."""
+    """The request has one or more invalid fields."""
 
     @classmethod
     def at(cls, pointer: str, detail: str) -> ValidationFailed:
@@ -49,11 +73,11 @@ class ValidationFailed(RestanteError):
 
 
 class NotFound(RestanteError):
-    """The resource was not found."""
+    """The resource was not found. Check the ID and that you have access to the resource."""
 
 
 class OtherAgentPath(NotFound):
-    """The resource was not found."""
+    """The resource was not found. Check the ID and that you have access to the resource."""
 
 
 class Unauthenticated(RestanteError):
@@ -85,18 +109,20 @@ class InsufficientScope(RestanteError):
     """
 
     def __init__(self, *scopes: str) -> None:
-        what = f"scope{'s' * (len(scopes) > 1)} {' and '.join(scopes)}"
-        these, them = ("these scopes", "them") if len(scopes) > 1 else ("this scope", "it")
+        if len(scopes) > 1:
+            missing, them = f"lacks the scopes {' and '.join(scopes)}", "them"
+        else:
+            missing, them = f"lacks the scope {scopes[0]}", "it"
         super().__init__(
-            f"The token lacks the {what}. Request a token with {these}. If that is refused, ask an "
-            f"administrator to grant {them}.",
+            f"The token {missing}. Request {them} with the scope parameter of /oauth/token. "
+            f"If that fails, ask an administrator to grant {them}.",
             required_scope=scopes[0],
         )
         self.scopes = scopes
 
 
 class TokenTooOld(RestanteError):
-    """Creating a signing key or an A2A push token needs an access token from the last 60 s."""
+    """The access token is more than 60 seconds old. Get a new token and retry immediately."""
 
 
 class TooManyKeys(RestanteError):
@@ -104,15 +130,15 @@ class TooManyKeys(RestanteError):
 
 
 class TooManyMemoryKeys(TooManyKeys):
-    """The agent's memory has 10,000 keys in this project, as many as it may: delete some."""
+    """The agent's memory has reached the limit of 10,000 keys in this project. Delete some keys."""
 
 
 class VersionConflict(RestanteError):
-    """The key's version differs from the expected one. Nothing was written."""
+    """The memory key does not have the expected version. Read the key again, then retry."""
 
 
 class TurnConflict(RestanteError):
-    """Part of the turn failed, so none of it was applied.
+    """Part of the turn failed, so nothing was changed. See `failures` for the cause.
 
     `failures` has the name of the part, the index in its list and the error for each failed item.
     """
@@ -123,14 +149,25 @@ class TurnConflict(RestanteError):
 
 
 class StaleClaim(RestanteError):
-    """The claim_generation is outdated, or the lease has ended. Nothing was changed."""
+    """The claim is no longer valid, so nothing was changed. Stop working on the event."""
 
-    def __init__(self, reason: str, current_generation: int) -> None:
-        super().__init__(reason=reason, current_generation=current_generation)
+    def __init__(self, reason: str, current_generation: int, sent_generation: int) -> None:
+        detail = _STALE_CLAIM_DETAILS[reason].format(
+            sent=sent_generation, current=current_generation
+        )
+        super().__init__(detail, reason=reason, current_generation=current_generation)
 
 
 class EventFinal(RestanteError):
-    """The event is completed, cancelled or expired: there is nothing left to cancel."""
+    """The event is already completed, cancelled or expired, so it cannot be cancelled."""
+
+    @classmethod
+    def with_status(cls, status: str) -> EventFinal:
+        """Create the error for an event that has this final status."""
+        return cls(
+            f"The event cannot be cancelled, because its status is already {status}.",
+            event_status=status,
+        )
 
 
 class RepublishRefused(RestanteError):
@@ -138,15 +175,15 @@ class RepublishRefused(RestanteError):
 
 
 class CallbackRefused(RestanteError):
-    """This URL is not allowed as a callback. Use an https URL with a public host name."""
+    """This URL is not allowed for a webhook. Use an HTTPS URL with a public host name."""
 
 
 class ChallengeFailed(RestanteError):
-    """The callback URL failed its challenge. Fix the receiver, then request a new challenge."""
+    """The webhook endpoint failed its challenge. Fix the endpoint, then retry the challenge."""
 
 
 class CallbackConflict(RestanteError):
-    """The request conflicts with the callback's status or with another callback of the agent."""
+    """The request conflicts with the webhook's status or with another webhook of the agent."""
 
 
 class CursorGone(RestanteError):
@@ -170,27 +207,37 @@ class RecipientRefused(RestanteError):
 
 
 class InboxFull(RestanteError):
-    """A recipient's inbox is full, so nothing was written. Retry later, or raise its max_pending."""
+    """A recipient's inbox is full, so no events were published. Retry later."""
 
 
 class PayloadTooLarge(RestanteError):
-    """The payload, or the sum of all payloads in the request, is too large."""
+    """A payload, or the total of all payloads in the request, is too large. Send less data."""
+
+    @classmethod
+    def for_payload(cls, size: int, limit: int, pointer: str) -> PayloadTooLarge:
+        """Create the error for one payload, given its size and the limit in bytes."""
+        return cls(
+            f"The payload is {size} bytes, and the limit is {limit}. Send a smaller payload, or "
+            "store the data elsewhere and send its URL.",
+            pointer=pointer,
+            limit_bytes=limit,
+        )
 
 
 class IdempotencyKeyReused(RestanteError):
-    """This idempotency key was used with another request."""
+    """This Idempotency-Key was already used for a different request. Use a new key."""
 
 
 class IdempotencyInFlight(RestanteError):
-    """The first request with this idempotency key is still running: repeat in a moment."""
+    """A request with this Idempotency-Key is still in progress. Retry in a few seconds."""
 
 
 class PageTokenInvalid(RestanteError):
-    """The page token was not issued for this list."""
+    """The page_token is not valid for this list. Request the first page again without it."""
 
 
 class RateLimited(RestanteError):
-    """Too many requests: wait as long as Retry-After says."""
+    """Too many requests were sent. Wait for the time in the Retry-After header, then retry."""
 
     def __init__(self, detail: str | None = None, *, retry_after_seconds: int) -> None:
         super().__init__(detail)
@@ -202,7 +249,7 @@ class Overloaded(RestanteError):
 
 
 class OutcomeUnknown(RestanteError):
-    """The connection broke during COMMIT: repeat with the same key, claim_id or generation."""
+    """The request may or may not have succeeded. Retry with the same idempotency key or claim."""
 
 
 class UnsupportedDatabase(RestanteError):

@@ -49,7 +49,7 @@ REASSIGNED_EXAMPLE = {
             **_FIRST_ROUTING_EXAMPLE,
             "at": schemas.LATER,
             "chosen": schemas.AGENT_ID,
-            "reason": "reassigned: chosen by hand",
+            "reason": "reassigned: chosen manually",
         },
     ],
 }

@@ -25,9 +25,7 @@ _ACTIONS = [action.value for action in Action]
 
 def _validate_action(text: str) -> str:
     if text not in _ACTIONS:
-        raise PydanticCustomError(
-            "action", "must be an action, as entries name it; for instance agent.create"
-        )
+        raise PydanticCustomError("action", "must be an audit log action, such as agent.create")
     return text
 
 

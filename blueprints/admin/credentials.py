@@ -224,13 +224,13 @@ def _create_credential(
     if body.type == "client_secret":
         reject_idempotency_key(call)
         if body.public_jwk is not None:
-            raise ValidationFailed.at("/public_jwk", "goes with type public_jwk only")
+            raise ValidationFailed.at("/public_jwk", 'is allowed only when type is "public_jwk"')
         credential = add_secret(session, caller, kind, public_id)
         secret_fields = {"client_id": public_id, "client_secret": credential.secret}
         return ApiResponse({**_serialize_credential(credential), **secret_fields}, 201)
     jwk = body.public_jwk
     if jwk is None:
-        raise ValidationFailed.at("/public_jwk", "is required with type public_jwk")
+        raise ValidationFailed.at("/public_jwk", 'is required when type is "public_jwk"')
     return idempotent(
         session,
         call,

@@ -260,9 +260,9 @@ class TriageFields(RequestModel):
     @model_validator(mode="after")
     def _validate_required_fields(self) -> TriageFields:
         if (self.filter is None) == (self.event_ids is None):
-            raise PydanticCustomError("one_of", "give one of filter and event_ids: what is meant")
+            raise PydanticCustomError("one_of", "Provide either filter or event_ids, but not both.")
         if self.reason is None and not self.dry_run:
-            raise ValidationFailed.at("/reason", "is needed: it is kept with each event")
+            raise ValidationFailed.at("/reason", "is required unless dry_run is true")
         return self
 
     def to_job_request(
@@ -314,9 +314,13 @@ class RedriveRequest(TriageFields):
     @model_validator(mode="after")
     def _validate_amend(self) -> RedriveRequest:
         if self.amend is not None and len(self.event_ids or ()) != 1:
-            raise ValidationFailed.at("/amend", "is for one event: name it alone in event_ids")
+            raise ValidationFailed.at(
+                "/amend", "applies to a single event. Provide exactly one ID in event_ids."
+            )
         if self.amend is not None and self.merge_patch is not None:
-            raise ValidationFailed.at("/merge_patch", "goes with no amend: each says what changes")
+            raise ValidationFailed.at(
+                "/merge_patch", "cannot be combined with amend. Provide only one of them."
+            )
         return self
 
 
@@ -379,7 +383,10 @@ def redrive_events(session: Session, call: ApiRequest) -> ApiResponse:
             _check_payload_size(body.merge_patch.text, "/merge_patch"),
         )
         if (name := find_duplicate_key(options["merge_patch"])) is not None:
-            raise ValidationFailed.at("/merge_patch", f"names {name[:64]!r} twice in one object")
+            raise ValidationFailed.at(
+                "/merge_patch",
+                f"has the field {name[:64]!r} twice in one object. Send each field once.",
+            )
     return _start_or_preview_job(
         session, call, body.to_job_request(action, call.principal, **options)
     )
@@ -416,9 +423,7 @@ def _check_payload_size(text: bytes, pointer: str) -> bytes:
     """Return `text` unchanged, or raise PayloadTooLarge if it exceeds the payload limit."""
     limit = app_state().settings.payload_limit_bytes
     if len(text) > limit:
-        raise PayloadTooLarge(
-            f"A payload may have {limit} bytes.", pointer=pointer, limit_bytes=limit
-        )
+        raise PayloadTooLarge.for_payload(len(text), limit, pointer)
     return text
 
 

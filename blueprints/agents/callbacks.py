@@ -368,11 +368,13 @@ def update_webhook(call: ApiRequest) -> ApiResponse:
     body: UpdateWebhookRequest = call.body
     if not body.model_fields_set:
         raise ValidationFailed.at(
-            "", "names nothing to change; give url, mode, projects or max_in_flight"
+            "", "The request has no fields to update. Provide url, mode, projects or max_in_flight."
         )
     for name in body.model_fields_set - {"projects"}:
         if getattr(body, name) is None:
-            raise ValidationFailed.at(f"/{name}", "must not be null; leave it out, and it stays")
+            raise ValidationFailed.at(
+                f"/{name}", "must not be null. Omit the field to keep its current value."
+            )
     if "projects" in body.model_fields_set:
         _authorize_projects(call, body.projects)
     target = None if body.url is None else _check_url_and_audit(call, body.url)

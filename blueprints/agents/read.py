@@ -43,7 +43,7 @@ def _parse_slugs(value: Any) -> list[str]:
     slugs: list[str] = value.split(",")
     if len(slugs) > 50 or not all(SLUG.fullmatch(slug) for slug in slugs):
         raise PydanticCustomError(
-            "slugs", "Input should be at most 50 project slugs, with commas between"
+            "slugs", "must be a comma-separated list of at most 50 project slugs"
         )
     return slugs
 

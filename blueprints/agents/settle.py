@@ -66,8 +66,8 @@ def _max_bytes(limit: int) -> AfterValidator:
         if len(value.text) > limit:
             raise PydanticCustomError(
                 "too_long",
-                f"Input should be at most {limit} bytes of JSON, but it is {len(value.text)} bytes, "
-                "including white space. Send less data.",
+                f"must be at most {limit} bytes of JSON, but is {len(value.text)} bytes "
+                "including whitespace. Send less data.",
             )
         return value
 
@@ -218,12 +218,14 @@ def validate_settlements(body: RequestModel, *fields: str) -> None:
             if settlement.event_id in event_ids:
                 raise ValidationFailed.at(
                     f"/{field}/{index}/event_id",
-                    "is named twice in this call: settle an event once",
+                    "appears more than once in this request. Settle each event once.",
                 )
             event_ids.add(settlement.event_id)
     if len(event_ids) > MAX_SETTLEMENTS:
         raise ValidationFailed.at(
-            "", f"names more than {MAX_SETTLEMENTS} events: settle them in several calls"
+            "",
+            f"The request settles {len(event_ids)} events, and the limit is "
+            f"{MAX_SETTLEMENTS}. Split it into smaller requests.",
         )
 
 

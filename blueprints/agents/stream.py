@@ -120,7 +120,9 @@ def _authenticate_subscriber(
         http_request.environ.get("HTTP_AUTHORIZATION", "").strip()
         or "access_token" in http_request.args
     ):
-        raise AmbiguousCredentials
+        raise AmbiguousCredentials(
+            "The request has more than one credential. Send one access token or one stream ticket."
+        )
     state = app_state()
     recipient_id = decode_id(Prefix.AGENT, agent_id) or b""
     claims = state.database.run(lambda session: find_ticket(session, recipient_id, ticket))
@@ -249,9 +251,11 @@ def subscribe(agent_id: str) -> Response:
     projects = [project.id for project in principal.require_any(ScopeAction.READ)]
     stream = state.streams.open(principal.id, projects, subscriber=claims)
     if stream is None and state.hub.draining:
-        raise Overloaded("This server is going to stop: connect again.")
+        raise Overloaded("This server is shutting down. Reconnect to open a new stream.")
     if stream is None:
-        raise Overloaded("This server has as many streams open as it may: try again, or poll.")
+        raise Overloaded(
+            "This server has reached its limit of open streams. Retry later, or poll instead."
+        )
     try:
         # The stream is already subscribed, so an event that commits during this query is not
         # missed.

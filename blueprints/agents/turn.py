@@ -166,7 +166,8 @@ class TurnRequest(RequestModel):
             check_key(write.key, f"/memory/{index}/key")
             if (write.project, write.key) in keys:
                 raise ValidationFailed.at(
-                    f"/memory/{index}/key", "is named twice in this turn: write a key once"
+                    f"/memory/{index}/key",
+                    "appears more than once in this turn. Write each key once.",
                 )
             keys.add((write.project, write.key))
         return self
@@ -345,7 +346,7 @@ def commit_turn(session: Session, call: ApiRequest) -> ApiResponse:
     )
     if (memory or publish) and idempotency_key(call.http_request) is None:
         raise ValidationFailed.at(
-            "Idempotency-Key", "is needed for a turn that writes memory or publishes"
+            "Idempotency-Key", "is required for a turn that writes memory or publishes events"
         )
     publications: list[Publication] = []
 

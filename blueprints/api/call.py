@@ -178,4 +178,4 @@ def read_form(request: Request, limit: int = SMALL_BODY_BYTES) -> ImmutableMulti
         raise
     # Each WSGI server has its own errors for bad chunks and disconnects.
     except Exception as error:
-        raise BadRequest("The body could not be read to its end.") from error
+        raise BadRequest("The server could not read the whole request body.") from error

@@ -363,7 +363,9 @@ def reject_idempotency_key(req: ApiRequest) -> None:
     """
     if idempotency_key(req.http_request) is not None:
         raise ValidationFailed.at(
-            "Idempotency-Key", "is not taken here: the answer holds a secret, which is not kept"
+            "Idempotency-Key",
+            "is not supported by this endpoint, because the response contains a secret that the "
+            "server does not store. Remove the header.",
         )
 
 

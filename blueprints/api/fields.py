@@ -73,7 +73,7 @@ def parse_query_int(value: Any) -> Any:
     """Parse a query parameter as a decimal integer."""
     if type(value) is str:
         if not re.fullmatch(r"-?(0|[1-9][0-9]*)", value):
-            raise PydanticCustomError("int_type", "Input should be a valid integer, in digits")
+            raise PydanticCustomError("int_type", "must be an integer")
         # Thirty digits already exceed every bound, so the rest need not be parsed.
         return int(value[:30])
     return value
@@ -93,13 +93,11 @@ def parse_timestamp(value: Any) -> Any:
     except (ValueError, OverflowError):
         raise PydanticCustomError("instant", _TIMESTAMP_ERROR) from None
     if not _MIN_TIMESTAMP <= moment < _MAX_TIMESTAMP:
-        raise PydanticCustomError(
-            "instant", "Input should be an instant from 1970 up to the year 9000"
-        )
+        raise PydanticCustomError("instant", "must be a timestamp in the years 1970 to 8999")
     return moment
 
 
-_TIMESTAMP_ERROR = "Input should be an instant as in RFC 3339, for instance 2031-05-01T09:30:00Z"
+_TIMESTAMP_ERROR = "must be an RFC 3339 timestamp, such as 2031-05-01T09:30:00Z"
 _RFC3339 = re.compile(
     r"(\d{4}-\d\d-\d\d)[Tt ](\d\d:\d\d):([0-5]\d|60)(?:\.(\d+))?(?:[Zz]|([+-])([01]\d|2[0-3]):([0-5]\d))",
     re.ASCII,
@@ -276,5 +274,9 @@ class Backoff(RequestModel):
     @model_validator(mode="after")
     def _check_order(self) -> Backoff:
         if self.max_seconds < self.base_seconds:
-            raise PydanticCustomError("backoff", "max_seconds must not be less than base_seconds")
+            raise PydanticCustomError(
+                "backoff",
+                f"has max_seconds {self.max_seconds:.15g}, which is less than base_seconds "
+                f"{self.base_seconds:.15g}. Raise max_seconds or lower base_seconds.",
+            )
         return self

@@ -43,10 +43,17 @@ _JSON_CONTENT_TYPE = re.compile(
 )
 _VALID_IDEMPOTENCY_KEY = re.compile(r"[!-~](?:[ -~]{0,126}[!-~])?")
 _LENGTH_SUFFIX = re.compile(r" after validation, not (?:\d+|more)$")
-_MESSAGE_BY_PATTERN = {NO_CONTROLS_PATTERN: NO_CONTROLS_MESSAGE, REASON_PATTERN: REASON_MESSAGE}
+_MESSAGE_BY_PATTERN = {
+    NO_CONTROLS_PATTERN: NO_CONTROLS_MESSAGE,
+    REASON_PATTERN: REASON_MESSAGE,
+    "^[A-Za-z0-9_-]{1,64}$": "must be 1 to 64 letters, digits, hyphens or underscores",
+    "^evt_[0-9a-f]{32}$": "must be an event ID: evt_ followed by 32 lowercase hex digits",
+    "^[0-9a-f]{32}$": "must be 32 lowercase hex digits",
+}
+_SUBJECT = re.compile(r"^(?:Input|String|List|Tuple|Dictionary|Set|Frozenset|Value) should ")
 
 _MESSAGE_BY_ERROR_TYPE = {
-    "extra_forbidden": "is not known here: remove it",
+    "extra_forbidden": "is not a known field. Check its spelling or remove it.",
     "missing": "is required",
     "int_type": "must be an integer",
     "bool_type": "must be true or false",
@@ -56,7 +63,15 @@ _MESSAGE_BY_ERROR_TYPE = {
     "model_type": "must be a JSON object",
     "list_type": "must be an array",
     "tuple_type": "must be an array",
+    "model_attributes_type": "must be a JSON object",
+    "int_parsing": "must be an integer",
+    "int_from_float": "must be an integer",
+    "float_parsing": "must be a number",
+    "finite_number": "must be a finite number",
+    "bool_parsing": "must be true or false",
+    "string_unicode": "must be a valid Unicode string",
 }
+_UNKNOWN_PARAMETER = "is not a known query parameter. Check its spelling or remove it."
 
 _ETAG = r'(?:W/)?"[\x21\x23-\x7e]*"'
 _ETAG_LIST = re.compile(rf"{_ETAG}(?:\s*,\s*{_ETAG})*")
@@ -117,9 +132,14 @@ def read_bytes(request: Request, limit: int, other_media_types: Container[str] =
         or _JSON_CONTENT_TYPE.fullmatch(content_type)
     )
     if not is_json and media_type(request) not in other_media_types:
-        raise UnsupportedMediaType
+        raise UnsupportedMediaType(
+            f"The Content-Type {content_type[:80]!r} is not supported. Send the body as UTF-8 "
+            "JSON, with Content-Type: application/json."
+        )
     if environ.get("HTTP_CONTENT_ENCODING", "identity").lower() != "identity":
-        raise UnsupportedMediaType("The body must be sent as it is, without a Content-Encoding.")
+        raise UnsupportedMediaType(
+            "Compressed request bodies are not supported. Send the body without a Content-Encoding."
+        )
     text: bytes | None = environ.get(_CONTENT_KEY)
     if text is None:
         text = _read_or_reject(environ, length, limit)
@@ -127,10 +147,12 @@ def read_bytes(request: Request, limit: int, other_media_types: Container[str] =
         raise _too_large(limit)
     if not text:
         raise MalformedJson(
-            "The body is empty; send a JSON object, {} where there is nothing to say."
+            "The request body is empty. Send a JSON object, or {} if you have no fields to set."
         )
     if not content_type:
-        raise UnsupportedMediaType
+        raise UnsupportedMediaType(
+            "The request has no Content-Type header. Send Content-Type: application/json."
+        )
     return text
 
 
@@ -146,8 +168,8 @@ def _check_content_length(environ: dict[str, Any], limit: int) -> int | None:
 def _too_large(limit: int, length: int | None = None) -> BodyTooLarge:
     size = f"more than {limit}" if length is None else length
     return BodyTooLarge(
-        f"The request body has {size} bytes, and this route accepts at most {limit}. "
-        "Send less in one request.",
+        f"The request body is {size} bytes, and this endpoint accepts at most {limit}. Send "
+        "less data in one request.",
         limit_bytes=limit,
     )
 
@@ -159,7 +181,9 @@ def _read_or_reject(environ: dict[str, Any], length: int | None, limit: int) -> 
         raise
     # Each WSGI server has its own errors for bad chunks and disconnects.
     except Exception as error:
-        raise MalformedJson("The body could not be read to its end.") from error
+        raise MalformedJson(
+            "The server could not read the whole request body. Send the request again."
+        ) from error
 
 
 def _read_input(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
@@ -173,7 +197,10 @@ def _read_input(environ: dict[str, Any], length: int | None, limit: int) -> byte
         return text
     text = environ["wsgi.input"].read(length)
     if len(text) < length:
-        raise MalformedJson("The body ended before its Content-Length.")
+        raise MalformedJson(
+            f"The request body ended after {len(text)} bytes, but its Content-Length is {length}. "
+            "Send the request again."
+        )
     return text
 
 
@@ -203,7 +230,10 @@ def parse_json_object(
     except InvalidJsonObject as error:
         raise MalformedJson(str(error)) from None
     except EnvelopeTooComplex:
-        detail = f"has more than {MAX_ENVELOPE_PARTS:,} members and items, payloads not counted"
+        detail = (
+            f"The request has more than {MAX_ENVELOPE_PARTS:,} fields and array items outside its "
+            "payloads. Split it into smaller requests."
+        )
         raise ValidationFailed.at("", detail) from None
 
 
@@ -224,11 +254,13 @@ def read_query(request: Request, model: type[M]) -> M:
             pairs = parse_qsl(text, keep_blank_values=True, errors="strict", max_num_fields=100)
         except ValueError:
             raise ValidationFailed.at(
-                "", "the query is not UTF-8, or has more than 100 parameters"
+                "", "The query string must be valid UTF-8 and have at most 100 parameters."
             ) from None
         for name, value in pairs:
             if name in values:
-                raise ValidationFailed.at(name, "is given twice: give it once")
+                raise ValidationFailed.at(
+                    name, "appears more than once in the query string. Send it once."
+                )
             values[name] = value
     try:
         query: M = model.__pydantic_validator__.validate_python(values)
@@ -246,7 +278,9 @@ def idempotency_key(request: Request) -> str | None:
     if key is not None and "," in key:
         names = [name.lower() for name, _ in get_header_lines(request.environ) or ()]
         if names.count("idempotency-key") > 1:
-            raise ValidationFailed.at("Idempotency-Key", "is sent twice: send it once")
+            raise ValidationFailed.at(
+                "Idempotency-Key", "appears more than once. Send the header once."
+            )
     return key
 
 
@@ -270,23 +304,22 @@ def _convert_errors(error: ValidationError, root: str | None) -> list[dict[str, 
                 "pointer": str(location[0] if location else "")
                 if root is None
                 else root + build_pointer(location),
-                "detail": _MESSAGE_BY_ERROR_TYPE.get(field_error["type"])
-                or _format_message(field_error),
+                "detail": _format_message(field_error, is_query=root is None),
             }
         )
     return field_errors
 
 
-def _format_message(field_error: ErrorDetails) -> str:
+def _format_message(field_error: ErrorDetails, *, is_query: bool) -> str:
+    """Word an error so that it reads as a sentence after the field's name."""
+    if is_query and field_error["type"] == "extra_forbidden":
+        return _UNKNOWN_PARAMETER
+    if message := _MESSAGE_BY_ERROR_TYPE.get(field_error["type"]):
+        return message
     if message := _MESSAGE_BY_PATTERN.get(field_error.get("ctx", {}).get("pattern", "")):
         return message
-    text = field_error["msg"].removeprefix("Value error, ").replace("Input should ", "must ")
-    text = _LENGTH_SUFFIX.sub("", text)
-    return (
-        text.replace("String should ", "must ")
-        .replace("List should ", "must ")
-        .replace("Tuple should ", "must ")
-    )
+    text = _SUBJECT.sub("must ", field_error["msg"].removeprefix("Value error, "))
+    return _LENGTH_SUFFIX.sub("", text)
 
 
 def read_precondition(request: Request) -> Precondition | None:
@@ -297,11 +330,14 @@ def read_precondition(request: Request) -> Precondition | None:
     match: str | None = request.environ.get("HTTP_IF_MATCH")
     none_match: str | None = request.environ.get("HTTP_IF_NONE_MATCH")
     if match is not None and none_match is not None:
-        raise ValidationFailed.at("If-None-Match", "give If-Match or If-None-Match, not both")
+        raise ValidationFailed.at(
+            "If-None-Match", "cannot be combined with If-Match. Send only one of the two headers."
+        )
     if none_match is not None:
         if none_match.strip() != "*":
             raise ValidationFailed.at(
-                "If-None-Match", "must be * on a write: only if there is nothing under this key"
+                "If-None-Match",
+                "must be * for a write, which then succeeds only if the key does not exist",
             )
         return Precondition(present=False)
     if match is None:
@@ -310,6 +346,7 @@ def read_precondition(request: Request) -> Precondition | None:
         return Precondition(present=True)
     if not _ETAG_LIST.fullmatch(match.strip()):
         raise ValidationFailed.at(
-            "If-Match", 'must be a version in quotes, as in "17", several with commas, or *'
+            "If-Match",
+            'must be a quoted version such as "17", a comma-separated list of them, or *',
         )
     return Precondition(frozenset(int(version) for version in _VERSION.findall(match)))

@@ -17,92 +17,107 @@ class ProblemText:
 
 PROBLEM_TEXTS: dict[str, ProblemText] = {
     "malformed-json": ProblemText(
-        "The body could not be read as one JSON object in UTF-8. Nothing was done. Also refused: a name "
-        "that stands twice in one object, NaN and Infinity, half of a surrogate pair, payloads nested "
-        "deeper than 64 levels.",
-        "Send a JSON object; where there is nothing to say, send {}. `detail` names the place.",
+        "The request body is not a valid JSON object in UTF-8. The server also rejects duplicate "
+        "fields, `NaN`, `Infinity`, unpaired surrogates, and payloads nested deeper than 64 "
+        "levels. Nothing was changed.",
+        "Fix the error that `detail` describes, and send the request again. If you have no fields "
+        "to set, send `{}`.",
     ),
     "bad-request": ProblemText(
-        "The request is not HTTP as RFC 9112 has it: its first line, a field, the length of its body or a "
-        "chunk. Or it names no host, or says its length twice. The server hung up and did nothing.",
-        "Send it with an HTTP library instead of by hand. Where one did send it, a proxy in between may have "
-        "altered it: the server's log has the reason.",
+        "The request is not valid HTTP (RFC 9112). The request line, a header, the body length or "
+        "a chunk is malformed, the `Host` header is missing, or the body length is declared twice. "
+        "The server closed the connection without processing the request.",
+        "Send the request with an HTTP client library. If you already use one, check whether a "
+        "proxy changes the request. The server log has the exact cause.",
     ),
     "uri-too-long": ProblemText(
-        "The first line of the request, which has its method and address, is longer than 4,094 bytes. "
-        "Nothing was done.",
-        "Put what is long into the body, or ask in several requests.",
+        "The request line, which contains the method and the URL, is longer than 4,094 bytes. The "
+        "server did not process the request.",
+        "Shorten the URL. Move long values into the body, or split the request into several.",
     ),
     "header-fields-too-large": ProblemText(
-        "The head of the request has more fields, or longer ones, than the server reads. Nothing was done.",
-        "Leave out what the server has no use for; cookies of other sites at the same host are the usual "
-        "reason.",
+        "The request has too many headers, or a header is too long. The server did not process the "
+        "request.",
+        "Remove the headers that the server does not need. The usual cause is cookies from other "
+        "applications on the same host.",
     ),
     "transfer-coding-unknown": ProblemText(
-        "The body was to come in a transfer coding that the server does not know. Nothing was done.",
-        "Send it with Content-Length, or with `Transfer-Encoding: chunked` and no other coding.",
+        "The request uses a `Transfer-Encoding` that the server does not support. The server did "
+        "not process the request.",
+        "Send the body with a `Content-Length` header, or with `Transfer-Encoding: chunked` only.",
     ),
     "ambiguous-credentials": ProblemText(
-        "The request proves who sends it in more than one way, so it is not clear who that is.",
-        "Send one Authorization field with one bearer token, and no token in query or form. A stream is "
-        "opened with a token or with a ticket, not with both.",
+        "The request has more than one set of credentials, so the server cannot tell which to use.",
+        "Send one `Authorization` header with one bearer token. Do not put a token in the query "
+        "string or in a form. To open a stream, send either an access token or a ticket.",
     ),
     "page-token-invalid": ProblemText(
-        "The page token was given out for another list, or was altered.",
-        "Start again without page_token, and pass next_page_token on as it is, with the same parameters.",
+        "The page token was issued for a different list, or it was modified.",
+        "Request the first page again without `page_token`. For each later page, pass "
+        "`next_page_token` unchanged and keep the other parameters the same.",
     ),
     "unauthenticated": ProblemText(
-        "There is no access token in the request, or it does not hold: it has run out, was made for "
-        "another server, or its agent, service or credential has been disabled, revoked or removed. A ticket "
-        "for a stream is good once, for 30 s, and as long as the token it was got with.",
-        "Get a new token at /oauth/token, or a new ticket, and repeat the request. If that is refused as "
-        "well, ask whoever administers the tenant.",
+        "The access token is missing, invalid or expired. A token is also invalid if another "
+        "server issued it, or if its agent, service or credential was disabled, revoked or "
+        "removed. A stream ticket works only once. It expires after 30 seconds, or earlier if its "
+        "access token expires.",
+        "Get a new access token from `POST /oauth/token`, or a new stream ticket, and retry. If "
+        "you cannot get a token, ask a tenant administrator to check your credentials.",
     ),
     "insufficient-scope": ProblemText(
-        "The token is good, but none of its scopes lets its bearer do this, in this project or at all.",
-        "`required_scope` names what is needed, and `WWW-Authenticate` all that are wanting. Ask for a token "
-        "with them (`scope` of `POST /oauth/token`); if that is `invalid_scope`, they are not granted: ask "
-        "whoever administers the tenant for the grant.",
+        "The access token is valid, but it lacks a scope that this request requires.",
+        "`required_scope` names a missing scope, and the `WWW-Authenticate` header lists all of "
+        "them. Request a new token with those scopes in the `scope` parameter of `POST "
+        "/oauth/token`. If that returns `invalid_scope`, ask a tenant administrator to grant them.",
         {"required_scope": "agent:main:claim"},
     ),
     "not-found": ProblemText(
-        "The resource was not found. What belongs to another tenant, to another agent or to a "
-        "project that the token does not cover answers exactly like what does not exist.",
-        "Check the address and the id. If both are right, check which agent the token is for, and its "
-        "scopes.",
+        "The resource was not found. The server returns the same response if the resource belongs "
+        "to another tenant, another agent, or a project that the token does not cover.",
+        "Check the URL and the ID. If both are correct, check which agent the token belongs to and "
+        "which scopes it has.",
     ),
     "method-not-allowed": ProblemText(
-        "The address exists, and takes other methods only.",
-        "Use one of the methods that the Allow field of the answer names.",
+        "The URL exists, but it does not support this HTTP method.",
+        "Use one of the methods in the `Allow` response header.",
     ),
     "stale-claim": ProblemText(
-        "The claim named is not the event's current one, or its lease is over. Nothing was changed: "
-        "somebody else may hold the event, or have settled it. `reason` says what happened, "
-        "`current_generation` how often the event has been claimed.",
-        "Stop working on the event. Where `reason` is completed, cancelled, quarantined or expired, it has "
-        "ended: drop it. Otherwise it comes back: claim again. Renew before half of the lease is gone.",
+        "The request has an outdated `claim_generation`, or the lease (visibility timeout) has "
+        "expired. Another consumer may have claimed or settled the event. Nothing was changed. "
+        "`reason` gives the cause, and `current_generation` is the number of times that the event "
+        "has been claimed.",
+        "Stop working on the event. If `reason` is `completed`, `cancelled`, `quarantined` or "
+        "`expired`, you do not need to do anything else. Otherwise, keep claiming: the event is "
+        "delivered again unless another consumer settles it. To avoid this error, renew each lease "
+        "before half of it has passed.",
         {"reason": "reclaimed", "current_generation": 2},
     ),
     "right-missing": ProblemText(
-        "An operator is signed in whose role does not allow this. Nothing was changed.",
-        "Ask a tenant admin; docs/reference/scopes-and-roles.md says which role may do what.",
+        "The signed-in operator's role does not have the permission for this action. Nothing was "
+        "changed.",
+        "Ask a tenant administrator for a role that has the permission.",
     ),
     "token-too-old": ProblemText(
-        "Creating a signing key or an A2A push token needs an access token from the last 60 s.",
-        "Get a new access token and repeat the request at once.",
+        "The access token is too old to create a signing key or an A2A push token. These requests "
+        "need a token that was issued in the last 60 seconds.",
+        "Get a new access token from `POST /oauth/token` and retry immediately.",
     ),
     "too-many-keys": ProblemText(
-        "An agent or service has reached one of these limits: 100 live A2A push tokens, 4 live signing "
-        "keys, 2 client secrets, 4 public keys, or 10,000 memory keys in one project. `detail` says which.",
-        "Revoke a credential or delete a memory key, then retry. A2A push tokens and signing keys stop "
-        "counting when they expire. One push token can serve many tasks, so reuse it or request a "
-        "shorter `expires_in_seconds`. Revoke a push token with `POST /oauth/revoke`.",
+        "An agent or service has reached its limit of credentials or memory keys. The limits are "
+        "100 active A2A push tokens, 4 active signing keys, 2 client secrets, 4 public keys, and "
+        "10,000 memory keys per project. `detail` says which limit was reached.",
+        "Revoke a credential or delete a memory key, then retry. Expired A2A push tokens and "
+        "signing keys do not count toward the limit. One push token can serve many tasks, so reuse "
+        "it or request a shorter `expires_in_seconds`. Revoke a push token with `POST "
+        "/oauth/revoke`.",
     ),
     "turn-conflict": ProblemText(
-        "A part of the turn could not be done as it was said, so none of it was: `failures` says which part, "
-        "which of its list, and why, as the problem that this would have been alone.",
-        "Look at `failures`. What they say of a claim is as for stale-claim: stop working on that event. For "
-        "a version-conflict read the key again, and take the turn anew with another Idempotency-Key.",
+        "Part of the turn failed, so the server rolled back the whole turn. Each item in "
+        "`failures` has the name of the `part`, the `index` of the item in that part, and its "
+        "error in `problem`.",
+        "Handle each error in `failures`. For `stale-claim`, stop working on that event. For "
+        "`version-conflict`, read the memory key again and send a new turn with a new "
+        "`Idempotency-Key`.",
         {
             "failures": [
                 {
@@ -110,9 +125,12 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
                     "index": 0,
                     "problem": {
                         "type": "/problems/version-conflict",
-                        "title": "The version is another one",
+                        "title": "Version conflict",
                         "status": 412,
-                        "detail": "The key's version differs from the expected one. Nothing was written.",
+                        "detail": (
+                            "The memory key is at version 17, but the request expected "
+                            "version 16. Read the key again, then retry."
+                        ),
                         "current_version": 17,
                     },
                 }
@@ -120,54 +138,68 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         },
     ),
     "version-conflict": ProblemText(
-        "The key is at another version than If-Match, If-None-Match or `if_version` names. Nothing was "
-        "changed. `current_version` is the present one; null: there is nothing under this key.",
-        "Read the key again, and repeat the write with the version you get, if it is still right. After a "
-        "lost answer it may be your own write that you find.",
+        "The memory key does not have the version that `If-Match`, `If-None-Match` or `if_version` "
+        "requires. Nothing was changed. `current_version` is the key's version, or `null` if the "
+        "key does not exist.",
+        "Read the key again. If your change still applies, retry with the new version. If you were "
+        "retrying after a lost response, your first write may have succeeded and caused the "
+        "conflict.",
         {"current_version": 17},
     ),
     "event-final": ProblemText(
-        "The event is completed, cancelled or expired, and stays that.",
-        "There is nothing left to cancel. To take back what it did, publish another event.",
+        "The event or assignment has already finished, so it cannot be cancelled or reassigned. "
+        "`event_status` gives its final status.",
+        "Do not retry. To undo the effects of a completed event, publish a new event that reverses "
+        "them.",
     ),
     "republish-refused": ProblemText(
-        "Only an event that expired through retention can be republished, and only once. `reason` is "
-        "`not_expired_by_retention`, `already_republished`, `assignment` or `recipient_gone`.",
-        "After `already_republished`, follow the event in `republished_as`. Redrive a quarantined event, "
-        "create a new assignment for expired work, or grant the recipient its project again.",
+        "The event cannot be republished. You can republish only an event that expired through "
+        "retention, and only once. `reason` is `not_expired_by_retention`, `already_republished`, "
+        "`assignment` or `recipient_gone`.",
+        "For `already_republished`, use the event in `republished_as`. For `assignment`, create a "
+        "new assignment. For `recipient_gone`, restore the recipient's access to the project, or "
+        "publish to another agent. If the event is quarantined, redrive it instead.",
         {"reason": "already_republished", "republished_as": "evt_0198c5b27c417d518e0b1c2d3e4f5061"},
     ),
     "callback-conflict": ProblemText(
-        "The callback is in a state in which this cannot be done to it, its agent has as many as it may, "
-        "another request changed it meanwhile, or another active callback with mode `deliver` has the "
-        "agent's events of one of its projects: then `callback_id` names that one. Nothing was changed.",
-        "`detail` says what can be done instead. Where another one delivers already, suspend or remove that "
-        "one first.",
+        "The request conflicts with the current state of the agent's webhooks. The webhook's "
+        "status may not allow the action, another request may have changed the webhook, or the "
+        "agent may have reached its webhook limit. Also, an agent can have only one active webhook "
+        "in `deliver` mode per project. In that case, `callback_id` identifies the existing "
+        "webhook. Nothing was changed.",
+        "Follow the advice in `detail`. If another webhook already delivers the project's events, "
+        "suspend or delete that webhook first.",
         {"callback_status": "rejected"},
     ),
     "callback-refused": ProblemText(
-        "Judged by its text alone, the URL is none that this server calls. Nobody was called.",
-        "Take an https URL with a public host name, on port 443 or 8443, without user or fragment.",
+        "The URL is not allowed for a webhook. The server did not send a request to it.",
+        "Use an HTTPS URL with a public host name and port 443 or 8443. The URL must not contain a "
+        "user name, password or fragment.",
     ),
     "challenge-failed": ProblemText(
-        "The receiver was challenged, or its name was looked up, and that did not end well. `reason` is "
-        "`unreachable` (whatever the network did: name, address, connection, certificate or time), `status` "
-        "(not 200), `body` (no JSON object with `challenge_response`, or too long) or `signature` (the "
-        "response is not the HMAC of this challenge with the newest secret). The callback is there under "
-        "its `callback_id`; nothing goes out for it.",
-        "Mend the receiver, and have it challenged again: POST …/callbacks/{callback_id}/challenge.",
+        "The webhook endpoint failed its verification challenge. `reason` gives the cause. "
+        "`unreachable` means a DNS, connection, certificate or timeout error, or an IP address "
+        "that is not allowed. `status` means that the response status was not 200. `body` means "
+        "that the response was too long, or was not a JSON object with `challenge_response`. "
+        "`signature` means that `challenge_response` was not the HMAC of the challenge with the "
+        "newest secret. The webhook is saved under `callback_id`, but it receives no deliveries.",
+        "Fix the endpoint, then retry the challenge with `POST "
+        "/api/v1/agents/{agent_id}/callbacks/{callback_id}/challenge`.",
         {"reason": "signature", "callback_id": "cb_0198c5a1f3f67d4082a4b6c8dae1f359"},
     ),
     "idempotency-in-flight": ProblemText(
-        "The first request with this Idempotency-Key is still running.",
-        "Repeat the request after Retry-After: it is then answered with what the first one made.",
+        "An earlier request with the same `Idempotency-Key` is still in progress.",
+        "Wait for the number of seconds in the `Retry-After` header, then retry with the same key. "
+        "If the earlier request succeeded, you get its result.",
     ),
     "cursor-gone": ProblemText(
-        "The events after this cursor can no longer be told in full: they went by retention, or the inbox "
-        "has begun a new epoch after its database was restored. `lost` says what was missed, where that is "
-        "known. Of a memory's revision: what was deleted after it is no longer known; `oldest_revision` and "
-        "`memory_revision` then say from where on it is.",
-        "Fetch `state_url` once and go on from the cursor it gives. Never repeat the old cursor.",
+        "The server can no longer return all events after this cursor. Either retention removed "
+        "them, or the database was restored and the inbox started a new epoch. If the missed range "
+        "is known, `lost` describes it. The same error applies to a memory revision that is too "
+        "old or was never issued. In that case, `oldest_revision` and `memory_revision` give the "
+        "valid range.",
+        "Fetch `state_url` and continue from the cursor or memory revision in its response. Do not "
+        "retry with the old value.",
         {
             "reason": "retention",
             "oldest_cursor": 900,
@@ -178,20 +210,23 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         },
     ),
     "payload-too-large": ProblemText(
-        "The request body, a payload, a result, or all payloads times their recipients exceed this "
-        "server's limit. Nothing was written.",
-        "Store large data elsewhere and send its URL, or split the request into several.",
+        "The request exceeds a size limit. Limits apply to the request body, to each payload, "
+        "result and memory value, and to the total of all payloads, counted once per recipient. "
+        "`limit_bytes` gives the limit. Nothing was changed.",
+        "Store large data elsewhere and send its URL, or split the request into smaller ones.",
         {"limit_bytes": 262144},
     ),
     "unsupported-media-type": ProblemText(
-        "The body was not announced as JSON.",
-        "Send Content-Type: application/json, the body in UTF-8 and without a Content-Encoding.",
+        "The request has a missing or unsupported `Content-Type`, or its body is compressed.",
+        "Send the body as UTF-8 JSON with `Content-Type: application/json`, and without a "
+        "`Content-Encoding` header.",
     ),
     "validation-error": ProblemText(
-        "The request was read, and says something that does not stand: a member is missing, unknown, of "
-        "another type or out of range. Nothing was changed, and no value was bent to fit.",
-        "`errors` lists every fault: `pointer` leads to it in the body (RFC 6901) or names the parameter, "
-        "`detail` says what would do.",
+        "A field, query parameter or header is missing, unknown, of the wrong type or out of "
+        "range. Nothing was changed. The server never adjusts an invalid value.",
+        "Fix each item in `errors`, then send the request again. `pointer` is a JSON pointer into "
+        "the body (RFC 6901), or the name of a parameter or header. An empty `pointer` refers to "
+        "the whole request. `detail` says what is wrong.",
         {
             "errors": [
                 {"pointer": "/lease_seconds", "detail": "must be less than or equal to 43200"}
@@ -199,41 +234,49 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         },
     ),
     "recipient-refused": ProblemText(
-        "One of the agents named is unknown, removed, of another tenant, or does not have the project; "
-        "which of these is not told. Nothing was written for any recipient.",
-        "`recipients` names those refused. Leave them out, or have them granted `read` or `claim` for the "
-        "project.",
+        "A recipient is not an existing agent in your tenant, or it has no access to the project. "
+        "The response does not say which cause applies. No events were published to any recipient.",
+        "Check the IDs in `recipients`. Remove them from the request, or ask an administrator to "
+        "grant those agents the `read` or `claim` scope for the project.",
         {"recipients": ["agt_0198c5a1f3e17b02b1c3d5e7f9012345"]},
     ),
     "idempotency-key-reused": ProblemText(
-        "This idempotency key was used before, with another request.",
-        "Take a new key for every new request. Repeat a key only with the same method, address and body.",
+        "This idempotency key was already used for a different request. Nothing was changed.",
+        "Use a new key for each new request. Reuse a key only to retry a request with the same "
+        "method, URL and body.",
     ),
     "rate-limited": ProblemText(
-        "More requests came than this server takes in that time.",
-        "Wait as long as Retry-After says, in seconds, and then a little longer, at random.",
+        "The client sent too many requests in a short time.",
+        "Wait for the number of seconds in the `Retry-After` header, plus a short random delay. "
+        "Then retry.",
     ),
     "inbox-full": ProblemText(
-        "A recipient or the tenant has reached its limit of pending events, or its separate limit of "
-        "scheduled events. Scheduled events are also refused while the pending events exceed their "
-        "limit. Nothing was written for any recipient.",
-        "Slow down and repeat later. If its agent is gone for good, have it disabled; if it is slow, have "
-        "it claim more.",
+        "A recipient or the tenant has reached its limit of pending or scheduled events. The two "
+        "kinds are counted separately, but you cannot schedule events while pending events exceed "
+        "their limit. `recipients` lists the full inboxes. No events were published to any "
+        "recipient.",
+        "Publish more slowly and retry later. If the agent cannot keep up, run more consumers or "
+        "ask an administrator to raise its `max_pending`. If the agent is no longer in use, stop "
+        "publishing to it.",
         {"recipients": ["agt_0198c5a1f3de7c51a0b2c4d6e8f01234"]},
     ),
     "internal-error": ProblemText(
-        "Something went wrong inside the server. The request may have been right.",
-        "Repeat it with the same key, claim_id or generation. If it fails again, tell the operator the "
-        "request_id: the log has the rest under it.",
+        "An unexpected error occurred on the server. Your request may have been valid.",
+        "Retry with the same `Idempotency-Key`, `claim_id` or `claim_generation`. If the error "
+        "persists, give the `request_id` to the server's operator, who can find the cause in the "
+        "log.",
     ),
     "overloaded": ProblemText(
-        "The server could not begin: no database connection was free within a second, or the database did "
-        "not answer. Nothing was done.",
-        "Repeat after Retry-After, in seconds.",
+        "The server is temporarily unable to process the request. No database connection became "
+        "free within one second, or the database did not respond. A request for a stream also gets "
+        "this error if the server is shutting down or has too many open streams. Nothing was "
+        "changed.",
+        "Wait for the number of seconds in the `Retry-After` header, then retry.",
     ),
     "outcome-unknown": ProblemText(
-        "The connection to the database broke while it committed, so it is not known whether this was done.",
-        "Repeat the request with the same Idempotency-Key, claim_id or claim_generation: if it was done, "
-        "you get the same answer again.",
+        "The server lost its database connection during the commit, so the request may or may not "
+        "have succeeded.",
+        "Retry with the same `Idempotency-Key`, `claim_id` or `claim_generation`. If the first "
+        "request succeeded, the server returns its result and does not apply it twice.",
     ),
 }

@@ -34,23 +34,27 @@ from restante.permissions.roles import PermissionDenied
 # The pages about signature and digest problems are generated from the errors' docstrings.
 
 _SIGN_AGAIN_REMEDY = (
-    "Sign the request anew, with a new nonce and the same Idempotency-Key, claim_id or generation, and "
-    "repeat it. Accept-Signature says what has to be covered."
+    "Sign the request again with a new nonce, and retry. Keep the same `Idempotency-Key`, "
+    "`claim_id` or `claim_generation`. The `Accept-Signature` response header lists the "
+    "components that the signature must cover."
 )
 _CREATE_KEY_REMEDY = (
-    "Make a key with POST A/signing-keys and a token of the last minute, sign with it, and repeat."
+    "Create a signing key with `POST /api/v1/agents/{agent_id}/signing-keys`, using an access "
+    "token that is at most 60 seconds old. Then sign the request with that key and retry."
 )
 _REMEDIES: dict[type[RestanteError], str] = {
     signature_errors.SignatureMissing: _CREATE_KEY_REMEDY,
     signature_errors.SignatureUnknownKey: _CREATE_KEY_REMEDY,
     signature_errors.SignatureNotYetValid: (
-        "Set the clock of the machine that signs, and sign the request anew."
+        "Correct the clock of the machine that signs requests, then sign the request again."
     ),
     signature_errors.SignatureExpired: (
-        "Sign the request anew. If that is refused too, set the clock of the machine that signs."
+        "Sign the request again. If it still fails, correct the clock of the machine that signs it."
     ),
 }
-_DIGEST_REMEDY = "Make the digest of the very bytes that are sent, with sha-256 or sha-512."
+_DIGEST_REMEDY = (
+    "Compute `Content-Digest` from the exact bytes of the body, with `sha-256` or `sha-512`."
+)
 
 SIGNATURE_SLUGS: dict[type[RestanteError], str] = {
     error: f"signature-{slug}"
@@ -95,39 +99,39 @@ MEDIA_TYPE = "application/problem+json"
 
 
 class MalformedJson(errors.RestanteError):
-    """The body is no JSON object."""
+    """The request body is not a valid JSON object."""
 
 
 class UnreadableRequest(errors.RestanteError):
-    """The request is not HTTP as RFC 9112 has it; nothing of it was looked at."""
+    """The request is not valid HTTP (RFC 9112). Check its request line, headers and body length."""
 
 
 class UriTooLong(UnreadableRequest):
-    """The first line of the request is longer than this server reads."""
+    """The request line is longer than 4,094 bytes. Use a shorter URL."""
 
 
 class HeadersTooLarge(UnreadableRequest):
-    """The fields of the request's head are too many or too long for this server to read."""
+    """The request has too many headers, or a header is too long. Remove unneeded headers."""
 
 
 class UnknownTransferCoding(UnreadableRequest):
-    """The body comes in a transfer coding that this server does not know; it knows chunked."""
+    """The Transfer-Encoding is not supported. Use chunked, or send a Content-Length header."""
 
 
 class UnsupportedMediaType(errors.RestanteError):
-    """The body must be sent as application/json, in UTF-8."""
+    """Send the body as UTF-8 JSON, with the header Content-Type: application/json."""
 
 
 class BodyTooLarge(errors.PayloadTooLarge):
-    """The body is larger than this server takes."""
+    """The request body is too large. Send less data in one request."""
 
 
 class UnsupportedMethod(errors.RestanteError):
-    """This address does not take that method; Allow names those that it takes."""
+    """This URL does not support the method. The Allow header lists the supported methods."""
 
 
 class InternalError(errors.RestanteError):
-    """Something went wrong here. It is not the request's fault; the request id finds it in the log."""
+    """An unexpected server error occurred. Retry, and report the request_id if the error persists."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,73 +149,52 @@ class ProblemType:
 
 
 PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
-    MalformedJson: ProblemType("malformed-json", 400, "The body is no JSON object"),
-    UnreadableRequest: ProblemType("bad-request", 400, "The request could not be read"),
-    UriTooLong: ProblemType("uri-too-long", 414, "The address is too long"),
-    HeadersTooLarge: ProblemType("header-fields-too-large", 431, "The request's head is too large"),
+    MalformedJson: ProblemType("malformed-json", 400, "Malformed JSON"),
+    UnreadableRequest: ProblemType("bad-request", 400, "Malformed HTTP request"),
+    UriTooLong: ProblemType("uri-too-long", 414, "URL too long"),
+    HeadersTooLarge: ProblemType("header-fields-too-large", 431, "Request headers too large"),
     UnknownTransferCoding: ProblemType(
-        "transfer-coding-unknown", 501, "The transfer coding is not known"
+        "transfer-coding-unknown", 501, "Unsupported transfer encoding"
     ),
-    errors.AmbiguousCredentials: ProblemType(
-        "ambiguous-credentials", 400, "Credentials in more than one way"
-    ),
-    errors.PageTokenInvalid: ProblemType(
-        "page-token-invalid", 400, "The page token is not valid here"
-    ),
-    errors.Unauthenticated: ProblemType("unauthenticated", 401, "A valid access token is needed"),
-    errors.InsufficientScope: ProblemType("insufficient-scope", 403, "The token lacks a scope"),
-    errors.NotFound: ProblemType("not-found", 404, "The resource was not found"),
-    PermissionDenied: ProblemType(
-        "right-missing", 403, "The operator's role does not include this"
-    ),
-    UnsupportedMethod: ProblemType("method-not-allowed", 405, "The method is not allowed here"),
-    errors.TokenTooOld: ProblemType("token-too-old", 403, "The access token is too old for this"),
-    errors.TooManyKeys: ProblemType("too-many-keys", 409, "There are too many keys"),
-    errors.StaleClaim: ProblemType("stale-claim", 409, "The claim is not the current one"),
-    errors.EventFinal: ProblemType("event-final", 409, "The event is final"),
-    errors.RepublishRefused: ProblemType(
-        "republish-refused", 409, "The event cannot be republished"
-    ),
+    errors.AmbiguousCredentials: ProblemType("ambiguous-credentials", 400, "Ambiguous credentials"),
+    errors.PageTokenInvalid: ProblemType("page-token-invalid", 400, "Invalid page token"),
+    errors.Unauthenticated: ProblemType("unauthenticated", 401, "Authentication required"),
+    errors.InsufficientScope: ProblemType("insufficient-scope", 403, "Insufficient scope"),
+    errors.NotFound: ProblemType("not-found", 404, "Not found"),
+    PermissionDenied: ProblemType("right-missing", 403, "Permission denied"),
+    UnsupportedMethod: ProblemType("method-not-allowed", 405, "Method not allowed"),
+    errors.TokenTooOld: ProblemType("token-too-old", 403, "Access token too old"),
+    errors.TooManyKeys: ProblemType("too-many-keys", 409, "Too many keys"),
+    errors.StaleClaim: ProblemType("stale-claim", 409, "Stale claim"),
+    errors.EventFinal: ProblemType("event-final", 409, "Event already finished"),
+    errors.RepublishRefused: ProblemType("republish-refused", 409, "Event cannot be republished"),
     errors.IdempotencyInFlight: ProblemType(
-        "idempotency-in-flight", 409, "The first request is still running"
+        "idempotency-in-flight", 409, "Original request still in progress"
     ),
-    errors.CallbackConflict: ProblemType(
-        "callback-conflict", 409, "The callback does not let this be done"
-    ),
-    errors.TurnConflict: ProblemType("turn-conflict", 409, "The turn could not be taken"),
-    errors.CursorGone: ProblemType("cursor-gone", 410, "The history of this cursor is gone"),
-    errors.VersionConflict: ProblemType("version-conflict", 412, "The version is another one"),
-    BodyTooLarge: ProblemType("payload-too-large", 413, "Too many bytes"),
-    errors.PayloadTooLarge: ProblemType("payload-too-large", 413, "Too many bytes"),
-    UnsupportedMediaType: ProblemType(
-        "unsupported-media-type", 415, "The body must be application/json"
-    ),
-    errors.ValidationFailed: ProblemType("validation-error", 422, "The request is not valid"),
-    errors.RecipientRefused: ProblemType("recipient-refused", 422, "A recipient is refused"),
-    errors.CallbackRefused: ProblemType(
-        "callback-refused", 422, "The URL is not taken as a callback"
-    ),
-    errors.ChallengeFailed: ProblemType(
-        "challenge-failed", 422, "The callback did not answer its challenge"
-    ),
+    errors.CallbackConflict: ProblemType("callback-conflict", 409, "Webhook conflict"),
+    errors.TurnConflict: ProblemType("turn-conflict", 409, "Turn failed"),
+    errors.CursorGone: ProblemType("cursor-gone", 410, "Cursor no longer valid"),
+    errors.VersionConflict: ProblemType("version-conflict", 412, "Version conflict"),
+    BodyTooLarge: ProblemType("payload-too-large", 413, "Payload too large"),
+    errors.PayloadTooLarge: ProblemType("payload-too-large", 413, "Payload too large"),
+    UnsupportedMediaType: ProblemType("unsupported-media-type", 415, "Unsupported media type"),
+    errors.ValidationFailed: ProblemType("validation-error", 422, "Validation failed"),
+    errors.RecipientRefused: ProblemType("recipient-refused", 422, "Invalid recipient"),
+    errors.CallbackRefused: ProblemType("callback-refused", 422, "Webhook URL not allowed"),
+    errors.ChallengeFailed: ProblemType("challenge-failed", 422, "Webhook challenge failed"),
     errors.IdempotencyKeyReused: ProblemType(
-        "idempotency-key-reused", 422, "The idempotency key was used before"
+        "idempotency-key-reused", 422, "Idempotency key reused"
     ),
     errors.RateLimited: ProblemType("rate-limited", 429, "Too many requests"),
-    errors.InboxFull: ProblemType("inbox-full", 429, "An inbox is full"),
-    InternalError: ProblemType("internal-error", 500, "Something went wrong here"),
-    errors.Overloaded: ProblemType("overloaded", 503, "The server is overloaded"),
-    errors.OutcomeUnknown: ProblemType(
-        "outcome-unknown", 503, "It is not known whether this was done"
-    ),
+    errors.InboxFull: ProblemType("inbox-full", 429, "Inbox full"),
+    InternalError: ProblemType("internal-error", 500, "Internal server error"),
+    errors.Overloaded: ProblemType("overloaded", 503, "Server overloaded"),
+    errors.OutcomeUnknown: ProblemType("outcome-unknown", 503, "Outcome unknown"),
     **{
-        e: ProblemType(slug, 401, "The signature is not accepted")
+        e: ProblemType(slug, 401, "Invalid request signature")
         for e, slug in SIGNATURE_SLUGS.items()
     },
-    **{
-        e: ProblemType(slug, 400, "The digest of the body is not accepted")
-        for e, slug in DIGEST_SLUGS.items()
-    },
+    **{e: ProblemType(slug, 400, "Invalid Content-Digest") for e, slug in DIGEST_SLUGS.items()},
 }
 PROBLEM_TEXTS.update(SIGNATURE_TEXTS)
 
@@ -301,15 +284,20 @@ def _handle_restante_error(error: errors.RestanteError) -> Response:
 def handle_http_exception(error: HTTPException) -> Response:
     """Build the problem response for a Werkzeug error."""
     if isinstance(error, MethodNotAllowed):
-        return problem_response(
-            UnsupportedMethod(), request, {"Allow": ", ".join(sorted(error.valid_methods or ()))}
-        )
+        allowed = ", ".join(sorted(error.valid_methods or ()))
+        detail = f"This URL does not support {request.method[:20]}. Use one of: {allowed}."
+        return problem_response(UnsupportedMethod(detail), request, {"Allow": allowed})
     if isinstance(error, RequestEntityTooLarge):
         return problem_response(BodyTooLarge(), request)
     if error.code == 404:
         return problem_response(errors.NotFound(), request)
     if error.code == 400:
-        return problem_response(MalformedJson("The request could not be read."), request)
+        return problem_response(
+            MalformedJson(
+                "The server could not read the request. Check that the body is complete."
+            ),
+            request,
+        )
     return _handle_unexpected_error(error)
 
 
@@ -325,7 +313,8 @@ def _handle_unexpected_error(error: Exception) -> Response:
             },
         )
         return problem_response(
-            errors.Overloaded("The database did not answer: repeat it."), request
+            errors.Overloaded("The server lost its database connection. Retry the request."),
+            request,
         )
     log.error(
         "The request failed with an unexpected error.",

@@ -93,9 +93,13 @@ def read_object(
             value = orjson.loads(text)
     except orjson.JSONDecodeError as error:
         # A position within the outline or a single payload would be misleading, so omit it.
-        raise InvalidJsonObject(f"The body is no JSON: {error.msg if ends else error}.") from None
+        raise InvalidJsonObject(
+            f"The request body is not valid JSON: {error.msg if ends else error}."
+        ) from None
     if type(value) is not dict:
-        raise InvalidJsonObject("The body must be a JSON object: { … }.")
+        raise InvalidJsonObject(
+            "The request body must be a JSON object, not an array or a single value."
+        )
     # Each part takes at least two bytes. The limit bounds the scan and the number of field errors.
     if len(text) > 2 * MAX_ENVELOPE_PARTS and _has_too_many_parts(value, raw):
         raise EnvelopeTooComplex
@@ -107,7 +111,9 @@ def read_object(
         _Scanner(text, raw, ends).scan_object(text.index(b"{") + 1, value, 0)
     except (KeyError, IndexError, TypeError, AttributeError):
         # The text and the parsed value can only disagree if a key is duplicated.
-        raise InvalidJsonObject("A member is named twice in one object.") from None
+        raise InvalidJsonObject(
+            "A field appears twice in one object of the request body. Send each field once."
+        ) from None
     return value
 
 
@@ -137,7 +143,7 @@ def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int,
         if nested is None:
             raise InvalidJsonObject(
                 f"The value of {string[1].decode()} is incomplete or nested deeper than {MAX_DEPTH} "
-                "levels. Check its brackets, or make it flatter."
+                "levels. Check its brackets, or reduce the nesting."
             )
         ends[offset] = end = nested.end()
         outline += text[copied:offset], _validate_and_empty(text[offset:end], largest_raw)
@@ -229,7 +235,9 @@ class _Scanner:
                 offset = self.scan_container(offset, value[name], depth)
         if len(names) > len(value):
             duplicate = Counter(names).most_common(1)[0][0]
-            raise InvalidJsonObject(f"The member {duplicate[:64]!r} is named twice in one object.")
+            raise InvalidJsonObject(
+                f"The field {duplicate[:64]!r} appears twice in one object. Send each field once."
+            )
         end: int = _END.match(text, offset).end()
         return end
 
@@ -307,7 +315,7 @@ class _Scanner:
         nested = NESTED.match(text, offset)
         if nested is None:
             raise InvalidJsonObject(
-                f"The body is nested deeper than {MAX_DEPTH} levels, which is not read here: make it "
-                "flatter, or put what lies deeper into a string."
+                f"The request body is nested deeper than {MAX_DEPTH} levels. Reduce the "
+                "nesting, or encode the deeper part as a string."
             )
         return nested.end()

@@ -188,9 +188,12 @@ CLAIMED_EVENT: dict[str, Any] = {
 }
 STALE_PROBLEM: dict[str, Any] = {
     "type": "/problems/stale-claim",
-    "title": "The claim is not the current one",
+    "title": "Stale claim",
     "status": 409,
-    "detail": "The claim_generation is outdated, or the lease has ended. Nothing was changed.",
+    "detail": (
+        "The request has claim_generation 1, but the event was claimed again and is now at "
+        "generation 2. Stop working on the event."
+    ),
     "reason": "reclaimed",
     "current_generation": 2,
 }

@@ -53,7 +53,7 @@ MAX_LIFETIME_DAYS = 30
 
 
 class InvalidPushToken(Unauthenticated):
-    """No valid X-A2A-Notification-Token came: POST /api/v1/a2a/receivers gives one."""
+    """The X-A2A-Notification-Token is missing or invalid. Get one from POST /api/v1/a2a/receivers."""
 
 
 class CreatePushTokenRequest(RequestModel):
@@ -115,8 +115,8 @@ def create_push_token(session: Session, req: ApiRequest) -> ApiResponse:
     if principal.must_sign:
         raise ValidationFailed.at(
             "",
-            "an agent cannot create a push token, because this tenant requires signatures. "
-            "Create it as a service.",
+            "Agents cannot create push tokens, because this tenant requires signed requests. "
+            "Create the token as a service instead.",
         )
     recipient_id = decode_id(Prefix.AGENT, body.recipient)
     if recipient_id is None:
@@ -185,14 +185,17 @@ def read_notification(text: bytes, receiver: PushToken, max_payload_bytes: int) 
         orjson.loads(text)
         # Wrap the body in a field, so that the depth limit for payloads applies to it.
         payload: RawJson = read_object(b'{"payload":%b}' % text, frozenset({"payload"}))["payload"]
-    except (InvalidJsonObject, orjson.JSONDecodeError) as error:
-        raise MalformedJson(f"The body is no JSON: {error}") from None
+    except InvalidJsonObject as error:
+        raise MalformedJson(str(error)) from None
+    except orjson.JSONDecodeError as error:
+        raise MalformedJson(f"The request body is not valid JSON: {error}.") from None
     # A null body is parsed as None, not as RawJson.
     is_object = type(payload) is RawJson and type(payload.value) is dict
     update = parse_notification(payload.value) if is_object else None
     if update is None:
         raise ValidationFailed.at(
-            "", "must be a push notification of A2A: a task, a message or an update of one"
+            "",
+            "The request body must be an A2A push notification: a task, a message or a task update.",
         )
     check_size([[payload]], [["recipient"]], max_payload_bytes, is_batch=False)
     check_type(payload.value.get("type"), "/type")

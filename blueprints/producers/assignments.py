@@ -222,7 +222,7 @@ class CreateAssignmentRequest(RequestModel):
     def _check_sticky_key(self) -> CreateAssignmentRequest:
         if (self.policy == "sticky") != (self.sticky_key is not None):
             raise ValidationFailed.at(
-                "/sticky_key", "goes with the policy sticky, and only with it"
+                "/sticky_key", 'is required when policy is "sticky", and not allowed otherwise'
             )
         return self
 
@@ -272,9 +272,7 @@ def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
     body: CreateAssignmentRequest = request.body
     limit = app_state().settings.payload_limit_bytes
     if len(body.payload.text) > limit:
-        raise PayloadTooLarge(
-            f"A payload may have {limit} bytes.", pointer="/payload", limit_bytes=limit
-        )
+        raise PayloadTooLarge.for_payload(len(body.payload.text), limit, "/payload")
     candidates = None if body.candidates is None else tuple(map(parse_agent_id, body.candidates))
     work = assignments.AssignmentRequest(
         project=body.project,

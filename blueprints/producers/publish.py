@@ -351,7 +351,7 @@ class ReceiptsQuery(QueryModel):
     def _require_one_filter(self) -> ReceiptsQuery:
         if (self.correlation_id is None) == (self.recipient is None):
             raise ValidationFailed.at(
-                "", "give one of correlation_id and recipient: it names the list"
+                "", "Provide either correlation_id or recipient, but not both."
             )
         return self
 

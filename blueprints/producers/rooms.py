@@ -278,7 +278,9 @@ def _serialize_summary(room: rooms.Room) -> dict[str, Any]:
 
 def _check_content(content: RawJson) -> RawJson:
     if type(content.value) not in (str, dict) or not content.value:
-        raise PydanticCustomError("content", "Input should be a text or an object, and not empty")
+        raise PydanticCustomError(
+            "content", "must be a non-empty string or a non-empty JSON object"
+        )
     return content
 
 

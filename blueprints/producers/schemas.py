@@ -70,28 +70,25 @@ def check_size(
     """
     for index, payload in enumerate(chain.from_iterable(payloads)):
         if len(payload.text) > max_payload_bytes:
-            raise PayloadTooLarge(
-                f"A payload may have {max_payload_bytes} bytes.",
-                pointer=f"/events/{index}/payload" if is_batch else "/payload",
-                limit_bytes=max_payload_bytes,
-            )
+            pointer = f"/events/{index}/payload" if is_batch else "/payload"
+            raise PayloadTooLarge.for_payload(len(payload.text), max_payload_bytes, pointer)
     count = sum(
         len(names) * len(group) for names, group in zip(recipient_lists, payloads, strict=True)
     )
     if count > MAX_EVENTS:
         raise ValidationFailed.at(
             "",
-            f"makes {count} events, and a call may make {MAX_EVENTS}: spread them over several calls",
+            f"The request would create {count} events, and the limit is {MAX_EVENTS}. Split it "
+            "into smaller requests.",
         )
-    if (
-        sum(
-            len(names) * sum(len(raw.text) for raw in group)
-            for names, group in zip(recipient_lists, payloads, strict=True)
-        )
-        > MAX_TOTAL_BYTES
-    ):
+    total_bytes = sum(
+        len(names) * sum(len(raw.text) for raw in group)
+        for names, group in zip(recipient_lists, payloads, strict=True)
+    )
+    if total_bytes > MAX_TOTAL_BYTES:
         raise PayloadTooLarge(
-            f"Payloads times recipients of a call may have {MAX_TOTAL_BYTES} bytes.",
+            f"The payloads total {total_bytes} bytes, counted once per recipient, and the limit "
+            f"is {MAX_TOTAL_BYTES}. Split the request into smaller ones.",
             limit_bytes=MAX_TOTAL_BYTES,
         )
 
@@ -186,9 +183,13 @@ class AgentPublication(RequestModel):
     @model_validator(mode="after")
     def _check_exclusive_fields(self) -> AgentPublication:
         if self.available_at is not None and self.delay_seconds is not None:
-            raise PydanticCustomError("twice", "give available_at or delay_seconds, not both")
+            raise PydanticCustomError(
+                "twice", "Provide either available_at or delay_seconds, but not both."
+            )
         if self.expires_at is not None and self.expires_in_seconds is not None:
-            raise PydanticCustomError("twice", "give expires_at or expires_in_seconds, not both")
+            raise PydanticCustomError(
+                "twice", "Provide either expires_at or expires_in_seconds, but not both."
+            )
         return self
 
     def named_recipients(self) -> Sequence[str]:
@@ -333,7 +334,7 @@ def _resolve_type(message: AgentPublication, payload: RawJson, pointer: str) -> 
     if type(event_type) is not str or not 1 <= len(event_type) <= 128:
         raise ValidationFailed.at(
             f"{pointer}/type",
-            "is required where the payload has no `type` that is a string of 1 to 128 characters",
+            "is required unless the payload has a `type` field with a string of 1 to 128 characters",
         )
     if not has_no_controls(event_type):
         raise ValidationFailed.at(f"{pointer}/payload/type", NO_CONTROLS_MESSAGE)

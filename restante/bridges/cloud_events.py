@@ -83,7 +83,7 @@ def find_errors(event: Mapping[str, Any]) -> list[dict[str, str]]:
     if event.get("specversion") not in (None, "", SPECVERSION):
         errors.append(("specversion", f'must be "{SPECVERSION}"'))
     if all(event.get(name) is not None for name in DATA):
-        errors.append(("data_base64", "comes instead of data, not with it"))
+        errors.append(("data_base64", "cannot be combined with data. Provide only one of them."))
     for name, value in event.items():
         if name not in REQUIRED and name != "data" and value is not None:
             error = _check_attribute(name, value)
@@ -95,21 +95,23 @@ def find_errors(event: Mapping[str, Any]) -> list[dict[str, str]]:
 def _check_required(value: Any) -> str | None:
     if value is None:
         return "is required"
-    return None if isinstance(value, str) and value else "must be a string that is not empty"
+    return None if isinstance(value, str) and value else "must be a non-empty string"
 
 
 def _check_attribute(name: str, value: Any) -> str | None:
     if not _NAME.fullmatch(name) and name != "data_base64":
-        return "must be named in lower-case letters and digits, at most 64"
+        return "is not a valid attribute name. Use 1 to 64 lowercase letters and digits."
     if name.startswith(RESERVED_PREFIX) and name not in INPUT_ATTRIBUTES:
-        return "is not known here: remove it"
+        return (
+            f"is not a known attribute. The prefix {RESERVED_PREFIX!r} is reserved, so rename it."
+        )
     if name in _STRING_ATTRIBUTES:
         return _check_required(value) or _check_format(name, value)
     if isinstance(value, bool) or (isinstance(value, str) and value):
         return None
     if isinstance(value, int) and value in _INTEGERS:
         return None
-    return "must be a string that is not empty, an integer of 32 bits, or true or false"
+    return "must be a non-empty string, a 32-bit integer or a boolean"
 
 
 def _check_format(name: str, value: str) -> str | None:
@@ -120,7 +122,7 @@ def _check_format(name: str, value: str) -> str | None:
         elif name == "data_base64":
             b64decode(value, validate=True)
     except ValueError:
-        return "must be an instant (RFC 3339)" if name == "time" else "must be Base64 (RFC 4648)"
+        return "must be an RFC 3339 timestamp" if name == "time" else "must be Base64 (RFC 4648)"
     return None
 
 

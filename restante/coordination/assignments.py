@@ -220,7 +220,10 @@ def cancel(session: Session, caller: Principal, assignment_id: bytes | None, rea
 def cancel_unchecked(session: Session, row: AssignmentRow, *, by: str, reason: str) -> bool:
     """Cancel an assignment without checking permissions. See `cancel` for the result."""
     if row.state not in (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE):
-        raise EventFinal(event_status=row.state)
+        raise EventFinal(
+            f"The assignment cannot be cancelled, because its state is already {row.state}.",
+            event_status=row.state,
+        )
     has_ended = True
     if row.state == AssignmentState.ASSIGNED:
         outcome = withdraw(session, row.event_id, actor=by, reason=reason)  # type: ignore[arg-type]  # set while assigned

@@ -95,6 +95,20 @@ class Precondition:
             return self.present is (version is not None)
         return version in self.versions
 
+    def describe_mismatch(self, version: int | None) -> str:
+        """Return the error message for a key whose `version` fails the precondition."""
+        if self.present is not None:
+            expected = "the key to exist" if self.present else "the key not to exist"
+        elif len(self.versions) == 1:
+            expected = f"version {min(self.versions)}"
+        else:
+            expected = "a different version"
+        actual = "does not exist" if version is None else f"is at version {version}"
+        return (
+            f"The memory key {actual}, but the request expected {expected}. "
+            "Read the key again, then retry."
+        )
+
 
 def read_entry(session: Session, agent: Principal, slug: str, key: str) -> StoredEntry:
     """Return one key of the agent's memory. Raise InsufficientScope or NotFound."""
@@ -111,7 +125,7 @@ def read_entry(session: Session, agent: Principal, slug: str, key: str) -> Store
         .first()
     )
     if row is None or row.value is None:
-        raise NotFound
+        raise NotFound(_KEY_NOT_FOUND)
     return StoredEntry(slug, key, row.value, row.revision, row.updated_at)
 
 
@@ -240,6 +254,8 @@ _UPDATE_ENTRY = (
 
 
 EVENT_TYPE = "memory_update"
+_KEY_NOT_FOUND = "The memory key does not exist in this project. Check the key and the project."
+
 MAX_VALUE_BYTES = 256 * 1024
 
 
@@ -386,17 +402,17 @@ def _compute_value(
     exists = _is_live(row)
     version = row.revision if row is not None and exists else None
     if write.expect is not None and not write.expect.holds(version):
-        raise VersionConflict(current_version=version)
+        raise VersionConflict(write.expect.describe_mismatch(version), current_version=version)
     match write.change:
         case Delete(must_exist):
             if must_exist and not exists:
-                raise NotFound
+                raise NotFound(_KEY_NOT_FOUND)
             return None
         case Put(value):
             pass
         case Merge(patch) if len(patch) > MAX_VALUE_BYTES:
             raise PayloadTooLarge(
-                f"The merge patch has {len(patch)} bytes, and the limit is {MAX_VALUE_BYTES}. "
+                f"The merge patch is {len(patch)} bytes, and the limit is {MAX_VALUE_BYTES}. "
                 "Send several smaller patches.",
                 pointer="/merge",
                 limit_bytes=MAX_VALUE_BYTES,
@@ -405,7 +421,9 @@ def _compute_value(
             value = apply_merge_patch(row.value if row is not None else None, patch)
     if len(value) > MAX_VALUE_BYTES:
         raise PayloadTooLarge(
-            f"A value of memory may have {MAX_VALUE_BYTES} bytes.", limit_bytes=MAX_VALUE_BYTES
+            f"The memory value would be {len(value)} bytes, and the limit is {MAX_VALUE_BYTES}. "
+            "Split it across several keys.",
+            limit_bytes=MAX_VALUE_BYTES,
         )
     if not exists:
         if not free_space[write.project.id]:
@@ -453,9 +471,10 @@ def check_key(key: str, pointer: str) -> None:
     """Raise ValidationFailed at `pointer` if the memory key is invalid."""
     if not _KEY.fullmatch(key) or not has_no_controls(key):
         raise ValidationFailed.at(
-            pointer, f"must be 1 to {MAX_KEY_LENGTH} characters of UTF-8 without control characters"
+            pointer, f"must be 1 to {MAX_KEY_LENGTH} Unicode characters, with no control characters"
         )
     if not _DOT_SEGMENTS.isdisjoint(key.split("/")):
         raise ValidationFailed.at(
-            pointer, "must have no part . or .. between slashes: no address could name it"
+            pointer,
+            'must not have "." or ".." as a path segment, because a URL cannot address such a key',
         )

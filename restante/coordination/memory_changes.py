@@ -127,12 +127,14 @@ def check_revision(agent: Principal, revisions: RevisionRange, after_revision: i
     reason = None
     if after_revision is not None and after_revision > revisions.revision:
         reason = "epoch"
+        cause = f"The memory is only at revision {revisions.revision}."
     elif after_revision is not None and after_revision < revisions.oldest:
         reason = "retention"
+        cause = f"The oldest available revision is {revisions.oldest}."
     if reason is not None:
         raise CursorGone(
-            "What was deleted after this revision is no longer known: fetch the state and go on from "
-            "there.",
+            f"Revision {after_revision} is not available. {cause} Fetch state_url and continue "
+            "from its memory_revision.",
             reason=reason,
             oldest_revision=revisions.oldest,
             memory_revision=revisions.revision,

@@ -71,14 +71,16 @@ def add_post(
     recipients = [agent for agent in member_ids(session, target_room.id) if agent != author.id]
     if len(payload) > max_bytes:
         raise PayloadTooLarge(
-            f"A post may make a payload of {max_bytes} bytes.",
+            f"The post would create a payload of {len(payload)} bytes, and the limit is "
+            f"{max_bytes}. Send less content.",
             pointer="/content",
             limit_bytes=max_bytes,
         )
     check_depth(payload, "/content", added_levels=1)
     if len(payload) * len(recipients) > MAX_FANOUT_BYTES:
         raise PayloadTooLarge(
-            f"A post times those it goes to may have {MAX_FANOUT_BYTES} bytes.",
+            f"The post would send {len(payload)} bytes to each of {len(recipients)} members, and "
+            f"the limit is {MAX_FANOUT_BYTES} bytes in total. Send less content.",
             limit_bytes=MAX_FANOUT_BYTES,
         )
     if recipients:
@@ -115,7 +117,8 @@ def list_posts(
     if after > target_room.last_number:
         raise ValidationFailed.at(
             "after",
-            f"must be at most {target_room.last_number}: the number of the room's last post",
+            f"is {after}, but the room's last post is number {target_room.last_number}. Use that "
+            "number or a lower one.",
         )
     connection = session.connection()
     number = room_post.c.number

@@ -39,7 +39,7 @@ from restante.storage.tables.coordination import assignment
 from restante.storage.transaction import RetryTransaction
 
 OPEN_STATES = (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE)
-MANUAL_REASON = "chosen by hand"
+MANUAL_REASON = "chosen manually"
 _LIVE_STATUSES = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED)
 
 
@@ -112,8 +112,11 @@ def reassign(
     row = _find_open_assignment(session, administrator, assignment_id)
     plan = _plan(session, row, agent_id)
     if plan.to is None:
-        pointer = "" if agent_id is None else "/agent_id"
-        raise ValidationFailed.at(pointer, f"nobody gets it: {plan.reason}")
+        if agent_id is None:
+            raise ValidationFailed.at("", f"The assignment cannot be reassigned: {plan.reason}.")
+        raise ValidationFailed.at(
+            "/agent_id", f"The agent {plan.reason}. Choose a different agent."
+        )
     if plan.claimed and not force:
         raise _force_required_error()
     payload = _load_payload(session, row)
@@ -171,9 +174,15 @@ def _find_open_assignment(
     if row is None:
         raise NotFound
     if row.state not in OPEN_STATES:
-        raise EventFinal("The assignment has ended: it is not routed anew.", event_status=row.state)
+        raise EventFinal(
+            f"The assignment cannot be reassigned, because its state is already {row.state}. "
+            "Create a new assignment.",
+            event_status=row.state,
+        )
     if row.deadline_at is not None and row.deadline_at <= database_now(session):
-        raise ValidationFailed.at("", "its deadline has passed: have it assigned anew")
+        raise ValidationFailed.at(
+            "", "The assignment's deadline has passed. Create a new assignment."
+        )
     return row
 
 
@@ -198,9 +207,9 @@ def _plan(session: Session, row: AssignmentRow, agent_id: bytes | None) -> Reass
             candidates = [*candidates, *matches]
         chosen, reason = matches[0], MANUAL_REASON
         if row.agent_id == agent_id and status in _LIVE_STATUSES:
-            chosen, reason = None, "has it already"
+            chosen, reason = None, "already has this assignment"
         elif not matches[0].able:
-            chosen, reason = None, matches[0].why or "cannot be given it"
+            chosen, reason = None, matches[0].why or "is not eligible"
     return ReassignmentPlan(candidates, chosen, reason, row.agent_id, status)
 
 
@@ -230,7 +239,7 @@ def _load_payload(session: Session, row: AssignmentRow) -> bytes:
         payload = event.row.payload or b""
     if not payload:
         raise ValidationFailed.at(
-            "", "what is to be done is not kept any more: have it assigned anew"
+            "", "The assignment's payload has been deleted. Create a new assignment."
         )
     return payload
 
@@ -245,5 +254,7 @@ def _find_current_event(session: Session, row: AssignmentRow) -> rows.LocatedEve
 
 def _force_required_error() -> ValidationFailed:
     return ValidationFailed.at(
-        "/force", "is needed: somebody works on it, and may have finished before he learns of this"
+        "/force",
+        "An agent is working on this assignment, so reassigning it could run the work twice. Set "
+        "force to true to reassign it anyway.",
     )

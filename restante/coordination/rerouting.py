@@ -132,7 +132,7 @@ def _handle_quarantined(session: Session, row: AssignmentRow) -> None:
     failed = row.failed + 1
     _update_assignment(session, row, failed=failed)
     if failed >= row.max_candidates:
-        reason = f"{failed} candidate{'s' if failed != 1 else ''} failed, as many as may try"
+        reason = f"{failed} candidate{'s' if failed != 1 else ''} failed (max_candidates reached)"
         record_decision(session, row.assignment_id, (), None, reason)
         _end_assignment(session, row, AssignmentState.UNROUTABLE, reason=reason)
         return

@@ -172,7 +172,9 @@ def add_member(session: Session, caller: Principal, room_id: bytes | None, agent
         return found
     count_query = select(func.count()).where(room_member.c.room_id == found.id)
     if connection.execute(count_query).scalar_one() >= MAX_MEMBERS:
-        raise ValidationFailed.at("", f"a room has at most {MAX_MEMBERS} members")
+        raise ValidationFailed.at(
+            "", f"The room has reached the limit of {MAX_MEMBERS} members. Remove a member first."
+        )
     joined = {"room_id": found.id, "agent_id": agent_id, "joined_at": database_now(session)}
     try:
         connection.execute(insert(room_member), joined)
@@ -206,7 +208,9 @@ def _check_members(
     session: Session, caller: Principal, project: str, members: Sequence[bytes]
 ) -> None:
     if len(members) > MAX_MEMBERS:
-        raise ValidationFailed.at("/members", f"a room has at most {MAX_MEMBERS} members")
+        raise ValidationFailed.at(
+            "/members", f"lists {len(members)} members, and the limit for a room is {MAX_MEMBERS}"
+        )
     if members:
         check_recipients(session, caller, [_empty_publication(project, members)])
 

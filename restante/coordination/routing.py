@@ -110,14 +110,18 @@ def find_candidates(
     for agent_id in agent_ids:
         row = rows.get(agent_id)
         if row is None:
-            candidates.append(Candidate(agent_id, "away", 0, "has no such project", able=False))
+            candidates.append(
+                Candidate(
+                    agent_id, "away", 0, "is unknown or cannot claim in this project", able=False
+                )
+            )
             continue
         # Include the follow-up events that this transaction has not written yet.
         pending = reachability[agent_id]["pending"] + unwritten[agent_id]
         full = row.max_pending is not None and pending >= row.max_pending
         why = _ineligibility_reason(row, capability, full=full)
         if agent_id in tried:
-            why = "had it before"
+            why = "was already tried"
         able = row.status == "active" and not full
         candidates.append(Candidate(agent_id, reachability[agent_id]["mode"], pending, why, able))
     return candidates
@@ -167,7 +171,7 @@ def _ineligibility_reason(
     if row.status != "active":
         return "is disabled"
     if not _capable(row, capability):
-        return f"has not the capability {capability}"
+        return f"lacks the capability {capability}"
     if row.paused:
         return "is paused"
     if full:
@@ -198,16 +202,16 @@ def choose_candidate(
     """
     eligible = [candidate for candidate in candidates if candidate.eligible]
     if not eligible:
-        return None, "no candidate" if not candidates else "no candidate is eligible"
+        return None, "no candidates found" if not candidates else "no candidate is eligible"
     least_loaded = min(eligible, key=lambda candidate: (candidate.load, candidate.agent_id))
     match policy:
         case RoutingPolicy.IN_ORDER:
-            return eligible[0], "first in order that is eligible"
+            return eligible[0], "first eligible candidate"
         case RoutingPolicy.STICKY:
             stuck = [candidate for candidate in eligible if candidate.agent_id == previous_agent]
             if stuck:
-                return stuck[0], "has the work of this key"
-            return least_loaded, "least loaded; nobody eligible has the work of this key"
+                return stuck[0], "previous agent for this sticky key"
+            return least_loaded, "least loaded (no eligible agent has this sticky key)"
         case RoutingPolicy.LEAST_LOADED:
             return least_loaded, "least loaded"
     assert_never(policy)

@@ -75,7 +75,7 @@ def withdraw(
     """
     event = rows.find_event(session, event_id)
     if event.table != "agent_inbox":
-        raise EventFinal(event_status=STATUS_BY_STATE[event.state])
+        raise EventFinal.with_status(STATUS_BY_STATE[event.state])
     return _cancel_in_inbox(session, actor, event, reason, only_unclaimed=only_unclaimed)
 
 
@@ -113,7 +113,7 @@ def _cancel(session: Session, actor: str, event: rows.LocatedEvent, reason: str)
     if event.sequence_number is None:  # It has just become due, or was already cancelled.
         event = rows.find_event(session, event.event_id)
     if event.table != "agent_inbox":
-        raise EventFinal(event_status=STATUS_BY_STATE[event.state])
+        raise EventFinal.with_status(STATUS_BY_STATE[event.state])
     return _cancel_in_inbox(session, actor, event, reason) or Status.CANCELLED
 
 
@@ -160,11 +160,11 @@ def _cancel_in_inbox(
         .first(),
     )
     if row is None:
-        raise EventFinal(event_status=STATUS_BY_STATE[event.state])
+        raise EventFinal.with_status(STATUS_BY_STATE[event.state])
     now = database_now(session)
     state = State(row.state)
     if state in FINAL_STATES:
-        raise EventFinal(event_status=STATUS_BY_STATE[state])
+        raise EventFinal.with_status(STATUS_BY_STATE[state])
     generation = row.claim_generation
     if only_unclaimed and generation:
         return None

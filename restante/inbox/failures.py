@@ -49,7 +49,7 @@ class Failure:
     outcome: FailureOutcome = FailureOutcome.UNKNOWN
 
 
-LEASE_EXPIRED = Failure("lease_expired", "The lease ended before the event was settled.")
+LEASE_EXPIRED = Failure("lease_expired", "The lease expired before the event was settled.")
 
 _QUOTED = re.compile(r"(?<!\w)'[^']*'(?!\w)|\"[^\"]*\"")  # An apostrophe is not a quote.
 _VARIABLE = re.compile(r"\b(?:0x)?[0-9a-fA-F]{8,}\b|\b[0-9a-fA-F-]{32,}\b|\d+(?:\.\d+)*")

@@ -50,8 +50,8 @@ def check_depth(payload: bytes, pointer: str, *, added_levels: int = 0) -> None:
     if NESTED.match(payload) is None:
         raise ValidationFailed.at(
             pointer,
-            f"is nested deeper than {MAX_DEPTH - added_levels} levels. Make it flatter, or put the "
-            "deeper part into a string.",
+            f"is nested deeper than {MAX_DEPTH - added_levels} levels. Reduce the nesting, or "
+            "encode the deeper part as a string.",
         )
 
 

@@ -98,5 +98,5 @@ def check_corrections(
             raise ValidationFailed.at(
                 f"/events/{index}/corrects",
                 f"is {encode_id(Prefix.EVENT, publication.corrects)}, which is not an event that "
-                "you published. Name one of your own events, or use causation_id instead.",
+                "you published. Use one of your own events, or set causation_id instead.",
             )

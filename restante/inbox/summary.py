@@ -209,7 +209,17 @@ def check_cursor(
                 session, recipient_id, after_cursor, bounds.oldest_cursor
             ),
         }
+    if wrong_epoch:
+        cause = "The cursor is from a different epoch, usually because the database was restored."
+    elif reason == "epoch":
+        cause = f"Cursor {after_cursor} is beyond the inbox's last sequence number, {bounds.head}."
+    else:
+        cause = (
+            f"Cursor {after_cursor} is too old, because retention has removed the events up to "
+            f"{bounds.oldest_cursor}."
+        )
     raise CursorGone(
+        f"{cause} Fetch state_url and continue from its cursor.",
         reason=reason,
         oldest_cursor=bounds.oldest_cursor,
         head=bounds.head,

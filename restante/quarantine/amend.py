@@ -41,7 +41,7 @@ from restante.storage.tables.inbox import agent_inbox, event_content, event_corr
 
 
 class AssignmentNotAmendable(RestanteError):
-    """A work assignment is not amended, since its assignment waits for this very event: assign anew."""
+    """The event belongs to an assignment, so it cannot be amended. Create a new assignment."""
 
 
 def amend(
@@ -222,11 +222,18 @@ class PatchFailure(StrEnum):
     TOO_LARGE = "too_large"
 
 
+_PATCH_FAILURE_DETAILS = {
+    PatchFailure.NO_OBJECT: "The payload is not a JSON object, so it cannot be patched.",
+    PatchFailure.UNCHANGED: "The merge patch does not change the payload.",
+    PatchFailure.TOO_LARGE: "The patched payload would exceed the size limit. Use a smaller patch.",
+}
+
+
 class NotPatched(RestanteError):
-    """The payload is no JSON object, or the patch would leave it as it is, or make it too large."""
+    """The merge patch cannot be applied to this payload."""
 
     def __init__(self, why: PatchFailure) -> None:
-        super().__init__()
+        super().__init__(_PATCH_FAILURE_DETAILS[why])
         self.why = why
 
 
@@ -281,7 +288,7 @@ def check_may_write(session: Session, administrator: Administrator, patch: bytes
     rule = next(iter(rules), None) if patch is None else find_patched_rule(json.loads(patch), rules)
     if rule is not None:
         hint = permission_error(Permission.PAYLOADS_UNREDACTED)
-        raise PermissionDenied(f"It would write {rule}, which the tenant has redacted. {hint}")
+        raise PermissionDenied(f"The change would write to the redacted field {rule}. {hint}")
 
 
 def preview_patch(session: Session, events: Sequence[bytes], patch: bytes) -> PatchPreview:

@@ -153,7 +153,7 @@ class TriageJob:
 
 
 class SelectionChanged(ValidationFailed):
-    """The events are no longer those that were counted: nothing was done."""
+    """The selection has changed since the dry run, so no job was started."""
 
 
 def preview_job(
@@ -188,7 +188,11 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
     selection = _select_events(session, administrator, request)
     summary = _summarize(request, selection)
     if request.expected is not None and request.expected != summary.total:
-        raise SelectionChanged.at("/expected", f"it would be {summary.total} events now")
+        raise SelectionChanged.at(
+            "/expected",
+            f"is {request.expected}, but the selection now has {summary.total} events. Repeat the "
+            "dry run and use its count.",
+        )
     job_id, now = new_id(), database_now(session)
     canary = request.canary and request.action is not TriageAction.DISCARD
     actor = administrator.audit.actor

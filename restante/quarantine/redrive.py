@@ -37,23 +37,23 @@ class OrderedEventRow(Protocol):
 
 
 class NotQuarantined(RestanteError):
-    """The event is not in quarantine (any more): nothing was changed."""
+    """The event is not in quarantine. It may already have been redriven or discarded."""
 
 
 class RecipientGone(RestanteError):
-    """Its agent is removed, so nobody would claim it: discard it."""
+    """The event's agent was removed, so the event cannot be redriven. Discard it instead."""
 
 
 class LaterSettled(RestanteError):
-    """Later events of its ordering key are settled: force it, if running late is right."""
+    """Later events with this ordering key are already settled. Use force to redrive out of order."""
 
 
 class Superseded(RestanteError):
-    """The work went on in another event: to do it here as well would do it twice."""
+    """A newer event has replaced this one, so a redrive would repeat its work. Discard it instead."""
 
 
 class BeyondDedupHorizon(RestanteError):
-    """Its agent may have forgotten that it worked it: force it, if working it twice is right."""
+    """The event is too old for its agent to detect a duplicate. Use force to redrive it anyway."""
 
 
 DEDUP_HORIZON = 10_000

@@ -32,11 +32,11 @@ _ASK_PRODUCER = "If the work is needed, ask its producer to publish a new event.
 REMEDIES = {
     Status.SCHEDULED: "This event is scheduled. Its agent can claim it when it is due.",
     Status.PENDING: "This event is pending, so its agent can still claim it.",
-    Status.CLAIMED: "This event is claimed. Wait for its agent to finish or for the lease to end.",
+    Status.CLAIMED: "This event is claimed. Wait for its agent to finish or for the lease to expire.",
     Status.QUARANTINED: "This event is quarantined. Redrive it instead.",
     Status.COMPLETED: f"This event is already completed. {_ASK_PRODUCER}",
     Status.CANCELLED: f"This event was cancelled. {_ASK_PRODUCER}",
-    Status.EXPIRED: f"This event expired at its own expires_at. {_ASK_PRODUCER}",
+    Status.EXPIRED: f"This event expired because its expires_at time passed. {_ASK_PRODUCER}",
 }
 """What to do instead of republishing, by the status of an event that retention did not expire."""
 
@@ -117,14 +117,14 @@ def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent
     if row.republished_as is not None:
         copy = encode_id(Prefix.EVENT, row.republished_as)
         raise RepublishRefused(
-            f"The event was already republished as {copy}. Follow that event instead.",
+            f"The event was already republished as {copy}. Use that event instead.",
             reason="already_republished",
             republished_as=copy,
         )
     envelope = orjson.loads(row.envelope)
     if envelope["type"] == WORK_ASSIGNMENT:
         raise RepublishRefused(
-            "The event belongs to an assignment, which no longer follows it. Create a new assignment.",
+            "The event belongs to an assignment and cannot be republished. Create a new assignment.",
             reason="assignment",
         )
     if not can_receive(session, tenant_id, found.recipient_id, envelope["project"]):
@@ -137,7 +137,8 @@ def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent
                 reason="recipient_gone",
             )
         raise RepublishRefused(
-            f"The recipient no longer has access to the project {envelope['project']}. Grant it "
-            "read or claim in that project and retry, or publish the payload to another agent.",
+            f"The recipient no longer has access to the project {envelope['project']}. Grant it the "
+            "read or claim scope for that project and retry, or publish the payload to another "
+            "agent.",
             reason="recipient_gone",
         )

@@ -194,7 +194,7 @@ def release_job(session: Session, job_id: bytes) -> None:
 
 
 class BatchConflict(RestanteError):
-    """Another worker did these events, or the job was cancelled, meanwhile: nothing was changed."""
+    """Another worker processed these events, or the job was cancelled. Nothing was changed."""
 
 
 def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> list[bytes]:

@@ -27,12 +27,14 @@ MAX_JOB_EVENTS = 50_000
 """The maximum number of events in one job. A larger selection is marked as `capped`."""
 
 CHUNK_SIZE = 1_000
-_ABSENT = "is not in quarantine (any more)"
+_ABSENT = "is not in quarantine. It may already have been redriven or discarded."
 _SUPERSEDED = (
-    "is not done again: its work went on in the event that `superseded_by` names; discard it"
+    "was replaced by the event in `superseded_by` and cannot be redriven. Discard it instead."
 )
-_IS_REMOVED = "is of an agent that is removed, so nobody would claim it: discard it"
-_IS_ASSIGNED = "belongs to an assignment: redrive it or reassign the assignment"
+_IS_REMOVED = "belongs to an agent that was removed. Discard it instead."
+_IS_ASSIGNED = (
+    "belongs to an assignment and cannot be amended. Redrive it or reassign the assignment."
+)
 _OrderingKeyId = tuple[bytes, bytes, bytes]
 
 

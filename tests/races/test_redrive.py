@@ -54,7 +54,7 @@ def test_redriven_event_becomes_head_when_last_head_is_acked(mail: Mailbox, firs
     two.wait_until_blocked()
     one.commit()
     if first == "ack":
-        with pytest.raises(Exception, match="force it"):
+        with pytest.raises(Exception, match="Use force"):
             two.answer()
         mail.redrive(old.id, force=True)
     else:

@@ -13,15 +13,14 @@ from restante.errors import (
 
 def test_error_message_lists_fields_and_recipients() -> None:
     assert str(ValidationFailed.at("/priority", "must be a number from -100 to 100")) == (
-        "The request has fields that are missing, unknown or out of range: "
-        "/priority: must be a number from -100 to 100"
+        "The request has one or more invalid fields: /priority: must be a number from -100 to 100"
     )
     refused = RecipientRefused(recipients=["agt_1", "agt_2"])
     assert str(refused).startswith('Cannot deliver to "agt_1", "agt_2".')
     assert refused.detail == "A recipient is unknown, was removed or has no access to the project."
     assert (
         str(InboxFull(recipients=[]))
-        == "A recipient's inbox is full, so nothing was written. Retry later, or raise its max_pending."
+        == "A recipient's inbox is full, so no events were published. Retry later."
     )
     assert str(NotFound("No tenant is called x.")) == "No tenant is called x."
 

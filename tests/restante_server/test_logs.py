@@ -64,7 +64,7 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
     [
         (KeyError("planted"), "builtins.KeyError"),
         (ValueError("invalid literal: 'planted'"), "builtins.ValueError"),
-        (NotFound(), "restante.errors.NotFound: The resource was not found."),
+        (NotFound(), f"restante.errors.NotFound: {NotFound().detail}"),
         (
             RecipientRefused(recipients=["sent"]),
             f"restante.errors.RecipientRefused: {RecipientRefused.__doc__}",

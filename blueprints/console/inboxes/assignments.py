@@ -204,7 +204,7 @@ def reassign(session: Session, assignment_id: str) -> Response:
             session,
             assignment_id,
             status=422,
-            error=f"{detail[:1].upper()}{detail[1:]}. Nothing was done.",
+            error=detail,
             field=first_error["pointer"].removeprefix("/"),
         )
     return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
@@ -239,7 +239,7 @@ def _render_reassign_form(
         status, error, others = 409, error or ALREADY_ENDED, []
     except ValidationFailed as exc:
         detail = exc.members["errors"][0]["detail"]
-        status, error, others = 409, f"{detail[:1].upper()}{detail[1:]}.", []
+        status, error, others = 409, detail, []
     candidates = [*move.candidates, *others] if move else []
     holder_id = move.loser if move and move.loses else None
     ids = {c.agent_id: encode_id(Prefix.AGENT, c.agent_id) for c in candidates}

@@ -45,7 +45,11 @@ def commit_through(
     summary = refresh_summary(session, agent, projects)
     check_cursor(session, agent.id, summary, None, epoch)
     if through_cursor > summary.head:
-        raise ValidationFailed.at("/through_cursor", f"is beyond head, which is {summary.head}")
+        raise ValidationFailed.at(
+            "/through_cursor",
+            f"is {through_cursor}, but the inbox's last sequence number (head) is {summary.head}. "
+            "Use a cursor that you have read.",
+        )
     found = _find_candidates(session, agent.id, projects, through_cursor)
     candidates, has_more = found[:MAX_EVENTS], len(found) > MAX_EVENTS
     key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}

@@ -103,9 +103,9 @@ def check_claim(
     """Return StaleClaim or NotFound if this generation may not settle the event, or else None."""
     row = locked.rows.get(event_id)
     if row is None:
-        return _missing_event_error(session, agent, event_id)
+        return _missing_event_error(session, agent, event_id, generation)
     reason = check_fence(_get_lease(row), generation, locked.now)
-    return None if reason is None else StaleClaim(reason, row.claim_generation)
+    return None if reason is None else StaleClaim(reason, row.claim_generation, generation)
 
 
 def find_archived(
@@ -126,11 +126,13 @@ _STALE_REASONS = {
 }
 
 
-def _missing_event_error(session: Session, agent: Principal, event_id: bytes) -> RestanteError:
+def _missing_event_error(
+    session: Session, agent: Principal, event_id: bytes, generation: int
+) -> RestanteError:
     """Return the error for an event that is not in the inbox: archived, scheduled or unknown."""
     row = find_archived(session, agent, event_id)
     if row is not None:
-        return StaleClaim(_STALE_REASONS[State(row.state)], row.claim_generation)
+        return StaleClaim(_STALE_REASONS[State(row.state)], row.claim_generation, generation)
     covered = {p.id for p in agent.allowed_projects(ScopeAction.CLAIM)}
     row = (
         session.connection()
@@ -145,7 +147,9 @@ def _missing_event_error(session: Session, agent: Principal, event_id: bytes) ->
     if row is None or row.project_id not in covered:
         return NotFound()
     cancelled = State(row.state) is State.CANCELLED
-    return StaleClaim(StaleReason.CANCELLED if cancelled else StaleReason.NEVER_CLAIMED, 0)
+    return StaleClaim(
+        StaleReason.CANCELLED if cancelled else StaleReason.NEVER_CLAIMED, 0, generation
+    )
 
 
 def _lock_keys(

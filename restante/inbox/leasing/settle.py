@@ -196,7 +196,7 @@ def result_size_error(
     ):
         return None
     return PayloadTooLarge(
-        f"The result has {len(settlement.result)} bytes, and the limit is {limit}. The event was not "
+        f"The result is {len(settlement.result)} bytes, and the limit is {limit}. The event was not "
         "acknowledged. Send a smaller result, or store it elsewhere and send its URL.",
         pointer=pointer,
         limit_bytes=limit,
@@ -371,7 +371,9 @@ def _release_without_error(
     releases = 0 if delay else row.releases + 1
     if releases > max_releases:
         failure = Failure(
-            "release_loop", f"It was released {releases} times in a row.", FailureOutcome.NONE
+            "release_loop",
+            f"The event was released {releases} times in a row.",
+            FailureOutcome.NONE,
         )
         return transitions.quarantine(
             session, row, failure, now, locked.keys, reason="release_loop"

@@ -80,7 +80,11 @@ def check_inboxes(
         )
     ]
     if full:
-        raise InboxFull(recipients=full)
+        raise InboxFull(
+            "A recipient's inbox is full, so no events were published. Retry later, or raise "
+            "max_pending for the recipients listed.",
+            recipients=full,
+        )
     for recipient_id, added in sorted(scheduled.items()):
         count = partial(_count, session, _SCHEDULED, recipient_id, limits[recipient_id] + 1)
         if not _fits(
@@ -94,8 +98,9 @@ def check_inboxes(
             full.append(encode_id(Prefix.AGENT, recipient_id))
     if full:
         raise InboxFull(
-            "A recipient would have more scheduled events than its max_pending, so nothing was "
-            "written. Cancel scheduled events, or retry when some have become due.",
+            "The request would exceed a recipient's limit of scheduled events (max_pending), so "
+            "no events were published. Cancel scheduled events, or retry later for the "
+            "recipients listed.",
             recipients=full,
         )
 
@@ -128,8 +133,8 @@ def check_tenant(
         # The bound includes claimed events, because they can return. The limit does not.
         if exact is None or count(exact) > room:
             raise InboxFull(
-                f"The tenant would have more than {limit} {kind} events, so nothing was written. "
-                "Retry later, or raise the tenant's max_pending.",
+                f"The tenant would have more than {limit} {kind} events, so no events were "
+                "published. Retry later, or raise the tenant's max_pending.",
                 recipients=[],
                 tenant_max_pending=limit,
             )

@@ -33,6 +33,7 @@ from restante.inbox.publishing.publication import (
 )
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import idempotency_key, publication_key
 from restante.storage.transaction import RetryTransaction, is_lock_conflict, retry_count
 
@@ -56,13 +57,13 @@ def find_duplicates(
         if publication.idempotency_key is None:
             continue
         if publication.extra_payloads:
-            raise ValueError("one idempotency_key cannot stand for several messages")
+            raise ValueError("An idempotency_key applies to one message. Give each its own key.")
         for recipient_id in publication.recipients:
             key_id = (recipient_id, hash_key(publication.idempotency_key))
             if key_id in seen_keys:
                 raise ValidationFailed.at(
                     f"/events/{index}/idempotency_key",
-                    "is named twice for one recipient: give each publication a key of its own",
+                    "is used twice for the same recipient. Give each publication its own key.",
                 )
             seen_keys.add(key_id)
     if not seen_keys:
@@ -89,7 +90,8 @@ def get_existing(
     event_id, body_hash = duplicate
     if body_hash != publication.body_hash():
         raise IdempotencyKeyReused(
-            "This publication's idempotency_key was used with another body: take a new key."
+            f"This idempotency_key was already used for {encode_id(Prefix.EVENT, event_id)}, "
+            "which has different content. Use a new key for a new event."
         )
     event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
     return Published(

@@ -67,7 +67,9 @@ def producer_of(session: Session, public_id: str) -> Principal:
         scopes = [scope for text in granted if (scope := parse_scope(text)) is not None]
         expanded = frozenset(expand_grants(scopes, projects.keys()))
         return Principal(row.tenant_id, kind, principal_id, row.name, expanded, projects)
-    raise NotFound
+    raise NotFound(
+        "The producer was not found. Pass the ID of an active service (svc_…) or agent (agt_…)."
+    )
 
 
 def message(
@@ -113,39 +115,49 @@ def message(
     for name, key in keys.items():
         _check_text(name, key, 200)
     _check_text("idempotency_key", idempotency_key, 128)
-    _check("project", SLUG.fullmatch(project), "is no slug")
+    _check(
+        "project",
+        SLUG.fullmatch(project),
+        "must be 1 to 64 letters, digits, hyphens or underscores",
+    )
     _check(
         "recipients", len(set(recipients)) == len(recipients) > 0, "name each once, at least one"
     )
-    _check("type", isinstance(event_type, str), "must be a text")
+    _check("type", isinstance(event_type, str), "must be a string")
     _check_text("type", str(event_type), 128)
-    _check("priority", _is_int_between(priority, -100, 100), "must be an integer of -100 to 100")
+    _check("priority", _is_int_between(priority, -100, 100), "must be an integer from -100 to 100")
     _check(
         "max_attempts",
         max_attempts is None or _is_int_between(max_attempts, 1, 100),
-        "must be 1 to 100",
+        "must be an integer from 1 to 100",
     )
     _check(
-        "available_at", available_at is None or delay_seconds is None, "or delay_seconds, not both"
+        "available_at",
+        available_at is None or delay_seconds is None,
+        "cannot be combined with delay_seconds",
     )
     _check(
-        "expires_at", expires_at is None or expires_in_seconds is None, "or the length, not both"
+        "expires_at",
+        expires_at is None or expires_in_seconds is None,
+        "cannot be combined with expires_in_seconds",
     )
     _check("delay_seconds", delay_seconds is None or delay_seconds >= 0, "must not be negative")
     _check_finite(expires_in_seconds, "/expires_in_seconds")
     _check(
         "report",
         set(report) <= _REPORTABLE_STATUSES,
-        f"knows {', '.join(sorted(_REPORTABLE_STATUSES))}",
+        f"may contain only {', '.join(sorted(_REPORTABLE_STATUSES))}",
     )
     corrects_id = None if corrects is None else decode_id(Prefix.EVENT, corrects)
-    _check("corrects", corrects is None or corrects_id is not None, "is no id of an event")
+    _check("corrects", corrects is None or corrects_id is not None, "must be an event ID (evt_…)")
     try:
         text = orjson.dumps(dict(payload))
     except (TypeError, ValueError) as error:
-        raise ValidationFailed.at("/payload", f"is no JSON object: {error}") from error
+        raise ValidationFailed.at(
+            "/payload", f"cannot be serialized as a JSON object: {error}"
+        ) from error
     if len(text) > payload_limit_bytes:
-        raise PayloadTooLarge(f"A payload may have {payload_limit_bytes} bytes.")
+        raise PayloadTooLarge.for_payload(len(text), payload_limit_bytes, "/payload")
     check_depth(text, "/payload")
     if b"null" in text:  # orjson writes NaN and infinity as null.
         _check_finite(payload, "/payload")
@@ -215,5 +227,5 @@ def _to_naive_utc(name: str, moment: datetime | None) -> datetime | None:
     """Convert an aware datetime to naive UTC, as the database stores it."""
     if moment is None:
         return None
-    _check(name, moment.tzinfo is not None, "must say its offset")
+    _check(name, moment.tzinfo is not None, "must be a timezone-aware datetime")
     return moment.astimezone(UTC).replace(tzinfo=None)

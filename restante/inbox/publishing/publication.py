@@ -73,7 +73,8 @@ class Publication:
         if expires is not None and expires <= available:
             raise ValidationFailed.at(
                 f"{pointer}/expires_at",
-                "must be after now and after available_at: an event that cannot start is not taken",
+                f"is {format_timestamp(expires)}, but must be later than "
+                f"{format_timestamp(available)}, when the event becomes available",
             )
         return available, expires
 

@@ -66,7 +66,11 @@ def authorize_project(producer: Principal, publication: Publication, pointer: st
         TenantScope.EVENTS_PUBLISH in producer.scopes
         and publication.project not in producer.projects
     ):
-        raise ValidationFailed.at(f"{pointer}/project", "there is no such project in this tenant")
+        raise ValidationFailed.at(
+            f"{pointer}/project",
+            f"is {publication.project[:64]!r}, which is not a project in this tenant. Check the "
+            "slug, or create the project.",
+        )
     return producer.require(ScopeAction.PUBLISH, publication.project)
 
 

@@ -96,7 +96,7 @@ def test_event_that_did_not_expire_through_retention_returns_409(
     assert {refusal(response) for response in responses} == {"not_expired_by_retention"}
     statuses = [response.json["event_status"] for response in responses]
     assert statuses == ["completed", "expired", "pending", "scheduled"]
-    hints = ["already completed", "its own expires_at", "can still claim", "when it is due"]
+    hints = ["already completed", "expires_at time passed", "can still claim", "when it is due"]
     for response, hint in zip(responses, hints, strict=True):
         assert hint in response.json["detail"]
         assert "Redrive" not in response.json["detail"]

@@ -99,7 +99,7 @@ def test_network_failures_have_identical_response_and_timing(
     assert data.pop("instance") == hooked.address("A/callbacks")
     assert data == {
         "type": "/problems/challenge-failed",
-        "title": "The callback did not answer its challenge",
+        "title": "Webhook challenge failed",
         "status": 422,
         "detail": "The server could not reach the webhook endpoint. Check its DNS records, TLS "
         "certificate and firewall. Then retry the challenge.",

@@ -135,4 +135,4 @@ def test_oversized_progress_error_gives_the_actual_size(alice: Caller, bob: Call
     path = f"A/inbox/{claimed(bob, alice)}/renew"
     response = alice.call("POST", path, data=body, content_type="application/json")
     assert response.status_code == 422
-    assert "at most 4096 bytes of JSON, but it is 5000" in response.json["errors"][0]["detail"]
+    assert "at most 4096 bytes of JSON, but is 5000" in response.json["errors"][0]["detail"]

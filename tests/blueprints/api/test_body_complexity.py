@@ -25,7 +25,7 @@ def test_body_with_too_many_items_is_rejected_before_validation(
     response = alice.post(f"A/inbox/{path}", data=body, content_type=JSON)
     assert pointers(response) == [""]
     (fault,) = response.json["errors"]
-    assert fault["detail"] == "has more than 50,000 members and items, payloads not counted"
+    assert fault["detail"].startswith("The request has more than 50,000 fields and array items")
 
 
 def test_payload_items_do_not_count_towards_the_limit(alice: Caller) -> None:

@@ -75,28 +75,28 @@ def test_payload_bytes_are_preserved(payload: bytes) -> None:
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        (b"", "no JSON"),
+        (b"", "not valid JSON"),
         (b"[]", "JSON object"),
         (b'"text"', "JSON object"),
         (b"null", "JSON object"),
-        (b'{"a":1', "no JSON"),
-        (b'{"a":1}x', "no JSON"),
-        (b'{"a":NaN}', "no JSON"),
-        (b'{"a":Infinity}', "no JSON"),
-        (b'{"a":1e999}', "no JSON"),
-        (b'{"a":"\\ud800"}', "no JSON"),
-        (b'{"a":"\xff"}', "no JSON"),
-        (b"\xef\xbb\xbf{}", "no JSON"),
-        (b'{"a":' * 2000 + b"1" + b"}" * 2000, "no JSON"),
-        (b'{"a":1,"a":2}', "'a' is named twice"),
-        (b'{"a":1,"\\u0061":2}', "'a' is named twice"),
-        (b'{"payload":{},"payload":{}}', "'payload' is named twice"),
-        (b'{"payload":{"a":1},"payload":{"b":[1,2]}}', "'payload' is named twice"),
-        (b'{"a":[1,2],"a":5}', "named twice"),
-        (b'{"a":5,"a":[[1]]}', "named twice"),
-        (b'{"a":{"payload":1},"a":{"x":2}}', "named twice"),
-        (b'{"events":[{"a":1}],"events":[]}', "named twice"),
-        (b'{"events":[{"a":{"b":1,"b":1}}]}', "named twice"),
+        (b'{"a":1', "not valid JSON"),
+        (b'{"a":1}x', "not valid JSON"),
+        (b'{"a":NaN}', "not valid JSON"),
+        (b'{"a":Infinity}', "not valid JSON"),
+        (b'{"a":1e999}', "not valid JSON"),
+        (b'{"a":"\\ud800"}', "not valid JSON"),
+        (b'{"a":"\xff"}', "not valid JSON"),
+        (b"\xef\xbb\xbf{}", "not valid JSON"),
+        (b'{"a":' * 2000 + b"1" + b"}" * 2000, "not valid JSON"),
+        (b'{"a":1,"a":2}', "'a' appears twice"),
+        (b'{"a":1,"\\u0061":2}', "'a' appears twice"),
+        (b'{"payload":{},"payload":{}}', "'payload' appears twice"),
+        (b'{"payload":{"a":1},"payload":{"b":[1,2]}}', "'payload' appears twice"),
+        (b'{"a":[1,2],"a":5}', "appears twice"),
+        (b'{"a":5,"a":[[1]]}', "appears twice"),
+        (b'{"a":{"payload":1},"a":{"x":2}}', "appears twice"),
+        (b'{"events":[{"a":1}],"events":[]}', "appears twice"),
+        (b'{"events":[{"a":{"b":1,"b":1}}]}', "appears twice"),
     ],
 )
 def test_invalid_json_object_is_rejected(text: bytes, told: str) -> None:
@@ -116,7 +116,7 @@ def test_any_bytes_are_read_or_refused(text: bytes) -> None:
 @pytest.mark.parametrize("name", [b"payload", b"x"])
 @pytest.mark.parametrize("levels", [80, 900])
 def test_deep_nesting_is_rejected(name: bytes, levels: int) -> None:
-    with pytest.raises(InvalidJsonObject, match=r"deeper than 64 levels.* make it flatter"):
+    with pytest.raises(InvalidJsonObject, match=r"deeper than 64 levels.* Reduce the nesting"):
         read_object(b'{"' + name + b'":' + b"[" * levels + b"]" * levels + b"}", RAW_FIELDS)
 
 

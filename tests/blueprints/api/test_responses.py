@@ -50,9 +50,9 @@ def test_error_uses_the_problem_json_format(world: World, alice: Caller) -> None
     assert response.headers["Cache-Control"] == "no-store"
     assert response.json == {
         "type": "/problems/not-found",
-        "title": "The resource was not found",
+        "title": "Not found",
         "status": 404,
-        "detail": "The resource was not found.",
+        "detail": "The resource was not found. Check the ID and that you have access to the resource.",
         "instance": f"/api/v1/agents/{alice.id}/inbox/evt_nonsense",
         "request_id": "r1",
     }

@@ -74,7 +74,7 @@ def test_rejected_assignment_goes_to_the_next_candidate(
     assert reported["event_id"] != created["event_id"]
     assert [d["chosen"] for d in reported["routing"]] == [one.id, two.id]
     assert reported["routing"][1]["reason"].startswith("quarantined: ")
-    assert [c["why"] for c in reported["routing"][1]["candidates"]] == ["had it before", None]
+    assert [c["why"] for c in reported["routing"][1]["candidates"]] == ["was already tried", None]
     # The old event stays in quarantine and is marked as superseded.
     assert one.get(f"A/inbox/{created['event_id']}").json["status"] == "quarantined"
     assert one.get(f"A/inbox/{created['event_id']}").json["superseded_by"] == reported["event_id"]
@@ -112,7 +112,7 @@ def test_assignment_without_candidates_starts_unroutable(one: Caller, producer: 
             None,
         )
         assert created["routing"][0]["chosen"] is None
-        assert created["routing"][0]["reason"] == "no candidate"
+        assert created["routing"][0]["reason"] == "no candidates found"
 
 
 def test_unread_timeout_moves_to_the_next_candidate(

@@ -55,9 +55,9 @@ def test_reassign_picks_the_next_candidate_and_cancels_the_old_event(
     assert (reported["state"], reported["agent_id"]) == ("assigned", two.id)
     assert reported["event_id"] != created["event_id"]
     last = reported["routing"][-1]
-    assert last["reason"] == "reassigned: first in order that is eligible"
+    assert last["reason"] == "reassigned: first eligible candidate"
     assert [(c["agent_id"], c["why"]) for c in last["candidates"]] == [
-        (one.id, "had it before"),
+        (one.id, "was already tried"),
         (two.id, None),
     ]
     assert one.claim() == []
@@ -82,7 +82,7 @@ def test_explicit_agent_overrides_the_policy(
     reported = reassign(boss, created, agent_id=two.id).json
     assert (reported["agent_id"], reported["routing"][-1]["reason"]) == (
         two.id,
-        "reassigned: chosen by hand",
+        "reassigned: chosen manually",
     )
     assert reported["routing"][-1]["candidates"][-1]["why"] == "is paused"
     assert reassign(boss, created, agent_id=one.id).json["agent_id"] == one.id
@@ -99,8 +99,12 @@ def test_ineligible_agent_returns_422_and_changes_nothing(
     before = read(boss, created)
     nobody = [theirs.id, without.id, unknown_id("agt"), "x"]
     fields = {error_detail(reassign(boss, created, agent_id=one), "/agent_id") for one in nobody}
-    assert fields == {"nobody gets it: has no such project"}
-    assert "has it already" in error_detail(reassign(boss, created, agent_id=one.id), "/agent_id")
+    assert fields == {
+        "The agent is unknown or cannot claim in this project. Choose a different agent."
+    }
+    assert "already has this assignment" in error_detail(
+        reassign(boss, created, agent_id=one.id), "/agent_id"
+    )
     set_agent(world, two, status="disabled")
     assert "is disabled" in error_detail(reassign(boss, created, agent_id=two.id), "/agent_id")
     set_agent(world, two, status="active", max_pending=0)
@@ -115,7 +119,7 @@ def test_claimed_assignment_needs_force_and_ignores_the_late_ack(
 ) -> None:
     created = assign(boss, one, two)
     (event,) = one.claim()
-    assert "works on it" in error_detail(reassign(boss, created), "/force")
+    assert "is working on this assignment" in error_detail(reassign(boss, created), "/force")
     generation = {"claim_generation": event["claim_generation"]}
     path = f"A/inbox/{event['event_id']}"
     assert not one.post(f"{path}/renew", generation).json["cancel_requested"]
@@ -156,7 +160,7 @@ def test_reassign_supersedes_the_failed_event_and_resets_failures(
     response = boss.post("admin/quarantine/redrive", wanted)
     assert "superseded_by" in error_detail(response, "/event_ids/0")
     settle(two, "reject", reason="neither")
-    assert read(boss, created)["reason"] == "1 candidate failed, as many as may try"
+    assert read(boss, created)["reason"] == "1 candidate failed (max_candidates reached)"
 
 
 def test_reassign_restarts_the_unread_timeout(
@@ -191,7 +195,7 @@ def test_missing_payload_is_taken_from_the_last_event(
     )
     assert reassign(boss, failed, agent_id=two.id).status_code == 200
     assert [event["payload"] for event in two.claim()] == [{"ref": "main"}]
-    assert "not kept any more" in error_detail(reassign(boss, never, agent_id=two.id), "")
+    assert "payload has been deleted" in error_detail(reassign(boss, never, agent_id=two.id), "")
     assert read(boss, never)["state"] == "unroutable"
 
 

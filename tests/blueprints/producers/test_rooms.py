@@ -103,7 +103,7 @@ def test_after_beyond_the_last_post_returns_422(alice: Caller, bob: Caller) -> N
     refused = bob.get(f"{path}/posts?after=2")
     assert refused.status_code == 422
     assert [(e["pointer"], e["detail"]) for e in refused.json["errors"]] == [
-        ("after", "must be at most 1: the number of the room's last post")
+        ("after", "is 2, but the room's last post is number 1. Use that number or a lower one.")
     ]
     assert {m["read_number"] for m in alice.get(path).json["read"]} == {0}
 

@@ -74,7 +74,7 @@ def test_routing_explains_why_candidates_were_skipped(
     assert reported["chosen"] == two.id
     assert [c["why"] for c in reported["candidates"]] == [
         "is disabled",
-        "has not the capability build",
+        "lacks the capability build",
         None,
     ]
 

@@ -290,5 +290,6 @@ def test_a_work_assignment_is_not_amended(mail: Mailbox) -> None:
         (fault,) = refused.value.members["errors"]
         assert fault == {
             "pointer": "/event_ids/0",
-            "detail": "belongs to an assignment: redrive it or reassign the assignment",
+            "detail": "belongs to an assignment and cannot be amended. "
+            "Redrive it or reassign the assignment.",
         }

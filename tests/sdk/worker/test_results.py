@@ -71,7 +71,7 @@ def outcome(client: sdk.Client, event_id: str) -> Any:
         return receipt.result
     assert (receipt.status, receipt.attempts) == ("quarantined", 1)
     assert receipt.last_error is not None
-    assert "this route" not in receipt.last_error["message"], "it names the result's own limit"
+    assert "this endpoint" not in receipt.last_error["message"], "it names the result's own limit"
     return receipt.last_error["message"].partition(":")[0]
 
 

@@ -68,7 +68,7 @@ def test_detail_shows_candidates_and_why_they_were_skipped(
     check_style_size(browser.page)
     settle(alice, "reject", reason="not mine")
     browser.get(f"/assignments/{assignment['assignment_id']}")
-    assert "Nobody has it: 1 candidate failed, as many as may try." in browser.page.text
+    assert "Nobody has it: 1 candidate failed (max_candidates reached)." in browser.page.text
     (event,) = [a for a in browser.page.all("a") if a.text == "Open its last event"]
     assert browser.get(event.attributes["href"]).status_code == 200
     assert "quarantined" in browser.page.one("h1").text

@@ -113,7 +113,7 @@ def test_operator_cannot_patch_redacted_paths(world: World, alice: Caller, bob: 
     preview_patch(browser, patch='{"n": 734455}')
     assert browser.answer.status_code == 403
     message = browser.page.one("div", role="alert").text
-    assert "It would write /n" in message
+    assert "would write to the redacted field /n" in message
     assert "You need the tenant admin role to" in message
     assert browser.page.form(AMEND)["patch"] == '{"n": 734455}'
     assert actions(world)[-1] == ("request.refuse", "refused")
@@ -122,7 +122,10 @@ def test_operator_cannot_patch_redacted_paths(world: World, alice: Caller, bob: 
     boss.call("PATCH", "admin/tenant", json={"redacted_paths": ["/m"]})
     browser.send(AMEND, step="go", why="a rule came meanwhile")
     browser.follow()
-    assert (browser.answer.status_code, "It would write /m" in browser.page.text) == (403, True)
+    assert (
+        browser.answer.status_code,
+        "would write to the redacted field /m" in browser.page.text,
+    ) == (403, True)
     assert actions(world)[-1] == ("request.refuse", "refused")
 
 
