@@ -43,9 +43,14 @@ class RestanteError(Exception):
     """The operation failed."""
 
     def __init__(self, detail: str | None = None, **members: Any) -> None:
-        self.detail = detail or (type(self).__doc__ or "").strip().splitlines()[0]
+        self.detail = detail or self.default_detail()
         self.members = members
         super().__init__(self.detail)
+
+    @classmethod
+    def default_detail(cls) -> str:
+        """Return the message of this class, which contains nothing from a request."""
+        return (cls.__doc__ or RestanteError.__doc__ or "").strip().splitlines()[0]
 
     def __str__(self) -> str:
         """Return the detail, followed by the first few field errors."""

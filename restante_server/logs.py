@@ -124,5 +124,5 @@ def _describe_error(error: BaseException) -> str:
     if isinstance(error, SQLAlchemyError) or kind.startswith(("pymysql.", "sqlite3.")):
         return f"{kind}: {_QUOTED.sub('…', str(error))}"
     if isinstance(error, RestanteError):
-        return f"{kind}: {error.detail}"  # Its other attributes can quote the request.
+        return f"{kind}: {error.default_detail()}"  # The actual detail can quote the request.
     return f"{kind}: {error}" if isinstance(error, _ERRORS_WITH_SAFE_TEXT) else kind

@@ -44,6 +44,16 @@ def format_examples(*commands: str) -> str:
     return "\n  ".join([f"\b\n{heading}", *(text.replace("\n", " \\\n    ") for text in commands)])
 
 
+def _name_parameter(pointer: str) -> str:
+    """Return the option or argument behind a JSON pointer: `--grant` for `/grants/0`."""
+    field = pointer.lstrip("/").partition("/")[0]
+    for parameter in click.get_current_context().command.params:
+        if parameter.name == field:
+            is_option = isinstance(parameter, click.Option)
+            return parameter.opts[0] if is_option else parameter.human_readable_name
+    return field
+
+
 def handle_errors(command: Command) -> Command:
     """Decorate a command so that expected errors print a message and exit with code 1."""
 
@@ -56,7 +66,7 @@ def handle_errors(command: Command) -> Command:
         except ValidationFailed as error:
             field_errors = error.members.get("errors", [])
             raise click.ClickException(
-                "; ".join(f"{f['pointer'].lstrip('/')}: {f['detail']}" for f in field_errors)
+                "; ".join(f"{_name_parameter(f['pointer'])}: {f['detail']}" for f in field_errors)
                 or error.detail
             ) from None
         except RestanteError as error:

@@ -60,13 +60,13 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
 
 
 @pytest.mark.parametrize(
-    ("error", "told"),
+    ("error", "expected"),
     [
         (KeyError("planted"), "builtins.KeyError"),
         (ValueError("invalid literal: 'planted'"), "builtins.ValueError"),
         (NotFound(), f"restante.errors.NotFound: {NotFound().detail}"),
         (
-            RecipientRefused(recipients=["sent"]),
+            RecipientRefused(recipients=["planted"]),
             f"restante.errors.RecipientRefused: {RecipientRefused.__doc__}",
         ),
         (OSError("GET /a?ticket=planted failed"), "builtins.OSError: GET /a?[removed] failed"),
@@ -77,11 +77,11 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
         ),
     ],
 )
-def test_exception_is_logged_without_request_data(error: Exception, told: str) -> None:
+def test_exception_is_logged_without_request_data(error: Exception, expected: str) -> None:
     text = TEXT.format(raised(error))
     assert "request_failed request_id=r1" in text
     assert "in raised\n    raise while_handling or error" in text
-    assert text.endswith(told)
+    assert text.endswith(expected)
     assert "planted" not in text
 
 
