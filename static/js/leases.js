@@ -5,7 +5,7 @@
   const formatDuration = (seconds) => {
     const units = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"]];
     const first = units.findIndex(([size]) => seconds >= size);
-    if (first < 0) return "expired";
+    if (first < 0) return "0\u00a0s";
     const [size, unit] = units[first];
     const next = units[first + 1];
     const rest = next ? Math.floor((seconds % size) / next[0]) : 0;

@@ -59,11 +59,11 @@ class Tab:
 
 TABS = (
     Tab("inbox", "Inbox", "console.inboxes.show", Permission.EVENTS_READ),
-    Tab("in-flight", "In flight", "console.agent.in_flight", Permission.EVENTS_READ),
+    Tab("in-flight", "In progress", "console.agent.in_flight", Permission.EVENTS_READ),
     Tab("streams", "Streams", "console.agent.streams", Permission.EVENTS_READ),
-    Tab("grants", "Grants", "console.agent.grants", Permission.AGENTS_READ),
+    Tab("grants", "Scopes", "console.agent.grants", Permission.AGENTS_READ),
     Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),
-    Tab("callbacks", "Callbacks", "console.agent.callbacks", Permission.CALLBACKS_READ),
+    Tab("callbacks", "Webhooks", "console.agent.callbacks", Permission.CALLBACKS_READ),
     Tab("memory", "Memory", "console.agent.memory", Permission.EVENTS_READ),
     Tab("history", "History", "console.agent.history", Permission.AUDIT_READ),
 )
@@ -276,10 +276,10 @@ def remove(session: Session, agent_id: str) -> Response:
     reason = request.form.get("why", "").strip()
     agent = load_inbox(session, agent_id).agent
     if not 0 < len(reason) <= MAX_REMOVAL_REASON_LENGTH:
-        error = f"Say why, in at most {MAX_REMOVAL_REASON_LENGTH} characters. Nothing was done."
+        error = f"Enter a reason of 1 to {MAX_REMOVAL_REASON_LENGTH} characters."
         return _render_removal(session, agent_id, status=422, error=error, field="why")
     if request.form.get("typed", "").split() != agent.name.split():  # HTML shows spaces as one
-        error = "That is not its name. Nothing was done."
+        error = "The name does not match. Type the agent's name exactly as shown."
         return _render_removal(session, agent_id, status=422, error=error, field="typed")
     admin, kind = current_user.admin, PrincipalKind.AGENT
     changed = set_status(session, admin, kind, agent_id, ClientStatus.REMOVED, reason=reason)

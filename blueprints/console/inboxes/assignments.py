@@ -41,9 +41,14 @@ blueprint = Blueprint("assignments", __name__)
 
 PAGE_SIZE = 25
 BY_POLICY = "policy"
-ALREADY_ENDED = "It has ended meanwhile. Nothing was done."
+ALREADY_ENDED = "This assignment has already finished, so it cannot be changed."
+INVALID_REASON = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."
+FORCE_REQUIRED = (
+    "An agent is working on this assignment. "
+    "To reassign it, confirm below that the work may be done twice."
+)
 POLICY_CHOICE_CHANGED = (
-    "Its policy would choose another one now, so nothing was done. This is how it is."
+    "The routing policy now selects a different agent. Review the new selection and try again."
 )
 
 
@@ -100,13 +105,11 @@ def cancel(session: Session, assignment_id: str) -> Response:
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
     admin, reason = current_user.admin, request.form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        error = f"Say why, in at most {MAX_REASON_LENGTH:,} characters. Nothing was done."
-        return _render_assignment(session, assignment_id, status=422, error=error)
+        return _render_assignment(session, assignment_id, status=422, error=INVALID_REASON)
     try:
         cancel_assignment(session, admin, raw_id, reason)
     except EventFinal:
-        error = "It has ended meanwhile. Nothing was done."
-        return _render_assignment(session, assignment_id, status=409, error=error)
+        return _render_assignment(session, assignment_id, status=409, error=ALREADY_ENDED)
     return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
 
 
@@ -169,11 +172,12 @@ def reassign(session: Session, assignment_id: str) -> Response:
         return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
     reason = form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        error = f"Say why, in at most {MAX_REASON_LENGTH:,} characters. Nothing was done."
-        return _render_reassign_form(session, assignment_id, status=422, error=error, field="why")
+        return _render_reassign_form(
+            session, assignment_id, status=422, error=INVALID_REASON, field="why"
+        )
     agent_id = None
     if to != BY_POLICY and (agent_id := decode_id(Prefix.AGENT, to)) is None:
-        error = "Choose who gets it. Nothing was done."
+        error = "Select the agent that should receive this assignment."
         return _render_reassign_form(session, assignment_id, status=422, error=error, field="to")
     try:
         if agent_id is None:
@@ -199,13 +203,13 @@ def reassign(session: Session, assignment_id: str) -> Response:
         return _render_reassign_form(session, assignment_id, status=409, error=ALREADY_ENDED)
     except ValidationFailed as exc:
         (first_error,) = exc.members["errors"]
-        detail = first_error["detail"]
+        field = first_error["pointer"].removeprefix("/")
         return _render_reassign_form(
             session,
             assignment_id,
             status=422,
-            error=detail,
-            field=first_error["pointer"].removeprefix("/"),
+            error=FORCE_REQUIRED if field == "force" else first_error["detail"],
+            field=field,
         )
     return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
 

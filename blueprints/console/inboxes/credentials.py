@@ -31,8 +31,8 @@ PAGE_SIZE = 25
 MAX_JWK_LENGTH = 8_000
 AGENT = PrincipalKind.AGENT
 INVALID_JWK = (
-    "That is no JSON object. A public JWK looks like "
-    '{"kty": "OKP", "crv": "Ed25519", "x": "…"}. Nothing was registered.'
+    "The key is not a JSON object. Enter a public JWK, such as "
+    '{"kty": "OKP", "crv": "Ed25519", "x": "…"}.'
 )
 
 
@@ -45,7 +45,7 @@ def index(session: Session, agent_id: str) -> Response:
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
 @permission_required(
-    Permission.CREDENTIALS_WRITE, sudo_label="Make a client secret", changes=Affects.AGENTS
+    Permission.CREDENTIALS_WRITE, sudo_label="Create client secret", changes=Affects.AGENTS
 )
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it only in this response."""
@@ -54,7 +54,7 @@ def create_secret(session: Session, agent_id: str) -> Response:
     try:
         credential = add_secret(session, current_user.admin, AGENT, agent_id)
     except TooManyKeys as exc:
-        return _render_list(session, agent_id, status=409, error=f"{exc.detail} Nothing was made.")
+        return _render_list(session, agent_id, status=409, error=exc.detail)
     save_result(session, credential.public_id.encode())
     return _render_list(
         session, agent_id, secret=credential.secret, created_id=credential.public_id
@@ -63,7 +63,7 @@ def create_secret(session: Session, agent_id: str) -> Response:
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")
 @permission_required(
-    Permission.CREDENTIALS_WRITE, sudo_label="Register the key", changes=Affects.AGENTS
+    Permission.CREDENTIALS_WRITE, sudo_label="Register public key", changes=Affects.AGENTS
 )
 def create_key(session: Session, agent_id: str) -> Response:
     """Register a public key, given as a JWK."""
@@ -75,19 +75,18 @@ def create_key(session: Session, agent_id: str) -> Response:
         credential = add_key(session, current_user.admin, AGENT, agent_id, public_jwk=jwk)
     except ValidationFailed as exc:
         first = (exc.members.get("errors") or [{}])[0]
-        error = f"The key {first.get('detail', 'cannot be used')}. Nothing was registered."
+        error = f"The key {first.get('detail', 'cannot be used').removesuffix('.')}."
         return _render_list(session, agent_id, status=422, error=error)
     except TooManyKeys as exc:
-        error = f"{exc.detail} Nothing was registered."
-        return _render_list(session, agent_id, status=409, error=error)
+        return _render_list(session, agent_id, status=409, error=exc.detail)
     return redirect(
-        url_for("console.credentials.index", agent_id=agent_id, made=credential.public_id)
+        url_for("console.credentials.index", agent_id=agent_id, created=credential.public_id)
     )
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/revoke")
 @permission_required(
-    Permission.CREDENTIALS_WRITE, sudo_label="Revoke the credential", changes=Affects.AGENTS
+    Permission.CREDENTIALS_WRITE, sudo_label="Revoke credential", changes=Affects.AGENTS
 )
 def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     """Revoke a credential with its tokens, signing keys and login, within a second on all nodes."""
@@ -136,5 +135,5 @@ def _render_list(
         error=error,
         form_key=new_form_key(),
         secret=secret,
-        created_id=created_id or request.args.get("made"),
+        created_id=created_id or request.args.get("created"),
     )

@@ -208,14 +208,14 @@ def cancel(session: Session, event_id: str) -> Response:
     """Cancel an event. An agent that has claimed it is asked to stop, but its ack still wins."""
     reason = request.form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        error = f"Say why, in at most {MAX_REASON_LENGTH:,} characters. Nothing was done."
+        error = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."
         return _render_event(session, event_id, status=422, error=error)
     try:
         cancel_as_administrator(
             session, current_user.admin, decode_id(Prefix.EVENT, event_id), reason
         )
     except EventFinal as exc:
-        error = f"It is {exc.members['event_status']} already. Nothing was done."
+        error = f"This event is already {exc.members['event_status']}, so you cannot cancel it."
         return _render_event(session, event_id, status=409, error=error)
     return redirect(url_for("console.events.show", event_id=event_id))
 
@@ -226,7 +226,7 @@ def republish_event(session: Session, event_id: str) -> Response:
     """Republish an event that expired through retention, and redirect to the new event."""
     reason = request.form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        error = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters. Nothing was published."
+        error = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."
         return _render_event(session, event_id, status=422, error=error)
     raw_id = decode_id(Prefix.EVENT, event_id)
     try:

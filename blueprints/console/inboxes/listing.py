@@ -49,7 +49,7 @@ INBOXES_PER_PAGE = 25
 EVENTS_PER_PAGE = 25
 MAX_IN_FLIGHT_SHOWN = 10
 MAX_GRANTS_SHOWN = 12
-"""The number of projects listed next to the inbox. The Grants tab lists all of them."""
+"""The number of projects listed next to the inbox. The Scopes tab lists all of them."""
 AGENT = PrincipalKind.AGENT
 STATES = (
     *(Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED),
@@ -57,13 +57,13 @@ STATES = (
 )
 """The unsettled states, then the final ones."""
 STATE_LABELS = {
-    InboxCategory.ACTIVE: "active",
-    InboxCategory.AWAY: "away",
-    InboxCategory.AWAY_WITH_MAIL: "away with mail waiting",
-    InboxCategory.PAUSED: "paused",
-    InboxCategory.FULL: f"at least {NEARLY_FULL:.0%} full",
-    InboxCategory.DISABLED: "disabled",
-    InboxCategory.REMOVED: "removed",
+    InboxCategory.ACTIVE: "Active",
+    InboxCategory.AWAY: "Offline",
+    InboxCategory.AWAY_WITH_MAIL: "Offline with pending events",
+    InboxCategory.PAUSED: "Paused",
+    InboxCategory.FULL: f"At least {NEARLY_FULL:.0%} full",
+    InboxCategory.DISABLED: "Disabled",
+    InboxCategory.REMOVED: "Removed",
 }
 DEFAULT_SORT = InboxSort.PENDING
 """The fullest inboxes come first by default."""
@@ -179,7 +179,7 @@ def enable(session: Session, agent_id: str) -> Response:
 
 
 def _redirect_to_inbox(public_id: str) -> Response:
-    return redirect(url_for("console.inboxes.show", agent_id=public_id, _anchor="acts"))
+    return redirect(url_for("console.inboxes.show", agent_id=public_id, _anchor="actions"))
 
 
 class Column(NamedTuple):
@@ -193,11 +193,11 @@ class Column(NamedTuple):
 
 COLUMNS = (
     Column("Agent", InboxSort.NAME, is_number=False),
-    Column("Presence", is_number=False),
+    Column("Status", is_number=False),
     Column("Pending", InboxSort.PENDING, descending=True),
     Column("Last 24\N{NO-BREAK SPACE}h", is_number=False),
-    Column("Oldest", InboxSort.OLDEST, descending=True),
-    Column("In flight", InboxSort.CLAIMED, descending=True),
+    Column("Oldest pending", InboxSort.OLDEST, descending=True),
+    Column("In progress", InboxSort.CLAIMED, descending=True),
     Column("Quarantined", InboxSort.QUARANTINED, descending=True),
     Column("Last seen", InboxSort.SEEN),
 )
@@ -265,4 +265,5 @@ def pending_sparkline(pending: Sequence[int | None]) -> tuple[str, str]:
     if not known:
         return "", ""
     hours = SLOTS // 2
-    return sparkline(pending), f"At most {max(known):,} pending in {hours} h, {known[-1]:,} at last"
+    summary = f"Pending events in the last {hours} h: peak {max(known):,}, latest {known[-1]:,}"
+    return sparkline(pending), summary

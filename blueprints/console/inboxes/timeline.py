@@ -13,24 +13,25 @@ from restante.lifecycle import Status
 from restante.reporting.event_detail import EventDetail
 
 _CORRECTED = re.compile(r"corrected by (evt_[0-9a-f]{32}): ")
+_ATTEMPT_FAILED = "Attempt failed: "
 _ICON_AND_TITLE = {
-    "claimed": ("lease", "Claimed within a trace"),
-    "lease_expired": ("lease", "Lease ended, nobody settled it"),
-    "released": ("failed", "Given back"),
-    "rejected": ("failed", "Rejected by its agent"),
+    "claimed": ("lease", "Claimed with a trace context"),
+    "lease_expired": ("lease", "Lease expired"),
+    "released": ("failed", "Released"),
+    "rejected": ("failed", "Rejected"),
     "quarantined": ("quarantined", "Quarantined"),
-    "redriven": ("back", "Put back"),
+    "redriven": ("back", "Redriven"),
     "discarded": ("cancelled", "Discarded"),
-    "cancel_requested": ("cancelled", "Asked to cancel"),
+    "cancel_requested": ("cancelled", "Cancellation requested"),
     "cancelled": ("cancelled", "Cancelled"),
     "expired": ("expired", "Expired"),
     "republished": ("back", "Republished"),
     "delivery_failed": ("failed", "Delivery failed"),
 }
 QUARANTINE_REASONS = {
-    "attempts_exhausted": "attempts used up",
-    "release_loop": "given back too often in a row",
-    "rejected": "rejected by its agent",
+    "attempts_exhausted": "max attempts reached",
+    "release_loop": "release limit reached",
+    "rejected": "rejected by the agent",
 }
 
 
@@ -80,9 +81,8 @@ def _with_last_error(
 ) -> list[TimelineEntry]:
     """Attach the last error's message to the latest failure that has the same code."""
     for index in range(len(entries) - 1, -1, -1):
-        if error is not None and entries[index].title.lower().endswith(
-            f"attempt failed: {error['code']}".lower()
-        ):
+        first = (entries[index].repeats or (entries[index],))[0]
+        if error is not None and first.title == f"{_ATTEMPT_FAILED}{error['code']}":
             entries[index] = replace(entries[index], quoted=error["message"])
             break
     return entries
@@ -99,7 +99,10 @@ def _collapse(group: list[TimelineEntry]) -> TimelineEntry:
     first, count = group[0], len(group)
     if count == 1:
         return first
-    title = f"{count} times: {first.title[0].lower()}{first.title[1:]}"
+    if first.title.startswith(_ATTEMPT_FAILED):
+        title = f"{count} attempts failed: {first.title.removeprefix(_ATTEMPT_FAILED)}"
+    else:
+        title = f"{first.title} ({count} times)"
     actor = first.actor if len({entry.actor for entry in group}) == 1 else None
     return replace(first, title=title, actor=actor, repeats=tuple(group))
 
@@ -122,18 +125,16 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         actor=producer.get("name") or producer.get("id"),
     )
     if event.available_at - event.created_at > timedelta(seconds=1):
-        yield TimelineEntry(icon="scheduled", title="Due", at=event.available_at)
+        yield TimelineEntry(icon="scheduled", title="Became available", at=event.available_at)
     if event.first_claimed_at is not None:
-        yield TimelineEntry(
-            icon="claimed", title="Claimed for the first time", at=event.first_claimed_at
-        )
+        yield TimelineEntry(icon="claimed", title="First claimed", at=event.first_claimed_at)
     for step in event.timeline:
         icon, title = _ICON_AND_TITLE.get(step["kind"], ("now", step["kind"]))
         reason = step["reason"]
         if step["kind"] == "quarantined" and reason in QUARANTINE_REASONS:
             title, reason = f"{title}: {QUARANTINE_REASONS[reason]}", None
         if step["kind"] == "released" and reason:
-            icon, title, reason = "failed", f"Attempt failed: {reason}", None
+            icon, title, reason = "failed", f"{_ATTEMPT_FAILED}{reason}", None
         elif step["kind"] == "released":
             icon = "back"
         corrected = _CORRECTED.match(reason or "")
@@ -151,18 +152,22 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
     kinds = {entry["kind"] for entry in event.timeline}
     if event.status is Status.EXPIRED and "expired" not in kinds:
         at = event.finished_at or event.expires_at
-        cause = "through retention" if event.expired_by_retention else "before it was started"
+        cause = (
+            "at the end of the retention period"
+            if event.expired_by_retention
+            else "before processing started"
+        )
         yield TimelineEntry(icon="expired", title=f"Expired {cause}", at=at)
 
 
 def _describe_current_state(event: EventDetail) -> str | None:
     match event.status:
         case Status.QUARANTINED:
-            return "Waits here until someone redrives or discards it"
+            return "Waiting to be redriven or discarded"
         case Status.PENDING:
-            return "Waits for its agent"
+            return "Waiting for the agent"
         case Status.CLAIMED:
-            return "Its agent works on it"
+            return "In progress"
         case Status.SCHEDULED:
-            return "Not due yet"
+            return "Waiting for the scheduled time"
     return None

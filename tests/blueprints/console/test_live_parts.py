@@ -70,8 +70,8 @@ def test_empty_and_full_inbox_have_the_same_live_fragments(
     assert event["event_id"] in str(full[part])
     assert event["event_id"] not in str(empty[part])
     if not tab:
-        assert "head 0" in empty["read"].text
-        assert "head 1" in full["read"].text
+        assert "Latest #0" in empty["read"].text
+        assert "Latest #1" in full["read"].text
         assert empty["states"].text != full["states"].text
     assert empty["tabs"].text != full["tabs"].text
 

@@ -49,8 +49,8 @@ def test_in_flight_tab_shows_remaining_lease_time(
     world.pass_time(27)
     text = open_tab(admin, alice, "in-flight")
     assert "laptop-a" in text
-    assert "no name given" in text
-    assert "its lease is over" not in text
+    assert "Unnamed consumer" in text
+    assert "Lease expired" not in text
     leases = {
         int(item.attributes["data-duration"]): (
             int(item.attributes["data-remaining"]),
@@ -70,7 +70,7 @@ def test_in_flight_tab_shows_remaining_lease_time(
     assert len(steps[f"{leases[600][0]}s"]) == 31
     assert len(steps[f"{leases[30][0]}s"]) <= leases[30][0] + 1
     world.pass_time(60)
-    assert "its lease is over" in open_tab(admin, alice, "in-flight")
+    assert "Lease expired" in open_tab(admin, alice, "in-flight")
 
 
 def test_streams_tab_excludes_dead_processes(world: World, admin: Browser, alice: Caller) -> None:
@@ -91,7 +91,7 @@ def test_streams_tab_excludes_dead_processes(world: World, admin: Browser, alice
     world.house.database.run(opened)
     text = open_tab(admin, alice, "streams")
     assert len(admin.page.one("tbody").all("tr")) == 1
-    assert "process" in text
+    assert "Server process" in text
 
 
 def test_grants_and_callbacks_tabs_show_only_this_agent(world: World, admin: Browser) -> None:
@@ -105,9 +105,9 @@ def test_grants_and_callbacks_tabs_show_only_this_agent(world: World, admin: Bro
     assert "other.example.com" not in text
     (review,) = admin.page.one("main").all("a", **{"class": "button"})
     assert review.text.startswith("Review one.example.com")
-    assert "2 grants" in open_tab(admin, agent, "grants")
+    assert "2 scopes" in open_tab(admin, agent, "grants")
     assert "read, callback" in admin.page.text
-    assert admin.page.one("a", href=f"/scopes/{agent.id}").text == "Edit in Scopes"
+    assert admin.page.one("a", href=f"/scopes/{agent.id}").text == "Edit scopes"
 
 
 def test_new_secret_is_shown_once_and_authenticates(
@@ -128,7 +128,8 @@ def test_new_secret_is_shown_once_and_authenticates(
     open_tab(admin, alice, "credentials")
     assert admin.send(f"{base}/secret").status_code == 409
     assert "moment ago" not in admin.page.text
-    assert "Nothing was made." in admin.page.text
+    assert "client secrets" in admin.page.one("div", role="alert").text
+    assert admin.page.all("pre") == []
 
 
 def test_public_key_is_registered_and_private_key_never_echoed(
@@ -140,14 +141,14 @@ def test_public_key_is_registered_and_private_key_never_echoed(
     response = admin.send(f"{base}/key", public_jwk=json.dumps(key.as_dict(private=False)))
     assert response.status_code == 303
     admin.get(response.headers["Location"])
-    assert "public key Ed25519" in admin.page.text
+    assert "Public key Ed25519" in admin.page.text
     private = key.as_dict(private=True)
     for wrong, expected in (
-        ("", "That is no JSON object"),
-        ("[1]", "That is no JSON object"),
+        ("", "The key is not a JSON object"),
+        ("[1]", "The key is not a JSON object"),
         (json.dumps(private), "The key "),
         (json.dumps(key.as_dict(private=False)), "is already registered"),
-        ("{" * 5000, "That is no JSON object"),
+        ("{" * 5000, "The key is not a JSON object"),
     ):
         open_tab(admin, alice, "credentials")
         assert admin.send(f"{base}/key", public_jwk=wrong).status_code == 422, wrong[:20]
@@ -167,7 +168,7 @@ def test_revoked_credential_no_longer_authenticates(
     }
     assert admin.send(action).headers["Location"] == base
     assert actions(world)[-1] == ("credential.revoke", "done")
-    assert "None is good now" in open_tab(admin, alice, "credentials")
+    assert "No active credentials" in open_tab(admin, alice, "credentials")
     world.house.authenticator.invalidate(decode_id(Prefix.AGENT, alice.id))
     assert alice.get("A/inbox").status_code == 401
 
@@ -189,7 +190,7 @@ def test_memory_lists_keys_and_shows_values_on_request(
             break
         assert admin.get(more[0].attributes["href"]).status_code == 200
     assert keys == ["k07", *(f"k{n:02}" for n in range(29, -1, -1) if n != 7)]
-    assert "deleted" in text
+    assert "Deleted" in text
     before = len(audit_entries(world))
     admin.get(f"/inboxes/{alice.id}/memory?key=k03&project=main")
     assert [item.text for item in admin.page.all("th", scope="row")] == ["k03"]
@@ -204,7 +205,7 @@ def test_memory_lists_keys_and_shows_values_on_request(
         assert admin.post(f"/inboxes/{alice.id}/memory", form).status_code == 404, none
     assert admin.get(f"/inboxes/{alice.id}/memory?page=forged").status_code == 404
     admin.get(f"/inboxes/{alice.id}/memory?key=none")
-    assert "It remembers nothing under none" in admin.page.text
+    assert 'No memory entries with the key "none"' in admin.page.text
 
 
 def test_history_tab_shows_action_and_actor(world: World, admin: Browser, alice: Caller) -> None:
@@ -237,7 +238,7 @@ def test_credential_changes_require_recent_authentication(
     token = admin.token()
     world.pass_time(601)
     open_tab(admin, alice, "credentials")
-    assert not [b for b in admin.page.buttons() if b.startswith(("Make", "Register", "Revoke"))]
+    assert not [b for b in admin.page.buttons() if b.startswith(("Create", "Register", "Revoke"))]
     assert admin.page.one("a", href=f"/sign-in/again?next={base}")
     for act in ("secret", "key", f"{unknown_id('key')}/revoke"):
         response = admin.post(f"{base}/{act}", {"csrf": token})
@@ -252,7 +253,7 @@ def test_wu_038_operator_can_view_tabs_but_not_change_credentials(
     for name in TABS:
         open_tab(browser, alice, name)
     open_tab(browser, alice, "credentials")
-    assert "You may look at this, a tenant admin may change it." in browser.page.text
+    assert "Only a tenant admin can create or revoke credentials." in browser.page.text
     assert not [f for f in browser.page.all("form") if alice.id in f.attributes.get("action", "")]
     form = {"csrf": browser.token()}
     for act in ("secret", "key", f"{unknown_id('key')}/revoke"):

@@ -19,9 +19,9 @@ def admin(world: World) -> Browser:
     return signed_in(world, role=Role.TENANT_ADMIN)
 
 
-def totals_by_first_word(browser: Browser) -> dict[str, str]:
-    """Return the totals, keyed by the first word of their label."""
-    return {title.split(":")[0].split(" ")[0]: many for title, many in read_totals(browser).items()}
+def totals_by_label(browser: Browser) -> dict[str, str]:
+    """Return the totals, keyed by the first sentence of their label."""
+    return {title.partition(".")[0]: total for title, total in read_totals(browser).items()}
 
 
 def test_removal_page_counts_what_is_affected(
@@ -34,15 +34,22 @@ def test_removal_page_counts_what_is_affected(
     alice.claim(limit=1)
     path = f"/inboxes/{alice.id}"
     admin.get(path)
-    assert "Remove…" not in admin.page.text
+    assert "Remove agent…" not in admin.page.text
     admin.send(f"{path}/disable")
     admin.get(path)
-    (link,) = [a for a in admin.page.all("a") if a.text == "Remove…"]
+    (link,) = [a for a in admin.page.all("a") if a.text == "Remove agent…"]
     admin.get(link.attributes["href"])
-    actual = totals_by_first_word(admin)
-    assert (actual["Waits."], actual["In"], actual["Assignments"]) == ("2", "1", "1")
-    assert (actual["Credential,"], actual["Grants,"], actual["Streams,"]) == ("1", "4", "\u2013")
-    assert "it expires once it is older than 30 days" in admin.page.text
+    assert totals_by_label(admin) == {
+        "Pending or scheduled events": "2",
+        "Events in progress": "1",
+        "Quarantined events": "1",
+        "Open assignments": "1",
+        "Credentials to revoke": "1",
+        "Scopes to revoke": "4",
+        "Streams to close": "\u2013",
+        "Webhooks to stop": "\u2013",
+    }
+    assert "They expire when they are 30 days old." in admin.page.text
     (others,) = [a for a in admin.page.all("a") if a.text == "Reassign them first"]
     assert admin.get(others.attributes["href"]).status_code == 200
     admin.get(link.attributes["href"])
@@ -66,11 +73,11 @@ def test_removal_needs_reason_and_name_and_blocks_publishing(
     (event,) = bob.publish(alice)
     path = f"/inboxes/{alice.id}/remove"
     admin.get(path)
-    assert "Disabling it stops it as well" in admin.page.text
+    assert "To stop the agent temporarily, disable it instead." in admin.page.text
     for why, typed, expected in (
-        ("", "alice", "Say why"),
-        ("x" * 301, "alice", "Say why"),
-        ("replaced", "alic", "That is not its name"),
+        ("", "alice", "Enter a reason"),
+        ("x" * 301, "alice", "Enter a reason"),
+        ("replaced", "alic", "The name does not match"),
     ):
         admin.send(path, why=why, typed=typed)
         assert admin.answer.status_code == 422
@@ -85,7 +92,7 @@ def test_removal_needs_reason_and_name_and_blocks_publishing(
         "alice: replaced by alice-2",
     )
     admin.get(f"/inboxes/{alice.id}")
-    assert "It is removed, for good." in admin.page.text
+    assert "This agent was permanently removed." in admin.page.text
     assert admin.get(f"/events/{event['event_id']}").status_code == 200
     assert "pending" in admin.page.one("h1").text
     more = {"recipients": [alice.id], "project": "main", "type": "t", "payload": {}}

@@ -62,14 +62,17 @@ def test_detail_shows_candidates_and_why_they_were_skipped(
     browser = signed_in(world)
     browser.get(f"/assignments/{assignment['assignment_id']}")
     rows = [[c.text for c in row.all("th") + row.all("td")] for row in browser.page.all("tr")[1:]]
-    assert [(row[0], row[3]) for row in rows] == [("bob", "is paused"), ("alice chosen", "nothing")]
-    assert "alice has it in its inbox and is away. Nothing passes it on" in browser.page.text
+    assert [(row[0], row[3]) for row in rows] == [
+        ("bob", "The agent is paused."),
+        ("alice selected", "\u2013"),
+    ]
+    assert "waiting for alice, which is offline. The assignment will not move" in browser.page.text
     check_markup(browser.page)
     check_style_size(browser.page)
     settle(alice, "reject", reason="not mine")
     browser.get(f"/assignments/{assignment['assignment_id']}")
-    assert "Nobody has it: 1 candidate failed (max_candidates reached)." in browser.page.text
-    (event,) = [a for a in browser.page.all("a") if a.text == "Open its last event"]
+    assert "has no agent. Reason: 1 candidate failed (max_candidates reached)." in browser.page.text
+    (event,) = [a for a in browser.page.all("a") if a.text == "View last event"]
     assert browser.get(event.attributes["href"]).status_code == 200
     assert "quarantined" in browser.page.one("h1").text
 
@@ -82,13 +85,13 @@ def test_away_warning_needs_absent_agent_and_no_unread_timeout(
     browser = signed_in(world)
     for path, warned in ((goes_on, False), (stays, True)):
         browser.get(f"/assignments/{path}")
-        assert ("Nothing passes it on" in browser.page.text) is warned
+        assert ("will not move to another agent" in browser.page.text) is warned
     raw = decode_id(Prefix.AGENT, alice.id)
     assert raw is not None
     world.house.database.run(lambda s: write_presence(s, [raw]))
     browser.get(f"/assignments/{stays}")
-    assert "alice has it in its inbox." in browser.page.text
-    assert "Nothing passes it on" not in browser.page.text
+    assert "This assignment is waiting for alice." in browser.page.text
+    assert "will not move to another agent" not in browser.page.text
 
 
 def test_unassigned_work_links_to_reassign(world: World, alice: Caller, bob: Caller) -> None:
@@ -117,10 +120,10 @@ def test_cancel_requires_a_reason_and_is_audited(world: World, alice: Caller, bo
         "ordered twice",
     )
     browser.get(path)
-    assert "Cancel…" not in browser.answer.text
+    assert "Cancel assignment…" not in browser.answer.text
     form = {"csrf": browser.token(), "why": "again"}
     assert browser.post(f"{path}/cancel", form).status_code == 409
-    assert "It has ended meanwhile" in browser.page.text
+    assert "This assignment has already finished" in browser.page.text
 
 
 def test_cancelling_claimed_work_asks_the_agent_to_stop(
@@ -131,10 +134,10 @@ def test_cancelling_claimed_work_asks_the_agent_to_stop(
     path = f"/assignments/{assignment['assignment_id']}"
     browser = signed_in(world)
     browser.get(path)
-    assert "its ack wins" in browser.page.text
+    assert "alice will be asked to stop. If it acknowledges the event," in browser.page.text
     browser.send(f"{path}/cancel", why="enough")
     browser.get(path)
-    assert "It was asked to stop: enough." in browser.page.text
+    assert "The agent was asked to stop. Reason: enough." in browser.page.text
     renewed = alice.post(
         f"A/inbox/{event['event_id']}/renew", {"claim_generation": event["claim_generation"]}
     )

@@ -26,10 +26,10 @@ def test_timeline_is_shown_and_payload_only_on_request(
     actual = [li.one("strong").text for li in page.one("ol", **{"class": "timeline"}).all("li")]
     assert actual == [
         "Published",
-        "Claimed for the first time",
-        "Rejected by its agent",
-        "Quarantined: rejected by its agent",
-        "Waits here until someone redrives or discards it",
+        "First claimed",
+        "Rejected",
+        "Quarantined: rejected by the agent",
+        "Waiting to be redriven or discarded",
     ]
     assert page.all("pre") == []
     assert ("payload.read", "done") not in actions(world)
@@ -52,16 +52,19 @@ def test_claimed_event_shows_holder_and_remaining_lease(
     browser = signed_in(world)
     browser.get(f"/events/{ids[0]}")
     last = browser.page.one("ol", **{"class": "timeline"}).all("li")[-1]
-    assert last.one("strong").text.startswith("alice works on it, for another ")
-    assert "Held by alice, for another" in browser.page.one("section", id="facts").text
+    assert last.one("strong").text.startswith("alice is processing the event. Lease expires in ")
+    assert "Claimed by alice, lease expires in" in browser.page.one("section", id="facts").text
     assert "open" not in browser.page.one("details", **{"class": "confirm"}).attributes
     browser.get(f"/events/{ids[0]}/cancel")
     confirmation = browser.page.one("details", **{"class": "confirm"})
     assert "open" in confirmation.attributes
-    assert "alice works on it: it is asked to stop" in confirmation.text
+    assert "alice will be asked to stop" in confirmation.text
     browser.get(f"/events/{ids[1]}/cancel")
-    assert "Nobody will work on it" in browser.page.one("details", **{"class": "confirm"}).text
-    assert "Held by" not in browser.page.text
+    assert (
+        "The agent will not process this event"
+        in browser.page.one("details", **{"class": "confirm"}).text
+    )
+    assert "Claimed by" not in browser.page.text
 
 
 def test_payload_can_be_downloaded(world: World, alice: Caller, bob: Caller) -> None:
@@ -85,8 +88,8 @@ def test_a_completed_event_has_no_payload(world: World, alice: Caller, bob: Call
     alice.post(f"A/inbox/{event['event_id']}/ack", {"claim_generation": event["claim_generation"]})
     browser = signed_in(world)
     browser.get(f"/events/{event['event_id']}")
-    assert "It was dropped when the event was completed" in browser.page.text
-    assert "Show the payload" not in browser.page.buttons()
+    assert "The payload was deleted on completion." in browser.page.text
+    assert "Show payload" not in browser.page.buttons()
     form = {"csrf": browser.token()}
     assert browser.post(f"/events/{event['event_id']}/raw", form).status_code == 404
 
@@ -120,7 +123,7 @@ def test_amend_validates_previews_and_creates_a_correction(
     (claimed,) = alice.claim()
     assert (claimed["payload"], claimed["corrects"]) == ({"n": 2}, event)
     browser.get(f"/events/{event}")
-    assert "A corrected event took its place" in browser.page.text
+    assert "A corrected event replaced this event" in browser.page.text
     correction = f"/events/{claimed['event_id']}"
     assert correction in [a.attributes["href"] for a in browser.page.all("a")]
     browser.get(correction)
@@ -160,7 +163,7 @@ def test_wu_030_large_payload_is_truncated(world: World, alice: Caller, bob: Cal
     assert browser.answer.status_code == 200
     assert len(browser.answer.data) < 1_000_000
     assert len(browser.page.one("pre").raw) == MAX_DISPLAY_BYTES
-    assert f"The first {MAX_DISPLAY_BYTES:,} bytes" in browser.page.text
+    assert f"Only the first {MAX_DISPLAY_BYTES:,} bytes" in browser.page.text
 
 
 @pytest.mark.parametrize("attack", ATTACKS)
@@ -237,9 +240,9 @@ def test_long_thread_links_to_the_full_list(world: World, alice: Caller, bob: Ca
     browser = signed_in(world)
     browser.get(f"/events/{event['event_id']}")
     assert "Thread 20+ events" in browser.page.text
-    (more,) = [item for item in browser.page.all("a") if item.text == "more of the thread"]
+    (more,) = [item for item in browser.page.all("a") if item.text == "View more events"]
     browser.get(more.attributes["href"])
-    assert "21 events, in the order of their making" in browser.page.text
+    assert "21 events, oldest first" in browser.page.text
 
 
 def test_amend_marks_coarse_diff_and_skips_invalid_json(
@@ -265,19 +268,19 @@ def test_event_that_expired_through_retention_is_republished_once(
     path = f"/events/{bob.publish(alice)[0]['event_id']}"
     browser = signed_in(world)
     browser.get(path)
-    assert "Republish this event" not in browser.page.buttons()
+    assert "Republish event" not in browser.page.buttons()
     form = {"csrf": browser.token(), "why": "The agent is back."}
     assert browser.post(f"{path}/republish", form).status_code == 409
     expire_by_retention(world, alice)
     browser.get(path)
-    assert "expired through retention" in browser.page.one("div", id="banner").text
+    assert "expired at the end of the retention period" in browser.page.one("div", id="banner").text
     assert browser.send(f"{path}/republish", why=" ").status_code == 422
     clicks = [browser.post(f"{path}/republish", form) for _ in range(2)]
     (copy,) = alice.claim()
     assert [click.headers["Location"] for click in clicks] == [f"/events/{copy['event_id']}"] * 2
     assert actions(world).count(("event.republish", "done")) == 1
     browser.get(path)
-    assert "Republish this event" not in browser.page.buttons()
+    assert "Republish event" not in browser.page.buttons()
     link = browser.page.one("div", id="banner").one("a")
     assert link.attributes["href"] == f"/events/{copy['event_id']}"
 

@@ -84,8 +84,8 @@ def test_page_reports_when_scan_limit_is_reached(
     browser = signed_in(world)
     assert len(list_event_ids(browser)) == 5
     assert list_event_ids(browser, "/events?state=expired") == []
-    assert "None among" in browser.page.text
-    (more,) = [a for a in browser.page.all("a") if a.text == "Look at older ones"]
+    assert "No matches in the latest" in browser.page.text
+    (more,) = [a for a in browser.page.all("a") if a.text == "Search older events"]
     assert list_event_ids(browser, more.attributes["href"]) == []
 
 
@@ -109,7 +109,7 @@ def test_overdue_unread_events_are_reported(world: World, alice: Caller, bob: Ca
     assert boss.call("PATCH", "admin/projects/main", json=wanted).status_code == 200
     browser = signed_in(world)
     assert list_event_ids(browser, "/events/unread") == []
-    assert "Nothing was unread for too long" in browser.page.text
+    assert "No overdue unread events" in browser.page.text
     (event,) = bob.publish(alice, type="<b>urgent</b>")
     world.pass_time(120)
     alice_id = decode_id(Prefix.AGENT, alice.id)
@@ -136,5 +136,5 @@ def test_list_reports_when_inbox_limit_is_reached(world: World, monkeypatch) -> 
         world.pass_time(1)
     browser = signed_in(world)
     assert list_event_ids(browser) == [event["event_id"] for event in ids[:0:-1]]
-    assert "Name an inbox" in browser.page.text
+    assert "Filter by inbox to see other events" in browser.page.text
     assert list_event_ids(browser, "/events?inbox=a0") == [ids[0]["event_id"]]

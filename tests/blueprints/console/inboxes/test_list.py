@@ -35,14 +35,15 @@ def test_list_shows_counts_and_can_be_filtered(world: World, alice: Caller, bob:
     browser = signed_in(world)
     browser.get("/inboxes")
     waiting = cells(browser, "alice")
-    assert waiting[0].split() == ["never", "came"], "the overview also shows it as away"
-    assert cells(browser, "bob")[0] == "never seen", "it has no pending events"
+    assert waiting[0] == cells(browser, "bob")[0] == "Never connected"
+    for name, highlighted in (("alice", True), ("bob", False)):  # Only alice has pending events.
+        assert bool(find_rows(browser, name)[0].all("span", **{"class": "away"})) is highlighted
     assert [waiting[n].split()[0] for n in (1, 4, 5)] == ["2", "1", "1"]
     assert cells(browser, "bob")[1].endswith("pending")
     browser.get("/inboxes?name=al")
     assert (len(find_rows(browser, "alice")), len(find_rows(browser, "bob"))) == (1, 0)
     browser.get("/inboxes?name=zed")
-    assert "No agent whose name begins with zed" in browser.page.text
+    assert 'only finds names that start with "zed"' in browser.page.text
     for none in ("?state=disabled", "?name=%25", "?name=_lice"):
         browser.get(f"/inboxes{none}")
         assert find_rows(browser, "alice") == [], none
@@ -91,7 +92,7 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
     browser = signed_in(world)
     browser.get("/inboxes?state=active")
     assert set(sort_headers(browser)) == {
-        *("Agent", "Pending", "Oldest", "In flight", "Quarantined", "Last seen")
+        *("Agent", "Pending", "Oldest pending", "In progress", "Quarantined", "Last seen")
     }
     assert sort_headers(browser)["Pending"] == ("descending", "/inboxes?state=active&order=back")
     assert names(browser) == ["bob", "alice", "carol"], "the fullest first"
@@ -102,7 +103,7 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
     )
     for title, falls in (
         ("Pending", "descending"),
-        ("Oldest", "descending"),
+        ("Oldest pending", "descending"),
         ("Quarantined", "descending"),
         ("Last seen", "ascending"),  # carol has never been seen.
     ):
@@ -127,25 +128,25 @@ def test_pagination_keeps_the_sort_order(world: World, bob: Caller) -> None:
     SamplerJob(world.house.database).run_once()
     browser = signed_in(world)
     browser.get("/inboxes?name=agent-&sort=pending")
-    assert "a sample that is taken every 15 s" in browser.page.text
+    assert "25 agents. Updated every 15 s." in browser.page.text
     first = names(browser)
     browser.get(browser.page.one("a", rel="next").attributes["href"])
     lying = [n for turn in (2, 1) for n in reversed(range(30)) if n % 3 == turn]
     empty = [n for n in range(30) if n % 3 == 0]
     assert first + names(browser) == [f"agent-{n:02}" for n in lying + empty]
-    browser.get(next(a.attributes["href"] for a in browser.page.all("a") if a.text == "First"))
+    browser.get(next(a.attributes["href"] for a in browser.page.all("a") if a.text == "First page"))
     assert names(browser) == first
     for _ in range(2):
         world.pass_time(1_700)
         browser.get("/inboxes?sort=pending")
-    assert "in the order of the last sample, " in browser.page.text
+    assert "The sort order was last updated " in browser.page.text
 
 
 def test_sparkline_has_an_accessible_summary(world: World, alice: Caller, bob: Caller) -> None:
     browser = signed_in(world)
     browser.get("/inboxes?sort=oldest")
     assert browser.page.all("svg", **{"class": "spark"}) == []
-    assert "has not been taken yet" in browser.page.text
+    assert "until statistics are collected" in browser.page.text
     for _ in range(2):
         alice.publish(bob)
     SamplerJob(world.house.database).run_once()
@@ -155,8 +156,8 @@ def test_sparkline_has_an_accessible_summary(world: World, alice: Caller, bob: C
         for row in browser.page.one("tbody").all("tr")
     }
     assert actual == {
-        "alice": "At most 0 pending in 24 h, 0 at last",
-        "bob": "At most 2 pending in 24 h, 2 at last",
+        "alice": "Pending events in the last 24 h: peak 0, latest 0",
+        "bob": "Pending events in the last 24 h: peak 2, latest 2",
     }
 
 
@@ -197,15 +198,17 @@ def test_sequence_gap_from_restore_is_not_counted_as_unread(
     READ_MARKS_JOB.bind(world.house.database, world.house.read_marks).run_once()
     browser = signed_in(world)
     browser.get(f"/inboxes/{alice.id}")
-    assert "Read to 1, 2 behind the head." in browser.page.one("section", id="read").text
+    read = browser.page.one("section", id="read").text
+    assert "Read up to #1. The inbox has 2 newer events." in read
     world.house.database.run(lambda s: restore_inboxes(s, b""))
     browser.get(f"/inboxes/{alice.id}")
     read = browser.page.one("section", id="read").text
-    assert "behind the head" not in read
-    assert "Read to 1, before the oldest that is kept: it will be told to fetch its state." in read
+    assert "newer event" not in read
+    assert "Read up to #1. This cursor points to deleted history" in read
     bob.publish(alice)
     browser.get(f"/inboxes/{alice.id}")
-    assert "Read to 1, 1 behind the head, before" in browser.page.one("section", id="read").text
+    read = browser.page.one("section", id="read").text
+    assert "Read up to #1. The inbox has 1 newer event. This cursor" in read
 
 
 @pytest.mark.parametrize("state", ["pending", "scheduled"])
@@ -234,14 +237,14 @@ def test_admin_can_pause_resume_disable_and_enable(
     path = f"/inboxes/{alice.id}"
     bob.publish(alice)
     for act, action, expected in (
-        ("pause", "agent.pause", "It is paused. It keeps receiving."),
+        ("pause", "agent.pause", "This inbox is paused."),
         ("resume", "agent.resume", "Pause inbox"),
-        ("disable", "agent.disable", "It is disabled."),
-        ("enable", "agent.enable", "Disable this agent"),
+        ("disable", "agent.disable", "This agent is disabled."),
+        ("enable", "agent.enable", "Disable agent"),
     ):
         browser.get(path)
         response = browser.send(f"{path}/{act}")
-        assert (response.status_code, response.headers["Location"]) == (303, f"{path}#acts")
+        assert (response.status_code, response.headers["Location"]) == (303, f"{path}#actions")
         assert actions(world)[-1] == (action, "done")
         browser.get(path)
         assert expected in browser.page.text, act

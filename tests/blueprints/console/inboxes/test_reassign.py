@@ -25,8 +25,8 @@ def choices(browser: Browser) -> list[tuple[str, bool]]:
 
 def can_submit(browser: Browser) -> bool:
     """Return whether the submit button is shown instead of the no-candidates notice."""
-    there = "Reassign it" in browser.page.buttons()
-    assert there is ("Nobody can get it yet" not in browser.page.text)
+    there = "Reassign work" in browser.page.buttons()
+    assert there is ("No agent is available" not in browser.page.text)
     return there
 
 
@@ -39,10 +39,10 @@ def test_reassign_by_policy_needs_a_reason_and_runs_once(
     browser.get(path)
     (link,) = [a for a in browser.page.all("a") if a.text == "Reassign…"]
     browser.get(link.attributes["href"])
-    assert "alice has it in its inbox." in browser.page.text
+    assert "This assignment is waiting for alice." in browser.page.text
     assert choices(browser) == [("policy", True)]
-    assert "As its policy says: carol" in browser.page.text
-    assert "alice cannot be chosen: has it already." in browser.page.text
+    assert "carol (selected by the routing policy)" in browser.page.text
+    assert "alice already has this assignment." in browser.page.text
     check_markup(browser.page)
     check_style_size(browser.page)
     browser.send(f"{path}/reassign", why=" ")
@@ -61,7 +61,7 @@ def test_reassign_by_policy_needs_a_reason_and_runs_once(
         f"to {carol.id}: alice sleeps",
     )
     browser.get(path)
-    assert "carol has it in its inbox" in browser.page.text
+    assert "This assignment is waiting for carol" in browser.page.text
 
 
 def test_reassign_to_an_agent_chosen_by_name(
@@ -74,15 +74,15 @@ def test_reassign_to_an_agent_chosen_by_name(
     browser.get(path)
     assert choices(browser) == []
     assert not can_submit(browser)
-    assert "By its policy, in order, nobody: no candidate is eligible." in browser.page.text
+    assert "The routing policy (in order) found no eligible agent." in browser.page.text
     browser.get(f"{path}?also=nobody")
-    assert "no active agent of that name" in browser.page.text
+    assert "This agent cannot be added." in browser.page.text
     browser.get(f"{path}?also=carol")
     assert choices(browser) == [(carol.id, True)]
     assert can_submit(browser)
     assert "is paused" in browser.page.text
     browser.send(path, consider="yes", also="nobody", why="carol asked")
-    assert "no active agent of that name" in browser.page.text
+    assert "This agent cannot be added." in browser.page.text
     browser.send(path, consider="yes", also="carol")
     assert browser.answer.status_code == 200
     assert browser.page.form(path)["why"] == "carol asked"
@@ -105,7 +105,8 @@ def test_reassigning_claimed_work_requires_force(
     alice.claim()
     browser.post(path, {**early, "why": "stuck"})
     assert browser.answer.status_code == 422
-    assert "alice works on it now." in browser.page.text
+    assert "the work may be done twice" in browser.page.one("div", role="alert").text
+    assert "alice is working on this assignment." in browser.page.text
     browser.send(path, why="stuck", force="yes")
     assert read(bob, assignment)["agent_id"] == carol.id
 
@@ -120,7 +121,7 @@ def test_changed_policy_choice_returns_409(
     set_agent(world, carol, paused=True)
     browser.send(path, why="alice sleeps")
     assert browser.answer.status_code == 409
-    assert "As its policy says: bob" in browser.page.text
+    assert "bob (selected by the routing policy)" in browser.page.text
     assert read(bob, assignment)["agent_id"] == alice.id
 
 
@@ -132,7 +133,7 @@ def test_finished_assignment_cannot_be_reassigned(world: World, alice: Caller, b
     browser.get(path)
     assert "Reassign…" not in browser.page.text
     assert browser.get(f"{path}/reassign").status_code == 409
-    assert "It has ended meanwhile." in browser.page.text
+    assert "This assignment has already finished" in browser.page.text
     form = {"csrf": browser.token(), "why": "again", "to": alice.id}
     assert browser.post(f"{path}/reassign", form).status_code == 409
 

@@ -65,7 +65,7 @@ def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, b
     settled = {"claim_generation": held["claim_generation"], "result": {"iban": IBAN}}
     assert alice.post(f"A/inbox/{done['event_id']}/ack", settled).status_code == 200
     browser.get(f"/events/{done['event_id']}")
-    assert "A tenant admin may see it" in browser.page.text
+    assert "Only a tenant admin can see the result" in browser.page.text
     response = browser.post(f"/events/{done['event_id']}/payload", {"csrf": browser.token()})
     assert IBAN not in response.text
     admin = open_payload(
@@ -136,8 +136,8 @@ def test_repeated_failures_are_grouped_and_thread_is_nested(
     browser.get(f"/events/{first['event_id']}")
     story = browser.page.one("ol", **{"class": "timeline"})
     actual = [item.text for item in story.all("strong")]
-    assert actual[2] == "3 times: attempt failed: E_X"
-    assert story.all("span", **{"class": "chip"})[0].text == "gen 1\N{EN DASH}3"
+    assert actual[2] == "3 attempts failed: E_X"
+    assert story.all("span", **{"class": "chip"})[0].text == "generation 1\N{EN DASH}3"
     assert story.one("blockquote").text == "no field"
     thread = browser.page.one("ol", **{"class": "thread"}).all("a")
     assert [(a.attributes["href"], a.attributes.get("class")) for a in thread] == [
@@ -157,7 +157,7 @@ def test_progress_is_hidden_like_a_result(world: World, alice: Caller, bob: Call
     alice.post(f"A/inbox/{event}/ack", {"claim_generation": 1})
     admin = signed_in(world, role=Role.TENANT_ADMIN, email="a@example.com")
     assert IBAN not in admin.get(f"/events/{event}").text
-    assert "Show the progress" in admin.page.buttons()
+    assert "Show progress" in admin.page.buttons()
     before = actions(world).count(("payload.read", "done"))
     admin.send(f"/events/{event}/payload#progress")
     assert IBAN in admin.page.one("section", id="progress").text

@@ -31,14 +31,14 @@ def test_room_shows_each_members_read_position(world: World, alice: Caller, bob:
     browser.get("/rooms")
     actual = [[c.text for c in row.all("td")] for row in browser.page.all("tr")[1:]]
     assert [item.text for item in browser.page.all("th", scope="row")] == ["other", "standup"]
-    assert actual[1][:3] == ["main", "2", "3 posts"]
+    assert actual[1][:3] == ["main", "2", "3 messages"]
     response = browser.get("/search", query_string={"q": room})
     assert response.headers["Location"] == f"/rooms/{room}"
     browser.get(f"/rooms/{room}")
     check_markup(browser.page)
     check_style_size(browser.page)
     readers = browser.page.one("ul", **{"class": "readers"}).all("li")
-    assert [item.text for item in readers] == ["alice has read none", "bob read to 2 of 3"]
+    assert [item.text for item in readers] == ["alice 3 unread", "bob 1 unread"]
 
 
 def test_posts_are_shown_on_request_and_audited(world: World, alice: Caller, bob: Caller) -> None:
