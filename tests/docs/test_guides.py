@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.docs.checkout import follow, serve_demo
+from tests.docs.frameworks import use_cached_frameworks
 from tests.docs.pages import PAGES, Block, blocks, page_id
 from tests.sdk_js.node_tests import node
 from tests.support.unavailable import had
@@ -20,6 +22,9 @@ def test_page_commands_print_the_documented_output(page: Path, tmp_path: Path) -
     page_blocks = list(blocks(page))
     if any(block.language == "js" and not block.is_exempt for block in page_blocks):
         had(node)
+    for number, block in enumerate(page_blocks):
+        if "frameworks" in block.options:
+            page_blocks[number] = had(partial(use_cached_frameworks, block, tmp_path))
     with serve_demo(tmp_path) as checkout:
         follow(checkout, page_blocks)
 

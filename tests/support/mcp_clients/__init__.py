@@ -1,8 +1,12 @@
-r"""Real MCP clients for tests: Claude Code, Codex, pydantic-ai and the OpenAI Agents SDK.
+r"""Real MCP clients for tests, and the frameworks that the documentation's guides use.
 
-To upgrade them, run these commands in this folder:
+To upgrade Claude Code or Codex, run this command in this folder:
 
     npm install --package-lock-only --omit-lockfile-registry-resolved --save-exact PACKAGE@VERSION
-    uv pip compile requirements.in --upgrade --universal --python-version 3.11 --generate-hashes \
-        --no-header -o requirements.lock
+
+To upgrade the Python packages, run this command in the repository's root folder:
+
+    uv pip compile tests/support/mcp_clients/requirements.in sdk/python/pyproject.toml --extra mcp \
+        --upgrade --universal --python-version 3.11 --generate-hashes --no-header \
+        -o tests/support/mcp_clients/requirements.lock
 """

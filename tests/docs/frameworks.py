@@ -1,0 +1,49 @@
+"""Replace a page's `pip install` with the cached environment that has the locked frameworks."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from dataclasses import replace
+from pathlib import Path
+
+from tests.docs.pages import ROOT, Block
+from tests.support.mcp_clients import launch
+
+
+def use_cached_frameworks(block: Block, folder: Path) -> Block:
+    """Return a `frameworks` block with its `venv` and `pip install` commands replaced.
+
+    The virtual environment becomes a link to the cached one. The Python SDK and its
+    `restante-agent` command come from this repository. Raises Unavailable.
+    """
+    python = launch.install_frameworks()
+    command = folder / "bin" / "restante-agent"
+    command.parent.mkdir(exist_ok=True)
+    command.write_text(
+        f"#!/bin/sh\nexport PYTHONPATH={shlex.quote(str(ROOT / 'sdk/python'))}\n"
+        f"exec {shlex.quote(str(python))} -c "
+        "'from restante_agent.cli.main import main; main()' \"$@\"\n"
+    )
+    command.chmod(0o755)
+
+    def rewrite(line: str) -> str:
+        match shlex.split(line, comments=True):
+            case ["python" | "python3", "-m", "venv", name]:
+                return shlex.join(["ln", "-s", str(python.parents[1]), name])
+            case ["pip", "install", *requirements]:
+                _assert_locked(requirements)
+                path = shlex.quote(f"{command.parent}:{python.parent}")
+                sdk = shlex.quote(str(ROOT / "sdk/python"))
+                # `activate` restores the second variable when the page activates again.
+                return f'export PYTHONPATH={sdk} PATH={path}:"$PATH"; _OLD_VIRTUAL_PATH="$PATH"'
+        return line
+
+    return replace(block, text="\n".join(map(rewrite, block.text.splitlines())))
+
+
+def _assert_locked(requirements: list[str]) -> None:
+    locked = (launch.HERE / "requirements.in").read_text().split()
+    known = {"./sdk/python", "./sdk/python[mcp]", *locked}
+    known |= {re.sub(r"\[.*", "", requirement) for requirement in locked}
+    assert set(requirements) <= known, f"Add {set(requirements) - known} to requirements.in."
