@@ -5,7 +5,7 @@ export * from "./lib/errors.js";
 export { Stopped } from "./lib/leases.js";
 export { version } from "./lib/platform.js";
 export { Ack, AttemptFailed, Reject, Release, Turn } from "./lib/settle.js";
-export { importKey, newPair, signingKey } from "./lib/signing.js";
+export { importKey, generateKeyPair, signingKey } from "./lib/signing.js";
 export { MemoryState } from "./lib/state.js";
 export { MemoryView, pages } from "./lib/sync.js";
 export { DEFAULT_RETRY, NO_RETRY } from "./lib/timing.js";

@@ -2,14 +2,14 @@
 import type { JsonObject } from "./types/wire.js";
 
 /** The request is forged, expired or replayed. Respond with 401. */
-export class NotGenuine extends Error {}
+export class VerificationError extends Error {}
 
 export type Jwks = { keys: JsonWebKey[] };
 /**
  * For a delivery, `id` is the event ID, which stays the same when the server retries. For a challenge, respond with 200
- * and `answer` as the application/json body.
+ * and `response` as the application/json body.
  */
-export type Received = { kind: "delivery"; id: string; body: JsonObject } | { kind: "challenge"; answer: string };
+export type Received = { kind: "delivery"; id: string; body: JsonObject } | { kind: "challenge"; response: string };
 
 export class Receiver {
   /**
@@ -24,7 +24,7 @@ export class Receiver {
    * Verify a request. Each signed delivery is accepted once.
    * @param url The full URL that the server called, including the query.
    * @param body The raw bytes of the request body.
-   * @throws {NotGenuine} If verification fails. Errors from the `jwks` function also propagate; respond to those with
+   * @throws {VerificationError} If verification fails. Errors from the `jwks` function also propagate; respond to those with
    *   5xx.
    */
   receive(method: string, url: string, headers: Headers | Record<string, unknown>, body: Uint8Array): Promise<Received>;

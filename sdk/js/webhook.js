@@ -1,2 +1,2 @@
 /** The entry point of restante-agent/webhook for edge runtimes and browsers. */
-export { NotGenuine, Receiver } from "./lib/webhook.js";
+export { VerificationError, Receiver } from "./lib/webhook.js";

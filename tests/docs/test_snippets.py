@@ -15,7 +15,7 @@ from flask import Flask, request
 from restante_agent import Turn
 from restante_agent.cli.main import main
 from restante_agent.webhook import Receiver, make_key_fetcher
-from restante_agent.webhook_adapters import flask_answer
+from restante_agent.webhook_adapters import handle_flask_request
 from tests.docs.command_words import assert_parses
 from tests.docs.pages import ROOT, Block, blocks
 from tests.sdk.test_webhook import BODY, JWKS, NEW, SECONDS, fields
@@ -70,7 +70,7 @@ def test_python_readme_webhook_snippet_handles_delivery(monkeypatch: pytest.Monk
         app=app,
         request=request,
         handle=seen.append,
-        flask_answer=flask_answer,
+        handle_flask_request=handle_flask_request,
         make_key_fetcher=make_key_fetcher,
         server="https://inbox.example",
     )

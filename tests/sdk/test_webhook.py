@@ -15,7 +15,7 @@ from restante.egress.url import parse_url
 from restante.webhooks.challenge import new_challenge
 from restante.webhooks.secrets import compute_challenge_response
 from restante.webhooks.signing import WebhookKeys, build_signed_headers
-from restante_agent.webhook import ChallengeAnswer, Delivery, NotGenuine, Receiver
+from restante_agent.webhook import ChallengeResponse, Delivery, Receiver, VerificationError
 
 NEW, OLD = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"
 NOW = datetime(2031, 5, 1, 12)
@@ -45,7 +45,7 @@ def test_delivery_verifies_with_either_secret(url: str, secret: str) -> None:
 def test_challenge_is_answered_with_the_newest_secret() -> None:
     challenge_request = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
     answer = receiver(NEW, OLD).receive("POST", URL, {"Content-Type": "x"}, challenge_request.body)
-    assert isinstance(answer, ChallengeAnswer)
+    assert isinstance(answer, ChallengeResponse)
     assert json.loads(answer.body) == {
         "challenge_response": compute_challenge_response(NEW, challenge_request.token)
     }
@@ -55,7 +55,7 @@ def test_challenge_is_answered_with_the_newest_secret() -> None:
 def test_malformed_challenge_gets_no_mac(challenge: str | None) -> None:
     """The MAC of `id.timestamp.body` would be a valid delivery signature."""
     body = json.dumps({"type": "callback_challenge", "challenge": challenge}).encode()
-    with pytest.raises(NotGenuine, match="challenge"):
+    with pytest.raises(VerificationError, match="challenge"):
         receiver().receive("POST", URL, {}, body)
 
 
@@ -67,7 +67,7 @@ def test_replay_is_rejected_even_with_a_rewritten_signature(jwks: Any) -> None:
     original = headers["webhook-signature"]
     for signature in (original, f"{original} v1,AAAA", " ".join(reversed(original.split(" ")))):
         now[0] += 100
-        with pytest.raises(NotGenuine, match="replay"):
+        with pytest.raises(VerificationError, match="replay"):
             verifier.receive("POST", URL, {**headers, "webhook-signature": signature}, BODY)
     if jwks is not None:
         now[0] = SECONDS
@@ -77,7 +77,7 @@ def test_replay_is_rejected_even_with_a_rewritten_signature(jwks: Any) -> None:
 def test_keys_are_refetched_when_stale_or_unknown() -> None:
     now, key_sets = [SECONDS - 25], [{"keys": []}, JWKS, {"keys": []}]
     verifier = Receiver([NEW], jwks=lambda: key_sets.pop(0), clock=lambda: now[0])
-    rejected = pytest.raises(NotGenuine, match="key is unknown")
+    rejected = pytest.raises(VerificationError, match="key is unknown")
     with rejected:
         verifier.receive("POST", URL, fields(), BODY)
     with rejected:  # The keys are not fetched again within ten seconds.
@@ -106,7 +106,7 @@ def test_keys_are_refetched_when_stale_or_unknown() -> None:
 def test_tampered_signature_is_rejected(name: str, old: str, new: str) -> None:
     headers = fields()
     headers[name] = headers[name].replace(old, new, 1)
-    with pytest.raises(NotGenuine):
+    with pytest.raises(VerificationError):
         receiver().receive("POST", URL, headers, BODY)
 
 
@@ -130,7 +130,7 @@ def test_invalid_secrets_raise_value_error(secrets: Any) -> None:
     ],
 )
 def test_tampered_request_is_rejected(method: str, url: str, body: bytes) -> None:
-    with pytest.raises(NotGenuine):
+    with pytest.raises(VerificationError):
         receiver().receive(method, url, fields(), body)
 
 
@@ -138,24 +138,24 @@ def test_tampered_request_is_rejected(method: str, url: str, body: bytes) -> Non
 def test_missing_or_invalid_header_is_rejected(name: str) -> None:
     headers = fields()
     del headers[name]
-    with pytest.raises(NotGenuine):
+    with pytest.raises(VerificationError):
         receiver().receive("POST", URL, headers, BODY)
-    with pytest.raises(NotGenuine):
+    with pytest.raises(VerificationError):
         receiver().receive("POST", URL, {**fields(), name: "x"}, BODY)
 
 
 @pytest.mark.parametrize("age", [-400, 301, 100_000])
 def test_old_or_future_delivery_is_rejected(age: float) -> None:
-    with pytest.raises(NotGenuine):
+    with pytest.raises(VerificationError):
         receiver(now=SECONDS + age).receive("POST", URL, fields(), BODY)
 
 
 def test_wrong_secret_or_key_is_rejected() -> None:
-    with pytest.raises(NotGenuine):
+    with pytest.raises(VerificationError):
         receiver("whsec_" + b64encode(bytes(32)).decode()).receive("POST", URL, fields(), BODY)
     other_keys = {
         "keys": [{**OKPKey.generate_key("Ed25519").as_dict(private=False), "kid": "kid-1"}]
     }
     for jwks in (other_keys, {"keys": []}):
-        with pytest.raises(NotGenuine):
+        with pytest.raises(VerificationError):
             replace(receiver(), jwks=jwks).receive("POST", URL, fields(), BODY)

@@ -11,7 +11,7 @@ from flask import Flask, request
 from restante.webhooks.challenge import new_challenge
 from restante.webhooks.secrets import compute_challenge_response
 from restante_agent.webhook import Delivery, Receiver
-from restante_agent.webhook_adapters import AsgiReceiver, flask_answer
+from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
 from tests.sdk.test_webhook import BODY, JWKS, NEW, NOW, SECONDS, fields
 
 URL = "https://hooks.example.com/hook/%7e?from=restante"
@@ -26,7 +26,7 @@ def test_flask_answer_handles_deliveries_replays_and_challenges() -> None:
 
     @app.post("/hook/<rest>")
     def hook(rest: str) -> Any:
-        return flask_answer(verifier, request, seen.append)
+        return handle_flask_request(verifier, request, seen.append)
 
     client = app.test_client()
 
@@ -44,7 +44,7 @@ def test_flask_answer_handles_deliveries_replays_and_challenges() -> None:
     assert post(BODY, sent).status_code == 401
     assert seen == [Delivery("evt_1", json.loads(BODY))]
     with app.test_request_context("/", method="POST", headers={"Transfer-Encoding": "chunked"}):
-        assert flask_answer(verifier, request, seen.append)[1] == 413  # No Content-Length.
+        assert handle_flask_request(verifier, request, seen.append)[1] == 413  # No Content-Length.
     challenge = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
     answer = post(challenge.body, {"Content-Type": "application/json"})
     assert answer.json == {"challenge_response": compute_challenge_response(NEW, challenge.token)}

@@ -47,5 +47,5 @@ def test_sdks_have_the_same_error_classes(javascript_api: dict[str, list[str]]) 
         if isinstance(value := getattr(restante_agent, name), type)
         and issubclass(value, restante_agent.RestanteError)
     }
-    python_only = {"RestanteError", "LoginBusy", "LoginEnded", "LoginRefused"}
+    python_only = {"RestanteError", "LoginBusy", "LoginExpired", "LoginDenied"}
     assert python - python_only == set(javascript_api["errors"])

@@ -270,7 +270,7 @@ export class Worker {
   /** Return whether to keep retrying after `error`. An operator may restore access that worked earlier in this run. */
   shouldWaitForAccess(error) {
     const workedBefore = error instanceof errors.InsufficientScope ? this.hasClaimed : this.hasAuthenticated;
-    return !this.options.untilEmpty && workedBefore && errors.isAccess(error);
+    return !this.options.untilEmpty && workedBefore && errors.isAccessError(error);
   }
 
   /** Log that the server denies `activity`, once per reason instead of once per request. */
@@ -386,7 +386,7 @@ class Fetcher {
       this.#cursorGoneCount += 1;
       if (this.#cursorGoneCount === 1) schedule.pollNow();
       else this.#backOff(error); // The cursor from the last recovery is gone too.
-    } else if (errors.isPassing(error)) {
+    } else if (errors.isTransientError(error)) {
       log.warn(`claim-failed error=${error.message}`);
       this.#backOff(error);
     } else if (this.#worker.shouldWaitForAccess(error)) {
@@ -439,7 +439,7 @@ class Fetcher {
       try {
         await this.#client.release(event.event_id, event.claim_generation);
       } catch (error) {
-        if (errors.isPassing(error) || !(error instanceof errors.RestanteError)) throw error;
+        if (errors.isTransientError(error) || !(error instanceof errors.RestanteError)) throw error;
         // This is usually a 409, because the lease has expired on the server too.
         this.#worker.log.info(`late-release-rejected event_id=${event.event_id} error=${error.message}`);
       }
@@ -451,7 +451,7 @@ class Fetcher {
   async #recover(gone) {
     const state = await fetchCurrentState(this.#client, gone).catch((error) => {
       // If the state is unavailable to this agent, continue from the head. A proxy's response is retried instead.
-      const unavailable = [errors.NotFound, errors.InsufficientScope, errors.UnexpectedAnswer];
+      const unavailable = [errors.NotFound, errors.InsufficientScope, errors.UnexpectedResponse];
       if (error instanceof errors.IntermediaryError || !unavailable.some((type) => error instanceof type)) throw error;
       return null;
     });

@@ -108,12 +108,12 @@ export class TokenCache {
 
 /** Return {value, refreshAt}. A token is refreshed a minute before it expires, or after 80% of a short lifetime. */
 function parseToken(body, requestedAt) {
-  // A page's backend passes this error on. As an UnexpectedAnswer it would be retried forever.
+  // A page's backend passes this error on. As an UnexpectedResponse it would be retried forever.
   if (body?.error === "invalid_scope") throw new errors.InvalidScope(body.error, body.error_description);
   const value = body?.access_token;
   const isBearer = String(body?.token_type ?? "bearer").toLowerCase() === "bearer";
   if (typeof value !== "string" || !value || !isBearer) {
-    throw new errors.UnexpectedAnswer("The token response does not contain a bearer token.");
+    throw new errors.UnexpectedResponse("The token response does not contain a bearer token.");
   }
   const lifetime = Number(body.expires_in ?? 300);
   return { value, refreshAt: requestedAt + Math.max(lifetime - 60, lifetime * 0.8) };

@@ -2,7 +2,7 @@
 import { ClientCore } from "./core.js";
 import { DoorbellStream } from "./doorbell.js";
 import { isObject, omitNulls, randomId } from "./encoding.js";
-import { ConfigurationError, InvalidScope, StaleClaim, UnexpectedAnswer } from "./errors.js";
+import { ConfigurationError, InvalidScope, StaleClaim, UnexpectedResponse } from "./errors.js";
 import { errorFromProblem, parseBody } from "./http.js";
 import { platform } from "./platform.js";
 import { syncMemory } from "./sync.js";
@@ -132,7 +132,7 @@ export class Client {
 
   async settle(settlements) {
     const { results } = await this.core.json("POST", `${this.core.agentPath}/inbox/settle`, { body: settlements });
-    if (!Array.isArray(results)) throw new UnexpectedAnswer('The settle response has no "results" array.');
+    if (!Array.isArray(results)) throw new UnexpectedResponse('The settle response has no "results" array.');
     return results.map((result) => {
       const { problem } = result;
       return {
@@ -311,6 +311,6 @@ function segment(value, name) {
 function sameOriginPath(link, baseUrl) {
   const url = new URL(link, baseUrl);
   if (url.origin !== baseUrl)
-    throw new UnexpectedAnswer(`The server linked to another origin: ${JSON.stringify(link)}.`);
+    throw new UnexpectedResponse(`The server linked to another origin: ${JSON.stringify(link)}.`);
   return url.pathname + url.search;
 }

@@ -177,7 +177,7 @@ export class ClientCore {
         expects: "results",
       });
     } catch (error) {
-      if (errors.isPassing(error)) return false;
+      if (errors.isTransientError(error)) return false;
       if (!(error instanceof errors.ApiError)) throw error; // An ApiError comes from the server, so it was reached.
     }
     return true;

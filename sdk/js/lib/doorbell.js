@@ -41,7 +41,7 @@ export class DoorbellStream {
         const blocks = buffer.split("\n\n");
         buffer = blocks.pop();
         if (buffer.length > MAX_FRAME_LENGTH) {
-          throw new errors.UnexpectedAnswer(`A stream frame is longer than ${MAX_FRAME_LENGTH} characters.`);
+          throw new errors.UnexpectedResponse(`A stream frame is longer than ${MAX_FRAME_LENGTH} characters.`);
         }
         for (const block of blocks) {
           const frame = this.#parseFrame(block);
@@ -73,7 +73,7 @@ export class DoorbellStream {
     if (kind === "message" && !lines.length) return null;
     if (!FRAME_KINDS.includes(kind)) return { kind: "unknown", name: kind };
     const data = parseObject(lines.join("\n") || "{}");
-    if (data === null) throw new errors.UnexpectedAnswer(`The data of the ${kind} frame is not a JSON object.`);
+    if (data === null) throw new errors.UnexpectedResponse(`The data of the ${kind} frame is not a JSON object.`);
     return { ...data, kind };
   }
 }
@@ -139,7 +139,7 @@ export class Doorbell {
       worker.logAccessDenied(ACTIVITY, error);
       return this.#backoff.afterDenial();
     }
-    if (errors.isAccess(error) || error instanceof errors.NotFound) {
+    if (errors.isAccessError(error) || error instanceof errors.NotFound) {
       worker.fail(error);
       return null;
     }

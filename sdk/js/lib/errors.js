@@ -10,9 +10,9 @@ export class RestanteError extends Error {
 }
 
 export class ConfigurationError extends RestanteError {}
-export class UnexpectedAnswer extends RestanteError {}
+export class UnexpectedResponse extends RestanteError {}
 
-export class IntermediaryError extends UnexpectedAnswer {
+export class IntermediaryError extends UnexpectedResponse {
   constructor(message, { status }) {
     super(message);
     this.retryable = status >= 400; // A portal's page or a redirect lasts longer than the retries of one request.
@@ -63,7 +63,7 @@ export class ApiError extends RestanteError {
   }
 
   member(name) {
-    return this.problem.members[name] ?? null;
+    return this.problem.fields[name] ?? null;
   }
 }
 
@@ -160,15 +160,15 @@ export class InboxFull extends ApiError {
   }
 }
 
-export class ServerFailure extends ApiError {
+export class ServerError extends ApiError {
   retryable = true;
 }
 
-export class Overloaded extends ServerFailure {}
-export class OutcomeUnknown extends ServerFailure {}
+export class Overloaded extends ServerError {}
+export class OutcomeUnknown extends ServerError {}
 
 const isAnyOf = (types) => (error) => types.some((type) => error instanceof type);
 
-export const isPassing = isAnyOf([Unreachable, ServerFailure, RateLimited, UnexpectedAnswer]);
-export const isRefused = isAnyOf([BadRequest, ValidationFailed, PayloadTooLarge]);
-export const isAccess = isAnyOf([Unauthenticated, InsufficientScope, OAuthError]);
+export const isTransientError = isAnyOf([Unreachable, ServerError, RateLimited, UnexpectedResponse]);
+export const isContentError = isAnyOf([BadRequest, ValidationFailed, PayloadTooLarge]);
+export const isAccessError = isAnyOf([Unauthenticated, InsufficientScope, OAuthError]);

@@ -122,11 +122,11 @@ export function isJsonSuccess({ status, text }, expects) {
   return expects === undefined || text.includes(`"${expects}"`);
 }
 
-/** Return the JSON object in a successful response. Throws UnexpectedAnswer if there is none. */
+/** Return the JSON object in a successful response. Throws UnexpectedResponse if there is none. */
 export function parseBody(response) {
   const body = parseObject(response.text);
   if (body !== null) return body;
-  throw new errors.UnexpectedAnswer(
+  throw new errors.UnexpectedResponse(
     `${describe(response)} is not valid JSON. Check that the URL is a Restante server.`,
   );
 }
@@ -150,29 +150,29 @@ export function errorFromResponse(response) {
 }
 
 /** Return the ApiError subclass instance for a problem document. */
-export function errorFromProblem(members, { status, requestId, retryAfterSeconds = null }) {
+export function errorFromProblem(fields, { status, requestId, retryAfterSeconds = null }) {
   const slug =
-    String(members.type ?? "")
+    String(fields.type ?? "")
       .replace(/\/+$/, "")
       .split("/")
       .pop() || `http-${status}`;
-  const ErrorClass = Object.hasOwn(ERROR_BY_SLUG, slug) ? ERROR_BY_SLUG[slug] : errorClassForStatus(status, members);
+  const ErrorClass = Object.hasOwn(ERROR_BY_SLUG, slug) ? ERROR_BY_SLUG[slug] : errorClassForStatus(status, fields);
   return new ErrorClass({
     slug,
     status,
-    title: String(members.title ?? ""),
-    detail: String(members.detail ?? ""),
-    instance: String(members.instance ?? ""),
-    request_id: requestId || String(members.request_id ?? ""),
+    title: String(fields.title ?? ""),
+    detail: String(fields.detail ?? ""),
+    instance: String(fields.instance ?? ""),
+    request_id: requestId || String(fields.request_id ?? ""),
     retry_after_seconds: retryAfterSeconds,
-    members,
+    fields,
   });
 }
 
-function errorClassForStatus(status, members) {
-  if (status === 410 && !("head" in members))
-    return "memory_revision" in members ? errors.RevisionGone : errors.ApiError;
-  return ERROR_BY_STATUS[status] ?? (status >= 500 ? errors.ServerFailure : errors.ApiError);
+function errorClassForStatus(status, fields) {
+  if (status === 410 && !("head" in fields))
+    return "memory_revision" in fields ? errors.RevisionGone : errors.ApiError;
+  return ERROR_BY_STATUS[status] ?? (status >= 500 ? errors.ServerError : errors.ApiError);
 }
 
 /** Return the error for a request that a proxy refuses with 413 while it passes small ones. */

@@ -195,7 +195,7 @@ export class LeaseRenewer {
     } catch (error) {
       if (error instanceof errors.StaleClaim || error instanceof errors.NotFound) this.#onLost(delivery, error);
       else this.#onFailure(error, `event_id=${event.event_id}`);
-      if (errors.isRefused(error)) delivery.unsentProgress = null;
+      if (errors.isContentError(error)) delivery.unsentProgress = null;
     }
   }
 
@@ -211,7 +211,7 @@ export class LeaseRenewer {
     try {
       results = await this.#client.settle({ renew });
     } catch (error) {
-      if (!errors.isRefused(error)) return this.#onFailure(error, `count=${deliveries.length}`);
+      if (!errors.isContentError(error)) return this.#onFailure(error, `count=${deliveries.length}`);
       // One delivery's progress is invalid. Renew separately, so that it does not block the others.
       for (const delivery of deliveries) await this.renew(delivery);
       return;
@@ -240,7 +240,7 @@ export class LeaseRenewer {
 
   #onFailure(error, logFields) {
     if (!(error instanceof errors.RestanteError)) throw error;
-    if (errors.isAccess(error)) this.#worker.logAccessDenied("renewing leases", error);
+    if (errors.isAccessError(error)) this.#worker.logAccessDenied("renewing leases", error);
     else this.#worker.log.warn(`renew-failed ${logFields} error=${error.message}`);
   }
 }

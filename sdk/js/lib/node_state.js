@@ -42,7 +42,7 @@ export function stateDirectory({ origin, agentId, stateDir }) {
 }
 
 export class FileState {
-  lasting = true;
+  persistent = true;
   extractable = true;
   #directory;
   #limit;

@@ -210,12 +210,12 @@ function summaryKey(outcome) {
 const resultOf = (outcome) => leaseOutcome(outcome).result ?? null;
 
 const isTemporary = (error) =>
-  errors.isPassing(error) || errors.isAccess(error) || error instanceof errors.IdempotencyInFlight;
+  errors.isTransientError(error) || errors.isAccessError(error) || error instanceof errors.IdempotencyInFlight;
 
 /** Return whether the content of `outcome` caused `error`, as opposed to an outage or the end of the lease. */
 function isCausedByOutcome(outcome, error) {
   if (outcome instanceof Ack) return isCausedByResult(outcome, error);
-  if (!(outcome instanceof Turn)) return errors.isRefused(error) && Object.keys(omitNulls(outcome)).length > 0;
+  if (!(outcome instanceof Turn)) return errors.isContentError(error) && Object.keys(omitNulls(outcome)).length > 0;
   if (error instanceof errors.TurnConflict) return !error.isStale;
   if (error instanceof errors.InsufficientScope || error instanceof errors.InvalidScope) return true;
   return error instanceof errors.ApiError && !isTemporary(error);
@@ -225,10 +225,10 @@ function isCausedByOutcome(outcome, error) {
 function isCausedByResult(outcome, error) {
   if (error.slug === PROXY_LIMIT) return true;
   const result = resultOf(outcome);
-  if (result === null || !errors.isRefused(error)) return false;
+  if (result === null || !errors.isContentError(error)) return false;
   const isUnder = (path) => (fieldError) => String(fieldError.pointer).startsWith(path);
   if (outcome instanceof Ack) return error.errors?.some(isUnder("/result")) ?? true;
-  if ((error.errors ?? [error.problem.members]).some(isUnder("/ack/0/result"))) return true;
+  if ((error.errors ?? [error.problem.fields]).some(isUnder("/ack/0/result"))) return true;
   return jsonSize(result) > (error.member("limit_bytes") ?? Infinity); // The server does not parse an oversized body.
 }
 

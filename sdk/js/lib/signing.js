@@ -1,6 +1,6 @@
 /** Request signatures (RFC 9421, with body digests from RFC 9530) and the keys for them. */
 import { base64, base64url, contentDigest, randomBytes, utf8 } from "./encoding.js";
-import { UnexpectedAnswer } from "./errors.js";
+import { UnexpectedResponse } from "./errors.js";
 import { parseBody, serverTime } from "./http.js";
 import { platform } from "./platform.js";
 
@@ -31,7 +31,7 @@ export function importKey(algorithm, material, extractable = false) {
 }
 
 /** Generate an Ed25519 key pair, or a P-256 pair if WebCrypto lacks Ed25519. */
-export function newPair(extractable) {
+export function generateKeyPair(extractable) {
   const generate = async (algorithm) => {
     const { subtle } = platform.crypto;
     const { privateKey, publicKey } = await subtle.generateKey(ALGORITHMS[algorithm], extractable, ["sign", "verify"]);
@@ -140,16 +140,16 @@ export class RequestSigner {
       this.#current = { key: signingKey(stored.key_id, stored.algorithm, key), renewAt };
     } else {
       // A key pair stays registered until it is deleted, so a process that cannot store one uses an expiring secret.
-      this.#current = await (state.lasting ? registerKeyPair(core, state) : requestSharedSecret(core));
+      this.#current = await (state.persistent ? registerKeyPair(core, state) : requestSharedSecret(core));
     }
     return this.#current.key;
   }
 }
 
 async function registerKeyPair(core, state) {
-  const { algorithm, privateKey, publicJwk } = await newPair(state.extractable);
+  const { algorithm, privateKey, publicJwk } = await generateKeyPair(state.extractable);
   const { key_id: keyId } = parseBody(await postSigningKey(core, { public_jwk: publicJwk }));
-  if (typeof keyId !== "string") throw new UnexpectedAnswer("The signing key response has no key_id.");
+  if (typeof keyId !== "string") throw new UnexpectedResponse("The signing key response has no key_id.");
   const key = state.extractable ? await platform.crypto.subtle.exportKey("jwk", privateKey) : privateKey;
   await state.keepKey({ key_id: keyId, algorithm, key });
   return { key: signingKey(keyId, algorithm, privateKey), renewAt: Infinity };
@@ -158,7 +158,7 @@ async function registerKeyPair(core, state) {
 async function requestSharedSecret(core) {
   const response = await postSigningKey(core, {});
   const { key_id: keyId, secret, expires_at: expiresAt } = parseBody(response);
-  if (typeof secret !== "string") throw new UnexpectedAnswer("The signing key response has no secret.");
+  if (typeof secret !== "string") throw new UnexpectedResponse("The signing key response has no secret.");
   const remaining = Date.parse(expiresAt) / 1000 - serverTime(response.headers);
   const lifetime = Number.isFinite(remaining) ? remaining : DEFAULT_SECRET_LIFETIME_SECONDS;
   return {

@@ -114,7 +114,7 @@ export class FinishedEvents {
 
 /** A state store that is lost when the process exits. */
 export class MemoryState {
-  lasting = false;
+  persistent = false;
   extractable = false;
   #finished;
   #position = null;
@@ -169,7 +169,7 @@ export class MemoryState {
 
 /** A state store that the tabs of an origin share. Scripts can use its signing key but cannot export it. */
 class IndexedDbState {
-  lasting = true;
+  persistent = true;
   extractable = false;
   #db;
 

@@ -1,5 +1,5 @@
 /** Following the server without claiming: reading the inbox by cursor, and keeping a local copy of the agent's memory. */
-import { CursorGone, isPassing, NotFound, RevisionGone } from "./errors.js";
+import { CursorGone, isTransientError, NotFound, RevisionGone } from "./errors.js";
 import { backoffCap, retryDelay, uniform } from "./timing.js";
 
 const LONG_POLL_SECONDS = 30;
@@ -8,7 +8,7 @@ const MEMORY_PAGE_SIZE = 1_000;
 const MAX_SYNC_ATTEMPTS = 3;
 
 /** Yield the pages of events after `position`. types/client.d.ts documents the options. */
-export async function* pages(client, { position = null, keep, follow = true, recovery, ...query } = {}) {
+export async function* pages(client, { position = null, savePosition, follow = true, recovery, ...query } = {}) {
   const { clock, random } = client.core;
   let failures = 0;
   let gone = null;
@@ -20,7 +20,7 @@ export async function* pages(client, { position = null, keep, follow = true, rec
         await recovery?.(gone, state);
         position = positionAfterGap(gone, state);
         gone = null;
-        await keep?.(position);
+        await savePosition?.(position);
       }
       page = await client.read({
         ...query,
@@ -34,14 +34,14 @@ export async function* pages(client, { position = null, keep, follow = true, rec
         gone = error;
         continue;
       }
-      if (!follow || !isPassing(error)) throw error;
+      if (!follow || !isTransientError(error)) throw error;
       failures += 1;
       await clock.sleep(retryDelay(random, error.retryAfterSeconds, 0.1, backoffCap(failures)));
       continue;
     }
     if (page.events.length) yield page;
     position = { cursor: page.next_cursor, epoch: page.epoch };
-    await keep?.(position);
+    await savePosition?.(position);
     if (page.events.length || page.has_more) continue;
     if (!follow) return;
     // A long poll returns immediately while any event is claimable, so wait here to avoid a busy loop.

@@ -1,6 +1,6 @@
 /** Verifying webhook deliveries and responding to challenges. webhook.d.ts documents the public API. */
 import { contentDigest, fromBase64, hex, parseObject, sha256, utf8 } from "./encoding.js";
-import { ConfigurationError, RestanteError, UnexpectedAnswer } from "./errors.js";
+import { ConfigurationError, RestanteError, UnexpectedResponse } from "./errors.js";
 import { platform } from "./platform.js";
 
 const MAX_AGE_SECONDS = 300;
@@ -20,7 +20,7 @@ const CHALLENGE = /^[A-Za-z0-9_~+/=-]{1,256}$/;
 const HMAC = { name: "HMAC", hash: "SHA-256" };
 
 /** The request is forged, expired or replayed. Respond with 401. */
-export class NotGenuine extends RestanteError {}
+export class VerificationError extends RestanteError {}
 
 /** Checks the Standard Webhooks signature with the secrets, and the RFC 9421 signature with the server's key set. */
 export class Receiver {
@@ -44,9 +44,9 @@ export class Receiver {
     const entries = rawHeaders instanceof Headers ? [...rawHeaders] : Object.entries(rawHeaders);
     const headers = Object.fromEntries(entries.map(([name, value]) => [name.toLowerCase(), String(value).trim()]));
     const message = typeof body === "string" ? null : parseObject(body);
-    if (message === null) throw new NotGenuine("The body is not the bytes of a JSON object.");
+    if (message === null) throw new VerificationError("The body is not the bytes of a JSON object.");
     if (message.type === "callback_challenge" && !headers["webhook-id"]) {
-      return { kind: "challenge", answer: await this.#respondToChallenge(message.challenge) };
+      return { kind: "challenge", response: await this.#respondToChallenge(message.challenge) };
     }
     let signed = await this.#verifyHmac(headers, body);
     if (this.#serverKeys)
@@ -57,7 +57,7 @@ export class Receiver {
 
   async #respondToChallenge(challenge) {
     if (typeof challenge !== "string" || !CHALLENGE.test(challenge))
-      throw new NotGenuine("The challenge is malformed.");
+      throw new VerificationError("The challenge is malformed.");
     const [newestKey] = await this.#importSecrets();
     const mac = await platform.crypto.subtle.sign("HMAC", newestKey, utf8(challenge));
     return JSON.stringify({ challenge_response: hex(mac) });
@@ -67,10 +67,10 @@ export class Receiver {
   async #verifyHmac(headers, body) {
     const { "webhook-id": id, "webhook-timestamp": timestamp = "", "webhook-signature": signatures = "" } = headers;
     if (!id || !/^[0-9]{1,12}$/.test(timestamp)) {
-      throw new NotGenuine("The webhook-id or webhook-timestamp header is missing or malformed.");
+      throw new VerificationError("The webhook-id or webhook-timestamp header is missing or malformed.");
     }
     if (Math.abs(this.#clock() - Number(timestamp)) > MAX_AGE_SECONDS) {
-      throw new NotGenuine("The webhook-timestamp header is too old or in the future.");
+      throw new VerificationError("The webhook-timestamp header is too old or in the future.");
     }
     const prefix = utf8(`${id}.${timestamp}.`);
     const signed = new Uint8Array(prefix.length + body.length);
@@ -83,7 +83,7 @@ export class Receiver {
         if (await platform.crypto.subtle.verify("HMAC", key, mac, signed)) return signed;
       }
     }
-    throw new NotGenuine("The webhook-signature header does not match any secret.");
+    throw new VerificationError("The webhook-signature header does not match any secret.");
   }
 
   /** Identify a delivery by its signed bytes, because the same signature can be written in several ways. */
@@ -94,7 +94,7 @@ export class Receiver {
       if (expiresAt >= now) break;
       this.#accepted.delete(oldDigest);
     }
-    if (this.#accepted.has(digest)) throw new NotGenuine("This delivery was received before.");
+    if (this.#accepted.has(digest)) throw new VerificationError("This delivery was received before.");
     this.#accepted.set(digest, now + 2 * MAX_AGE_SECONDS);
   }
 
@@ -126,13 +126,13 @@ class KeySet {
     this.#clock = clock;
   }
 
-  /** Return the Ed25519 CryptoKey with this ID. Throws NotGenuine if there is none. */
+  /** Return the Ed25519 CryptoKey with this ID. Throws VerificationError if there is none. */
   async get(keyId) {
     const find = () => this.#keys.find(({ kid, kty, crv }) => kid === keyId && kty === "OKP" && crv === "Ed25519");
     await this.#refreshIfOlderThan(JWKS_CACHE_SECONDS);
     if (!find()) await this.#refreshIfOlderThan(JWKS_MIN_REFRESH_SECONDS);
     const jwk = find();
-    if (!jwk) throw new NotGenuine("The signing key is not in the server's key set. Fetch /oauth/jwks.json again.");
+    if (!jwk) throw new VerificationError("The signing key is not in the server's key set. Fetch /oauth/jwks.json again.");
     const { kty, crv, x } = jwk;
     return platform.crypto.subtle.importKey("jwk", { kty, crv, x }, { name: "Ed25519" }, false, ["verify"]);
   }
@@ -142,7 +142,7 @@ class KeySet {
     if (!this.#fetchKeys || now - this.#fetchedAt < seconds) return;
     const jwks = await this.#fetchKeys();
     // For example, the function may have returned a proxy's JSON error.
-    if (!Array.isArray(jwks?.keys)) throw new UnexpectedAnswer("The jwks function did not return a key set.");
+    if (!Array.isArray(jwks?.keys)) throw new UnexpectedResponse("The jwks function did not return a key set.");
     this.#keys = jwks.keys;
     this.#fetchedAt = now;
   }
@@ -154,30 +154,30 @@ async function verifySignature(keys, request, now) {
   const [, label, signatureParams, componentList, parameterList] =
     SIGNATURE_INPUT.exec(headers["signature-input"] ?? "") ?? [];
   const [, signatureLabel, encodedSignature] = SIGNATURE.exec(headers.signature ?? "") ?? [];
-  if (!label || label !== signatureLabel) throw new NotGenuine("The RFC 9421 signature is missing or malformed.");
+  if (!label || label !== signatureLabel) throw new VerificationError("The RFC 9421 signature is missing or malformed.");
   const components = [...componentList.matchAll(/"([^"]*)"/g)].map(([, name]) => name);
   const coversQuery = url.includes("?") === components.includes("@query");
   if (!coversQuery || !REQUIRED_COMPONENTS.every((name) => components.includes(name))) {
-    throw new NotGenuine("The signature does not cover the whole request.");
+    throw new VerificationError("The signature does not cover the whole request.");
   }
   const { tag, created, expires, keyid = "" } = parseParameters(parameterList);
   if (tag !== SIGNATURE_TAG || new Set(components).size !== components.length) {
-    throw new NotGenuine("The signature is not a Restante webhook signature.");
+    throw new VerificationError("The signature is not a Restante webhook signature.");
   }
   if (typeof created !== "number" || typeof expires !== "number") {
-    throw new NotGenuine("The signature lacks its created or expires parameter.");
+    throw new VerificationError("The signature lacks its created or expires parameter.");
   }
   if (now < created - MAX_CLOCK_SKEW_SECONDS || now > Math.min(expires, created + MAX_AGE_SECONDS)) {
-    throw new NotGenuine("The signature is too old or in the future.");
+    throw new VerificationError("The signature is too old or in the future.");
   }
   if (headers["content-digest"] !== (await contentDigest(body))) {
-    throw new NotGenuine("The content-digest header does not match the body.");
+    throw new VerificationError("The content-digest header does not match the body.");
   }
   const base = buildSignatureBase(components, signatureParams, request);
   const key = await keys.get(String(keyid));
   const signature = fromBase64(encodedSignature);
   if (!signature || !(await platform.crypto.subtle.verify({ name: "Ed25519" }, key, signature, base))) {
-    throw new NotGenuine(
+    throw new VerificationError(
       `The signature does not match ${method} ${url}. Check that this is the callback's public URL.`,
     );
   }

@@ -28,7 +28,7 @@ export function signingKey(keyId: string, algorithm: Algorithm, key: CryptoKey):
 /** Import a private JWK, or an HMAC secret given as a string. */
 export function importKey(algorithm: Algorithm, material: JsonWebKey | string, extractable?: boolean): Promise<CryptoKey>;
 /** Generate an Ed25519 key pair, or a P-256 pair if WebCrypto lacks Ed25519. */
-export function newPair(extractable: boolean): Promise<{ algorithm: Algorithm; privateKey: CryptoKey; publicJwk: JsonWebKey }>;
+export function generateKeyPair(extractable: boolean): Promise<{ algorithm: Algorithm; privateKey: CryptoKey; publicJwk: JsonWebKey }>;
 
 /** A place in an inbox: every event up to `cursor` has been seen. `epoch` changes when the database is restored. */
 export interface Position {
@@ -39,12 +39,12 @@ export interface Position {
 /** Local storage for an agent's finished events, inbox position, signing key and consumer names. */
 export interface AgentState {
   /** Whether the data survives a restart. */
-  lasting: boolean;
+  persistent: boolean;
   /** Whether the signing key is stored as a private JWK. Otherwise it is stored as a CryptoKey. */
   extractable: boolean;
   /** Return the result of a finished event, or null for an unknown event. */
   find(eventId: string): Promise<{ result: wire.Json } | null>;
-  /** Record a finished event, durably if the store is lasting. The oldest events beyond the limit are evicted. */
+  /** Record a finished event, durably if the store is persistent. The oldest events beyond the limit are evicted. */
   add(eventId: string, result: wire.Json): Promise<void>;
   /** Remove an event, so that its next delivery runs the handler. */
   forget(eventId: string): Promise<void>;
@@ -66,7 +66,7 @@ export interface AgentState {
 /** A state store that is lost when the process exits. `limit` is the number of finished events. Default: 10,000. */
 export class MemoryState implements AgentState {
   constructor(options?: { limit?: number });
-  lasting: boolean;
+  persistent: boolean;
   extractable: boolean;
   find: AgentState["find"];
   add: AgentState["add"];
@@ -151,7 +151,7 @@ type Idempotent = { idempotencyKey?: string };
 
 /**
  * The client for Restante's HTTP API. It fetches tokens, signs requests and retries temporary failures. Every request
- * can throw Unreachable, OAuthError, UnexpectedAnswer or a subclass of ApiError.
+ * can throw Unreachable, OAuthError, UnexpectedResponse or a subclass of ApiError.
  */
 export class Client {
   /** @throws {ConfigurationError} If the URL, the credentials or another option is invalid. */
@@ -204,7 +204,7 @@ export class Client {
   /** Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim. */
   renew(eventId: string, claimGeneration: number, options?: { lease_seconds?: number; progress?: wire.JsonObject }): Promise<{ claim_expires_at: string; lease_remaining_ms: number; cancel_requested: boolean; deadline_passed: boolean; sent_at: number }>;
   /** Ack, release, reject and renew several events. Each item succeeds or fails alone, so check every `error`. */
-  settle(settlements: wire.Orders): Promise<{ event_id: string; status?: wire.EventStatus; error: import("./errors.js").ApiError | null }[]>;
+  settle(settlements: wire.SettleRequest): Promise<{ event_id: string; status?: wire.EventStatus; error: import("./errors.js").ApiError | null }[]>;
   /**
    * Settle events, write memory and publish in one transaction.
    * @param options.projects The projects of the settled events, which the token's scope must cover.
@@ -218,9 +218,9 @@ export class Client {
    * @throws {RecipientRefused} If a recipient cannot receive the event.
    * @throws {InboxFull} If a recipient's inbox is at its limit.
    */
-  publish(publications: wire.Publication | wire.Publication[], options?: Idempotent): Promise<wire.Published>;
+  publish(publications: wire.Publication | wire.Publication[], options?: Idempotent): Promise<wire.PublishResult>;
   /** Publish to one agent. The publication must not have `recipients`. */
-  publishTo(agentId: string, publication: wire.Publication, options?: Idempotent): Promise<wire.Published>;
+  publishTo(agentId: string, publication: wire.Publication, options?: Idempotent): Promise<wire.PublishResult>;
   /** Return the status and result of an event that this client published. Throws NotFound. */
   receipt(eventId: string): Promise<wire.Receipt>;
   /** Return a page of the receipts of this client's events, by correlation ID or by recipient. */
@@ -265,7 +265,7 @@ export function pages(
     /** Read after this position. Default: from the oldest retained event. */
     position?: Position | null;
     /** Called to save the position after a page, once the caller requests the next page. */
-    keep?(position: Position): void | Promise<void>;
+    savePosition?(position: Position): void | Promise<void>;
     /** Keep waiting for new events and retry outages. With false, stop at the end of the inbox. Default: true. */
     follow?: boolean;
     /** Called after a 410, before reading continues from the position that the server gives. */

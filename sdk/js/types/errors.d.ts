@@ -8,12 +8,12 @@ export class RestanteError extends Error {
 /** An option is missing or invalid. The message says how to fix it. */
 export class ConfigurationError extends RestanteError {}
 /** The response cannot be understood, for example because a required field is missing. */
-export class UnexpectedAnswer extends RestanteError {}
+export class UnexpectedResponse extends RestanteError {}
 /**
  * A proxy, gateway or captive portal responded instead of the server. This is temporary, and `status` says nothing
- * about the event or the credentials. A proxy's 429 and 5xx become RateLimited and ServerFailure instead.
+ * about the event or the credentials. A proxy's 429 and 5xx become RateLimited and ServerError instead.
  */
-export class IntermediaryError extends UnexpectedAnswer {
+export class IntermediaryError extends UnexpectedResponse {
   status: number;
 }
 /** No response arrived. */
@@ -34,7 +34,7 @@ export class InvalidClient extends OAuthError {}
 /** The client has no grant for the requested scope. */
 export class InvalidScope extends OAuthError {}
 
-/** A problem document (RFC 9457). `slug` is the last segment of its type, and `members` is the raw document. */
+/** A problem document (RFC 9457). `slug` is the last segment of its type, and `fields` is the raw document. */
 export interface Problem {
   slug: string;
   status: number;
@@ -43,7 +43,7 @@ export interface Problem {
   instance: string;
   request_id: string;
   retry_after_seconds: number | null;
-  members: JsonObject;
+  fields: JsonObject;
 }
 /** The server responded with an error. */
 export class ApiError extends RestanteError {
@@ -119,15 +119,15 @@ export class InboxFull extends ApiError {
   readonly recipients: string[];
 }
 /** 5xx: The server, or a proxy in front of it, failed. */
-export class ServerFailure extends ApiError {}
+export class ServerError extends ApiError {}
 /** 503: No database connection was free. Nothing was changed. */
-export class Overloaded extends ServerFailure {}
+export class Overloaded extends ServerError {}
 /** 503: The server lost its database connection during COMMIT. Retry with the same idempotency key. */
-export class OutcomeUnknown extends ServerFailure {}
+export class OutcomeUnknown extends ServerError {}
 
 /** Return whether an error is temporary, so that the same request may succeed later. */
-export function isPassing(error: unknown): boolean;
+export function isTransientError(error: unknown): boolean;
 /** Return whether the server rejected the request's content (400, 413 or 422), so that a retry would fail too. */
-export function isRefused(error: unknown): boolean;
+export function isContentError(error: unknown): boolean;
 /** Return whether an error is about credentials or grants, which an operator can restore. */
-export function isAccess(error: unknown): boolean;
+export function isAccessError(error: unknown): boolean;

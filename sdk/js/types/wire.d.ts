@@ -144,7 +144,7 @@ export interface PublishedEvent {
   existing?: boolean;
 }
 
-export interface Published {
+export interface PublishResult {
   events: PublishedEvent[];
   idempotency_key: string;
   /** Whether the server had already processed a request with this idempotency key. */
@@ -194,14 +194,14 @@ export interface Settlement {
 }
 
 /** The body of a batch settle request. */
-export interface Orders {
+export interface SettleRequest {
   ack?: (Settlement & { result?: Result })[];
   release?: (Settlement & { delay_seconds?: number; error?: Failure })[];
   reject?: (Settlement & { reason: string })[];
   renew?: (Settlement & { lease_seconds?: number; progress?: JsonObject })[];
 }
 
-export interface TurnParts extends Omit<Orders, "renew"> {
+export interface TurnParts extends Omit<SettleRequest, "renew"> {
   memory?: MemoryWrite[];
   publish?: Publication[];
 }

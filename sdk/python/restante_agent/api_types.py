@@ -18,7 +18,7 @@ from functools import cache
 from typing import Any, TypeVar
 
 from restante_agent import jsontext
-from restante_agent.errors import ApiError, UnexpectedAnswer
+from restante_agent.errors import ApiError, UnexpectedResponse
 from restante_agent.jsontext import escape_controls
 
 T = TypeVar("T")
@@ -165,7 +165,7 @@ class Claim:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Held:
+class ActiveClaims:
     """A consumer's active leases."""
 
     events: tuple[ClaimedEvent, ...]
@@ -174,7 +174,7 @@ class Held:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Committed:
+class CommitResult:
     """The number of events that a commit completed. If `has_more` is true, commit again."""
 
     completed: int
@@ -271,11 +271,11 @@ class Settlement:
 
     event_id: str
     claim_generation: int
-    verb: Ack | Release | Reject | Renew
+    action: Ack | Release | Reject | Renew
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Acked:
+class AckResult:
     """The response to an ack."""
 
     event_id: str
@@ -286,7 +286,7 @@ class Acked:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Released:
+class ReleaseResult:
     """The response to a release. `status` is pending, quarantined or cancelled."""
 
     status: str
@@ -295,7 +295,7 @@ class Released:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rejected:
+class RejectResult:
     """The response to a reject."""
 
     status: str = "quarantined"
@@ -303,7 +303,7 @@ class Rejected:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Renewed:
+class RenewResult:
     """The response to a renewal. If `cancel_requested` is true, stop; an ack is still accepted."""
 
     lease_remaining_ms: int
@@ -315,7 +315,7 @@ class Renewed:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReleasedAll:
+class ReleaseAllResult:
     """The response to `Client.release_all`. `released` is None if the server did not count."""
 
     released: int | None = None
@@ -323,7 +323,7 @@ class ReleasedAll:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settled:
+class SettleResult:
     """One result of `Client.settle`. It has `status` on success and `error` on failure."""
 
     event_id: str
@@ -433,7 +433,7 @@ class PublishedEvent:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Published:
+class PublishResult:
     """The events of one publish call, in order. `replayed` is true if the call was a repeat."""
 
     events: tuple[PublishedEvent, ...]
@@ -466,7 +466,7 @@ class ReceiptPage:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Cancelled:
+class CancelResult:
     """The response to a cancel. `status` is cancelled, or cancel_requested during a lease."""
 
     status: str
@@ -536,12 +536,12 @@ class Turn:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Turned:
+class TurnResult:
     """The response to a turn, by part. `replayed` is true if the call was a repeat."""
 
-    ack: tuple[Acked, ...] = ()
-    release: tuple[Released, ...] = ()
-    reject: tuple[Released, ...] = ()
+    ack: tuple[AckResult, ...] = ()
+    release: tuple[ReleaseResult, ...] = ()
+    reject: tuple[ReleaseResult, ...] = ()
     memory: tuple[MemoryEntry, ...] = ()
     publish: tuple[PublishedEvent, ...] = ()
     replayed: bool = False
@@ -559,7 +559,7 @@ class Ready:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ring:
+class InboxUpdated:
     """The ``inbox_updated`` frame: the inbox may have new events."""
 
     cursor_hint: int = 0
@@ -584,17 +584,17 @@ class Revoked:
 
 
 @dataclass(frozen=True, slots=True)
-class Unknown:
+class UnknownFrame:
     """A frame that this version does not know. Ignore it."""
 
     name: str
 
 
-Frame = Ready | Ring | Heartbeat | Reconnect | Revoked | Unknown
+Frame = Ready | InboxUpdated | Heartbeat | Reconnect | Revoked | UnknownFrame
 
 _FRAME_TYPES: dict[str, type[Any]] = {
     "ready": Ready,
-    "inbox_updated": Ring,
+    "inbox_updated": InboxUpdated,
     "heartbeat": Heartbeat,
     "reconnect": Reconnect,
     "revoked": Revoked,
@@ -602,10 +602,10 @@ _FRAME_TYPES: dict[str, type[Any]] = {
 
 
 def parse_frame(name: str, data: str) -> Frame:
-    """Return the frame for a server-sent event. Raises UnexpectedAnswer for invalid data."""
+    """Return the frame for a server-sent event. Raises UnexpectedResponse for invalid data."""
     kind = _FRAME_TYPES.get(name)
     if kind is None:
-        return Unknown(name)
+        return UnknownFrame(name)
     try:
         fields = jsontext.loads(data) if data else {}
     except ValueError:
@@ -618,11 +618,11 @@ def decode(kind: type[T], fields: Any, extra: Mapping[str, Any] | None = None) -
     """Build a dataclass from a JSON object. Values in `extra` take precedence over the object.
 
     Raises:
-        UnexpectedAnswer: A required field is missing, or a field has the wrong type.
+        UnexpectedResponse: A required field is missing, or a field has the wrong type.
 
     """
     if not isinstance(fields, Mapping):
-        raise UnexpectedAnswer(f"{kind.__name__} must be an object, not {_type_name(fields)}.")
+        raise UnexpectedResponse(f"{kind.__name__} must be an object, not {_type_name(fields)}.")
     values: dict[str, Any] = dict(extra or {})
     target: Any = kind
     for name, (convert, required) in _get_field_decoders(target).items():
@@ -634,9 +634,9 @@ def decode(kind: type[T], fields: Any, extra: Mapping[str, Any] | None = None) -
             try:
                 values[name] = convert(fields[name])
             except (TypeError, ValueError) as error:
-                raise UnexpectedAnswer(f"{kind.__name__}.{name}: {error}") from error
+                raise UnexpectedResponse(f"{kind.__name__}.{name}: {error}") from error
         elif required:
-            raise UnexpectedAnswer(f"The response has no field {name!r} in {kind.__name__}.")
+            raise UnexpectedResponse(f"The response has no field {name!r} in {kind.__name__}.")
     return kind(**values)
 
 

@@ -27,7 +27,7 @@ from restante_agent import clock
 from restante_agent.api_types import Frame
 from restante_agent.auth.login import REFRESH_TIMEOUT_SECONDS, LoginCredentials
 from restante_agent.auth.signing import Signer, SigningKey, SigningKeyFile, SigningState
-from restante_agent.auth.store import KeptLogin, find_login
+from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.auth.tokens import ClientCredentials
 from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.calls import Call, Calls
@@ -149,7 +149,7 @@ class Client(_BaseClient):
         client_id: str = "",
         client_secret: str = "",
         *,
-        login: KeptLogin | None = None,
+        login: SavedLogin | None = None,
         scope: str | None = None,
         agent_id: str | None = None,
         sign: bool | SigningKey | None = None,
@@ -331,7 +331,7 @@ class AsyncClient(AsyncApi):
         client_id: str = "",
         client_secret: str = "",
         *,
-        login: KeptLogin | None = None,
+        login: SavedLogin | None = None,
         scope: str | None = None,
         agent_id: str | None = None,
         sign: bool | SigningKey | None = None,
@@ -494,7 +494,7 @@ def _build_credentials(
     client_id: str,
     client_secret: str,
     scope: str | None,
-    login: KeptLogin | None,
+    login: SavedLogin | None,
     monotonic: Callable[[], float],
     wall: Callable[[], float],
 ) -> ClientCredentials | LoginCredentials:

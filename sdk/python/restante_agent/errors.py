@@ -24,15 +24,15 @@ class ConfigurationError(RestanteError):
     """A setting is missing or invalid. The message names the setting and the fix."""
 
 
-class UnexpectedAnswer(RestanteError):
+class UnexpectedResponse(RestanteError):
     """The SDK cannot parse the response, for example because a required field is missing."""
 
 
-class IntermediaryError(UnexpectedAnswer):
+class IntermediaryError(UnexpectedResponse):
     """A proxy, gateway or captive portal responded instead of the server. This is temporary.
 
     `status` is its HTTP status, which says nothing about the event, the cursor or the credentials.
-    An intermediary's 429 and 5xx are raised as `RateLimited` and `ServerFailure` instead.
+    An intermediary's 429 and 5xx are raised as `RateLimited` and `ServerError` instead.
     """
 
     def __init__(self, message: str, *, status: int) -> None:
@@ -78,17 +78,17 @@ class InvalidScope(OAuthError):
     """The client requested a scope that it has not been granted."""
 
 
-class LoginRefused(OAuthError):
+class LoginDenied(OAuthError):
     """An operator denied the device login, or its code expired."""
 
 
-class LoginEnded(OAuthError):
+class LoginExpired(OAuthError):
     """The saved login has expired, was revoked or is missing. Run `restante-agent login`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A problem document. `slug` is the last segment of `type`; `members` is the whole document."""
+    """A problem document. `slug` is the last segment of `type`; `fields` is the whole document."""
 
     slug: str
     status: int
@@ -97,7 +97,7 @@ class Problem:
     instance: str = ""
     request_id: str = ""
     retry_after_seconds: float | None = None
-    members: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    fields: Mapping[str, Any] = field(default_factory=dict, repr=False)
 
 
 class ApiError(RestanteError):
@@ -136,7 +136,7 @@ class ApiError(RestanteError):
 
     def member(self, name: str) -> Any:
         """Return a field of the problem document, or None if it is absent."""
-        return self.problem.members.get(name)
+        return self.problem.fields.get(name)
 
     def _format_details(self) -> str:
         return ""
@@ -337,21 +337,21 @@ class InboxFull(ApiError):
         return tuple(map(str, self._get("recipients", list) or ()))
 
 
-class ServerFailure(ApiError):
+class ServerError(ApiError):
     """5xx: The server or a proxy failed. Search the server's log for `problem.request_id`."""
 
     retryable = True
 
 
-class Overloaded(ServerFailure):
+class Overloaded(ServerError):
     """503: No database connection was free. Nothing was changed."""
 
 
-class OutcomeUnknown(ServerFailure):
+class OutcomeUnknown(ServerError):
     """503: The server lost its database during COMMIT. Retry with the same idempotency key."""
 
 
-TRANSIENT_ERRORS = (Unreachable, ServerFailure, RateLimited, UnexpectedAnswer)
+TRANSIENT_ERRORS = (Unreachable, ServerError, RateLimited, UnexpectedResponse)
 """Errors that go away without intervention, so the request can be repeated later."""
 CONTENT_ERRORS = (BadRequest, ValidationFailed, PayloadTooLarge)
 """Errors that the request's content causes, so a repeat would fail too."""
@@ -440,9 +440,9 @@ def build_api_error(
         instance=str(document.get("instance") or ""),
         request_id=request_id or str(document.get("request_id") or ""),
         retry_after_seconds=retry_after_seconds,
-        members=document,
+        fields=document,
     )
-    default = ServerFailure if status >= 500 else ApiError
+    default = ServerError if status >= 500 else ApiError
     kind = _BY_SLUG.get(slug) or _BY_STATUS.get(status, default)
     if kind is CursorGone and "head" not in document:  # The 410 is not about the inbox.
         kind = RevisionGone if "memory_revision" in document else ApiError

@@ -17,7 +17,7 @@ from restante_agent.errors import (
     IntermediaryError,
     NotFound,
     RestanteError,
-    UnexpectedAnswer,
+    UnexpectedResponse,
     get_retry_after,
 )
 from restante_agent.storage import Journal, Position, state_directory
@@ -136,7 +136,7 @@ class Reader:
                 snapshot = self._client.state(error.state_url)
             except IntermediaryError:
                 raise
-            except (NotFound, UnexpectedAnswer):
+            except (NotFound, UnexpectedResponse):
                 log.info("The state at %s is not available", error.state_url)
         if self._recovery is not None:
             self._recovery(error, snapshot)

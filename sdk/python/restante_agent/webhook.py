@@ -25,12 +25,12 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from restante_agent.auth.signing import content_digest, signature_base
-from restante_agent.errors import UnexpectedAnswer, Unreachable, parse_error
+from restante_agent.errors import UnexpectedResponse, Unreachable, parse_error
 from restante_agent.protocol.messages import Response, parse_json_body
 from restante_agent.protocol.transport import lowercase_headers, open_http
 from restante_agent.urls import validate_base_url
 
-__all__ = ["ChallengeAnswer", "Delivery", "NotGenuine", "Receiver", "make_key_fetcher"]
+__all__ = ["ChallengeResponse", "Delivery", "Receiver", "VerificationError", "make_key_fetcher"]
 
 MAX_BODY_BYTES = 16 * 1024 * 1024
 _MAX_AGE_SECONDS = 300
@@ -50,7 +50,7 @@ _PARAMETER = re.compile(r';([a-z]+)=(?:"([^"]*)"|(-?[0-9]+))')
 Jwks = Mapping[str, Any]
 
 
-class NotGenuine(Exception):
+class VerificationError(Exception):
     """The request is malformed, forged, too old or replayed. Respond with 401."""
 
 
@@ -63,7 +63,7 @@ class Delivery:
 
 
 @dataclass(frozen=True, slots=True)
-class ChallengeAnswer:
+class ChallengeResponse:
     """The response to a challenge. Send `body` with status 200, as application/json."""
 
     body: bytes
@@ -101,7 +101,7 @@ class Receiver:
 
     def receive(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes
-    ) -> Delivery | ChallengeAnswer:
+    ) -> Delivery | ChallengeResponse:
         """Verify a request, and return the delivery or the response to a challenge.
 
         Args:
@@ -111,7 +111,7 @@ class Receiver:
             body: The raw request body.
 
         Raises:
-            NotGenuine: The request failed verification. Respond with 401.
+            VerificationError: The request failed verification. Respond with 401.
             RestanteError: The server's keys cannot be fetched. Respond with 5xx to get a retry.
 
         """
@@ -125,19 +125,19 @@ class Receiver:
         self._reject_replay(signed)
         return Delivery(headers["webhook-id"], message)
 
-    def _answer_challenge(self, challenge: object) -> ChallengeAnswer:
+    def _answer_challenge(self, challenge: object) -> ChallengeResponse:
         if not isinstance(challenge, str) or not _CHALLENGE.fullmatch(challenge):
-            raise NotGenuine("the challenge is malformed")
+            raise VerificationError("the challenge is malformed")
         mac = hmac.digest(self._hmac_keys[0], challenge.encode(), "sha256")
-        return ChallengeAnswer(json.dumps({"challenge_response": mac.hex()}).encode())
+        return ChallengeResponse(json.dumps({"challenge_response": mac.hex()}).encode())
 
     def _verify_hmac(self, headers: Mapping[str, str], body: bytes) -> bytes:
         """Verify the Standard Webhooks signature and return the signed bytes."""
         message_id, timestamp = headers.get("webhook-id", ""), headers.get("webhook-timestamp", "")
         if not message_id or not re.fullmatch(r"[0-9]{1,12}", timestamp):
-            raise NotGenuine("webhook-id or webhook-timestamp is missing")
+            raise VerificationError("webhook-id or webhook-timestamp is missing")
         if abs(self.clock() - int(timestamp)) > _MAX_AGE_SECONDS:
-            raise NotGenuine("webhook-timestamp is too old or in the future")
+            raise VerificationError("webhook-timestamp is too old or in the future")
         signed = f"{message_id}.{timestamp}.".encode("utf-8", "surrogatepass") + body
         expected = [hmac.digest(key, signed, "sha256") for key in self._hmac_keys]
         for signature in headers.get("webhook-signature", "").split(" "):
@@ -146,7 +146,7 @@ class Receiver:
                 actual = base64.b64decode(encoded, validate=True)
                 if version == "v1" and any(hmac.compare_digest(actual, mac) for mac in expected):
                     return signed
-        raise NotGenuine("webhook-signature does not match any secret")
+        raise VerificationError("webhook-signature does not match any secret")
 
     def _reject_replay(self, signed: bytes) -> None:
         # This compares the signed bytes, because a signature header can be rewritten and stay valid.
@@ -155,7 +155,7 @@ class Receiver:
             while self._seen and next(iter(self._seen.values())) < now:
                 self._seen.popitem(last=False)
             if digest in self._seen:
-                raise NotGenuine("the request is a replay")
+                raise VerificationError("the request is a replay")
             self._seen[digest] = now + 2 * _MAX_AGE_SECONDS
 
 
@@ -184,7 +184,7 @@ def make_key_fetcher(server_url: str) -> Callable[[], dict[str, Any]]:
             raise parse_error(response.status, response.headers, response.content)
         jwks: dict[str, Any] = parse_json_body(response)
         if not isinstance(jwks.get("keys"), list):
-            raise UnexpectedAnswer(f"{url} is not a key set; check the URL")
+            raise UnexpectedResponse(f"{url} is not a key set; check the URL")
         return jwks
 
     return fetch
@@ -211,14 +211,16 @@ class _KeyCache:
                     ):
                         padded = jwk["x"] + "=" * (-len(jwk["x"]) % 4)
                         return Ed25519PublicKey.from_public_bytes(base64.urlsafe_b64decode(padded))
-        raise NotGenuine("the signing key is unknown: fetch /oauth/jwks.json again")
+        raise VerificationError("the signing key is unknown: fetch /oauth/jwks.json again")
 
     def _refresh(self, max_age_seconds: float) -> None:
         now = self._clock()
         if self._fetch is not None and now - self._fetched_at >= max_age_seconds:
             jwks = self._fetch()
             if not isinstance(jwks.get("keys"), list | tuple):  # Such as a proxy's JSON error.
-                raise UnexpectedAnswer("the jwks function returned something that is not a key set")
+                raise UnexpectedResponse(
+                    "the jwks function returned something that is not a key set"
+                )
             self._jwks, self._fetched_at = jwks, now
 
 
@@ -229,23 +231,23 @@ def _verify_signature(
     signature_input = _SIGNATURE_INPUT.fullmatch(headers.get("signature-input", ""))
     signature = _SIGNATURE.fullmatch(headers.get("signature", ""))
     if signature_input is None or signature is None or signature_input[1] != signature[1]:
-        raise NotGenuine("the Signature or Signature-Input header is missing or malformed")
+        raise VerificationError("the Signature or Signature-Input header is missing or malformed")
     names = re.findall(r'"([^"]*)"', signature_input[3])
     if not set(names) >= _REQUIRED_COMPONENTS or ("?" in url) != ("@query" in names):
-        raise NotGenuine("the signature does not cover the request")
+        raise VerificationError("the signature does not cover the request")
     parameters: dict[str, str | int] = {
         name: int(number) if number else text
         for name, text, number in _PARAMETER.findall(signature_input[4])
     }
     if parameters.get("tag") != "restante-webhook" or len(set(names)) != len(names):
-        raise NotGenuine("the signature has the wrong tag or repeats a component")
+        raise VerificationError("the signature has the wrong tag or repeats a component")
     created, expires = parameters.get("created"), parameters.get("expires")
     if not isinstance(created, int) or not isinstance(expires, int):
-        raise NotGenuine("the signature has no created or expires parameter")
+        raise VerificationError("the signature has no created or expires parameter")
     if not created - _CLOCK_SKEW_SECONDS <= now <= min(expires, created + _MAX_AGE_SECONDS):
-        raise NotGenuine("the signature is too old or in the future")
+        raise VerificationError("the signature is too old or in the future")
     if headers.get("content-digest") != content_digest(body):
-        raise NotGenuine("Content-Digest does not match the body")
+        raise VerificationError("Content-Digest does not match the body")
     parts = urlsplit(url)
     values = {
         **headers,
@@ -259,7 +261,7 @@ def _verify_signature(
     try:
         key.verify(base64.b64decode(signature[2], validate=True), base)
     except (InvalidSignature, ValueError):
-        raise NotGenuine(
+        raise VerificationError(
             f"the signature is invalid for {method} {url}: check that this is the callback's URL"
         ) from None
     return base
@@ -278,4 +280,4 @@ def _parse_object(body: bytes) -> dict[str, Any]:
     with suppress(ValueError, RecursionError):
         if isinstance(message := json.loads(body), dict):
             return message
-    raise NotGenuine("the body is not a JSON object")
+    raise VerificationError("the body is not a JSON object")

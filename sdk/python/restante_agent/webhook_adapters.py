@@ -10,7 +10,13 @@ from urllib.parse import quote, urlsplit
 from restante_agent.api_types import ClaimedEvent, decode
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
-from restante_agent.webhook import MAX_BODY_BYTES, ChallengeAnswer, Delivery, NotGenuine, Receiver
+from restante_agent.webhook import (
+    MAX_BODY_BYTES,
+    ChallengeResponse,
+    Delivery,
+    Receiver,
+    VerificationError,
+)
 from restante_agent.worker.delivery import Delivery as ClaimedDelivery
 from restante_agent.worker.settle import action_for_result, settle_once
 
@@ -21,7 +27,7 @@ _NEEDS_CLIENT = (
 )
 
 
-def flask_answer(
+def handle_flask_request(
     receiver: Receiver,
     request: Any,
     handle: Callable[[Delivery], object],
@@ -56,9 +62,9 @@ def flask_answer(
     body = request.get_data(cache=False)
     try:
         received = receiver.receive(request.method, url, dict(request.headers), body)
-    except NotGenuine:
+    except VerificationError:
         return b"", 401, {}
-    if isinstance(received, ChallengeAnswer):
+    if isinstance(received, ChallengeResponse):
         return received.body, 200, {"Content-Type": "application/json"}
     returned = handle(received)
     if (status := _as_status(returned)) is not None:
@@ -71,7 +77,7 @@ def flask_answer(
 class AsgiReceiver:
     """An ASGI application that handles webhook requests. Mount it at the callback's URL.
 
-    The arguments are those of `flask_answer`, except that `client` is an `AsyncClient` and `handle`
+    The arguments are those of `handle_flask_request`, except that `client` is an `AsyncClient` and `handle`
     may be a coroutine function. A synchronous `handle` blocks the event loop while it runs.
     """
 
@@ -112,9 +118,9 @@ class AsgiReceiver:
         url = _build_url(origin, f"{path}?{query}" if query else path)
         try:
             received = self._receiver.receive(scope["method"], url, headers, body)
-        except NotGenuine:
+        except VerificationError:
             return 401, b""
-        if isinstance(received, ChallengeAnswer):
+        if isinstance(received, ChallengeResponse):
             return 200, received.body
         returned = self._handle(received)
         if inspect.isawaitable(returned):

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from restante_agent import Client, RestanteError
-from restante_agent.auth.store import KeptLogin
+from restante_agent.auth.store import SavedLogin
 from restante_agent.protocol.calls import Call
 from restante_agent.protocol.messages import Request, Response
 
@@ -27,7 +27,7 @@ def status(answer: Response) -> int:
 WHOAMI = Call(Request(method="GET", path="/whoami"), status)
 
 
-class KilledBeforeStore(KeptLogin):
+class KilledBeforeStore(SavedLogin):
     """A login that kills the process on its second write, which stores the new token."""
 
     writes = 0
@@ -41,7 +41,7 @@ class KilledBeforeStore(KeptLogin):
 
 def main(url: str, agent_id: str, folder: str, how: str) -> None:
     now = [0.0]
-    kind = KilledBeforeStore if how == "killed" else KeptLogin
+    kind = KilledBeforeStore if how == "killed" else SavedLogin
     login = kind(url, agent_id, base=Path(folder))
     with Client(url, login=login, monotonic=lambda: now[0], wall=lambda: now[0]) as client:
         _print_line("ready")

@@ -17,7 +17,7 @@ from werkzeug.serving import make_server
 
 from restante.cache import CACHE_TTL_SECONDS
 from restante.storage.tables.auth import refresh_token
-from restante_agent.auth.store import KeptLogin, StoredTokens
+from restante_agent.auth.store import SavedLogin, StoredTokens
 from tests.blueprints.oauth.conftest import public_id
 from tests.blueprints.oauth.login_helpers import Login
 from tests.support.processes import die_with_parent
@@ -39,8 +39,8 @@ class SharedLogin:
     now: float = 1_900_000_000.0
 
     @property
-    def kept(self) -> KeptLogin:
-        return KeptLogin(self.url, public_id(self.login.bob), base=self.folder, environ=KEY)
+    def kept(self) -> SavedLogin:
+        return SavedLogin(self.url, public_id(self.login.bob), base=self.folder, environ=KEY)
 
     def tokens(self) -> StoredTokens:
         found = self.kept.read()
@@ -141,13 +141,13 @@ def test_token_reuse_after_the_grace_period_ends_the_login(shared: SharedLogin) 
     assert shared.login.audited("refresh.reuse") == 1
     shared.login.server.pass_time(CACHE_TTL_SECONDS)
     (response,) = shared.ask(process)
-    assert response.startswith("LoginEnded: invalid_grant: the login of ")
+    assert response.startswith("LoginExpired: invalid_grant: the login of ")
     assert "log in again: restante-agent login --url" in response
     assert shared.kept.read() is None
 
 
 @pytest.mark.parametrize(
-    ("away_seconds", "answers"), [(5, ["200", "200"]), (11, ["LoginEnded", "LoginEnded"])]
+    ("away_seconds", "answers"), [(5, ["200", "200"]), (11, ["LoginExpired", "LoginExpired"])]
 )
 def test_login_survives_a_crash_before_store_only_within_the_grace(
     shared: SharedLogin, away_seconds: int, answers: list[str]
@@ -168,7 +168,7 @@ def test_running_process_picks_up_a_new_login(shared: SharedLogin) -> None:
     assert shared.ask(process) == ["200"]
     shared.login.refresh(shared.tokens().refresh_token, client="restante-agent")
     shared.login.server.pass_time(CACHE_TTL_SECONDS)
-    assert shared.ask(process)[0].startswith("LoginEnded")
+    assert shared.ask(process)[0].startswith("LoginExpired")
     shared.kept.begin(
         StoredTokens(shared.login.log_in().refresh_token, public_id(shared.login.bob))
     )

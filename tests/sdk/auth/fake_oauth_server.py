@@ -15,7 +15,7 @@ import httpx2
 
 from restante_agent import Client
 from restante_agent.auth.encryption import Keychain, KeychainError
-from restante_agent.auth.store import KeptLogin, StoredTokens
+from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.protocol.calls import Call
 from restante_agent.protocol.messages import Request, Response
 from tests.sdk.conftest import ManualClock
@@ -169,8 +169,8 @@ class SharedLogin:
     def log_in(self) -> None:
         self.open_store().begin(StoredTokens(self.server.new_refresh_token(), AGENT))
 
-    def open_store(self) -> KeptLogin:
-        return KeptLogin(BASE, AGENT, base=self.directory, environ={}, keychain=no_keychain)
+    def open_store(self) -> SavedLogin:
+        return SavedLogin(BASE, AGENT, base=self.directory, environ={}, keychain=no_keychain)
 
     @property
     def tokens(self) -> StoredTokens:

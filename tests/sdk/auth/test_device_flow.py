@@ -14,12 +14,12 @@ from restante_agent import (
     InvalidScope,
     OAuthError,
     RestanteError,
-    UnexpectedAnswer,
+    UnexpectedResponse,
     Unreachable,
 )
 from restante_agent.auth.login import DeviceCodes, NewLogin, log_in, log_out
-from restante_agent.auth.store import KeptLogin
-from restante_agent.errors import LoginBusy, LoginRefused
+from restante_agent.auth.store import SavedLogin
+from restante_agent.errors import LoginBusy, LoginDenied
 from restante_agent.protocol.transport import Transport
 from tests.sdk.auth.fake_oauth_server import (
     BASE,
@@ -39,8 +39,8 @@ class Device:
         self.shown_codes: list[DeviceCodes] = []
         self.decide: Callable[[], None] = lambda: None
 
-    def open_store(self, agent_id: str = AGENT) -> KeptLogin:
-        return KeptLogin(BASE, agent_id, base=self.directory, environ={}, keychain=no_keychain)
+    def open_store(self, agent_id: str = AGENT) -> SavedLogin:
+        return SavedLogin(BASE, agent_id, base=self.directory, environ={}, keychain=no_keychain)
 
     def log_in(self, client_id: str = AGENT, *scopes: str) -> NewLogin:
         exchange = log_in(
@@ -139,9 +139,9 @@ def test_polling_honours_retry_after(device: Device) -> None:
 @pytest.mark.parametrize(
     ("code", "error", "message"),
     [
-        ("access_denied", LoginRefused, "denied, or its approval was cancelled"),
-        ("expired_token", LoginRefused, "code expired"),
-        ("invalid_grant", LoginRefused, "log in again"),
+        ("access_denied", LoginDenied, "denied, or its approval was cancelled"),
+        ("expired_token", LoginDenied, "code expired"),
+        ("invalid_grant", LoginDenied, "log in again"),
         ("invalid_scope", InvalidScope, "invalid_scope"),
         ("unheard_of", OAuthError, "unheard_of"),
     ],
@@ -158,7 +158,7 @@ def test_refusal_stops_polling_and_stores_nothing(
 
 def test_polling_stops_when_the_code_expires(device: Device) -> None:
     device.server.next_faults = [reset_connection] * 1000
-    with pytest.raises(LoginRefused, match="expired_token"):
+    with pytest.raises(LoginDenied, match="expired_token"):
         device.log_in()
     assert 600 <= sum(device.clock.slept) <= 660
 
@@ -180,7 +180,7 @@ def test_foreign_issuer_or_endpoint_is_refused(
     device: Device, metadata: dict[str, object], message: str
 ) -> None:
     device.server.metadata = metadata
-    with pytest.raises(UnexpectedAnswer, match=message):
+    with pytest.raises(UnexpectedResponse, match=message):
         device.log_in()
     assert not device.server.requests
 
@@ -188,7 +188,7 @@ def test_foreign_issuer_or_endpoint_is_refused(
 def test_token_for_another_agent_is_refused(device: Device) -> None:
     device.server.subject = "agt_0190000000007000800000000000000b"
     device.approve_after(0)
-    with pytest.raises(UnexpectedAnswer, match=r"logged in agt_.*b instead of"):
+    with pytest.raises(UnexpectedResponse, match=r"logged in agt_.*b instead of"):
         device.log_in()
 
 

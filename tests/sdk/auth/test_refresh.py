@@ -19,9 +19,9 @@ from restante_agent import (
     ConfigurationError,
     InvalidClient,
     LoginBusy,
-    LoginEnded,
+    LoginExpired,
     OAuthError,
-    ServerFailure,
+    ServerError,
     Unreachable,
 )
 from restante_agent.auth.login import LOCK_TIMEOUT_SECONDS, LoginCredentials
@@ -117,7 +117,7 @@ def test_lock_is_released_during_backoff(shared: SharedLogin) -> None:
     [
         (oauth_error(401, "invalid_client"), InvalidClient),
         (oauth_error(400, "invalid_request"), OAuthError),
-        (oauth_error(500, "server_error"), ServerFailure),
+        (oauth_error(500, "server_error"), ServerError),
         (reset_connection, Unreachable),
     ],
 )
@@ -137,11 +137,13 @@ def test_invalid_grant_deletes_the_login(shared: SharedLogin) -> None:
     client.perform(ECHO_TOKEN)
     shared.server.valid.clear()
     shared.clock.now += 600
-    with pytest.raises(LoginEnded, match=f"login of {AGENT} at {BASE} is no longer valid; log in"):
+    with pytest.raises(
+        LoginExpired, match=f"login of {AGENT} at {BASE} is no longer valid; log in"
+    ):
         client.perform(ECHO_TOKEN)
     assert shared.open_store().read() is None
     before = shared.refreshes
-    with pytest.raises(LoginEnded):
+    with pytest.raises(LoginExpired):
         other.perform(ECHO_TOKEN)
     assert shared.refreshes == before  # A deleted login causes no request.
     shared.log_in()
@@ -207,7 +209,7 @@ def test_errors_and_logs_contain_no_tokens(
     token = client.perform(ECHO_TOKEN)
     shared.server.valid.clear()
     shared.clock.now += 600
-    with pytest.raises(LoginEnded) as ended:
+    with pytest.raises(LoginExpired) as ended:
         client.perform(ECHO_TOKEN)
     for secret in ("rstr_", token):
         for text in (caplog.text, repr(lost.value), str(ended.value), repr(client.session)):

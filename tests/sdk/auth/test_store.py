@@ -14,7 +14,7 @@ import pytest
 
 from restante_agent import ConfigurationError
 from restante_agent.auth.encryption import Keychain, KeychainError, KeySource, system_keychain
-from restante_agent.auth.store import KeptLogin, StoredTokens, find_login
+from restante_agent.auth.store import SavedLogin, StoredTokens, find_login
 from tests.sdk.auth.fake_oauth_server import no_keychain
 from tests.sdk.fake_responses import AGENT
 
@@ -69,13 +69,13 @@ class ChainedKeyring:
         self.backends = backends
 
 
-def open_store(directory: Path, agent: str = AGENT, **options: Any) -> KeptLogin:
-    return KeptLogin(
+def open_store(directory: Path, agent: str = AGENT, **options: Any) -> SavedLogin:
+    return SavedLogin(
         URL, agent, base=directory, **{"environ": {}, "keychain": no_keychain, **options}
     )
 
 
-def save(login: KeptLogin, tokens: StoredTokens = TOKENS) -> str:
+def save(login: SavedLogin, tokens: StoredTokens = TOKENS) -> str:
     assert login.try_lock()
     try:
         return login.begin(tokens)
@@ -249,7 +249,7 @@ def test_lock_is_exclusive(tmp_path: Path) -> None:
     second.unlock()
 
 
-def find(base: Path, url: str | None, client: str | None) -> KeptLogin:
+def find(base: Path, url: str | None, client: str | None) -> SavedLogin:
     return find_login(url, client, base=base, environ={})
 
 

@@ -27,7 +27,7 @@ from restante.webhooks.secrets import compute_challenge_response
 from restante.webhooks.signing import WebhookKeys, build_signed_headers
 from restante_agent.cli.main import main
 from restante_agent.cli.webhook_serve import wait_for_keys
-from restante_agent.errors import UnexpectedAnswer, Unreachable
+from restante_agent.errors import UnexpectedResponse, Unreachable
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
 
@@ -220,7 +220,7 @@ def test_startup_gives_up_after_the_limit() -> None:
 
 def test_startup_fails_at_once_on_a_permanent_error() -> None:
     def wrong() -> dict[str, Any]:
-        raise UnexpectedAnswer("http://x/oauth/jwks.json is not a key set")
+        raise UnexpectedResponse("http://x/oauth/jwks.json is not a key set")
 
-    with pytest.raises(UnexpectedAnswer):
+    with pytest.raises(UnexpectedResponse):
         wait_for_keys(wrong, 60, sleep=lambda _: pytest.fail("must not wait"))

@@ -9,7 +9,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante_agent import Publication, Ready, Ring, UnexpectedAnswer, Unknown, jsontext
+from restante_agent import (
+    InboxUpdated,
+    Publication,
+    Ready,
+    UnexpectedResponse,
+    UnknownFrame,
+    jsontext,
+)
 from restante_agent.api_types import ClaimedEvent, decode, parse_frame
 from restante_agent.errors import parse_retry_after
 
@@ -58,14 +65,14 @@ def test_unknown_fields_are_ignored() -> None:
     ],
 )
 def test_field_with_wrong_type_is_named_in_the_error(member: str, value: Any) -> None:
-    with pytest.raises(UnexpectedAnswer, match=member if member != "producer" else "Producer"):
+    with pytest.raises(UnexpectedResponse, match=member if member != "producer" else "Producer"):
         decode(ClaimedEvent, {**EVENT, member: value})
 
 
 def test_missing_field_is_named_in_the_error() -> None:
-    with pytest.raises(UnexpectedAnswer, match="claim_generation"):
+    with pytest.raises(UnexpectedResponse, match="claim_generation"):
         decode(ClaimedEvent, {k: v for k, v in EVENT.items() if k != "claim_generation"})
-    with pytest.raises(UnexpectedAnswer, match="object"):
+    with pytest.raises(UnexpectedResponse, match="object"):
         decode(ClaimedEvent, None)
 
 
@@ -127,9 +134,9 @@ def test_frames_are_parsed() -> None:
     assert parse_frame("ready", ready) == Ready(
         epoch="e", head=5, claimable=1, heartbeat_seconds=10
     )
-    assert parse_frame("inbox_updated", '{"cursor_hint": 3}') == Ring(cursor_hint=3)
-    assert parse_frame("of-the-future", "x") == Unknown("of-the-future")
-    with pytest.raises(UnexpectedAnswer):
+    assert parse_frame("inbox_updated", '{"cursor_hint": 3}') == InboxUpdated(cursor_hint=3)
+    assert parse_frame("of-the-future", "x") == UnknownFrame("of-the-future")
+    with pytest.raises(UnexpectedResponse):
         parse_frame("ready", "not json")
 
 

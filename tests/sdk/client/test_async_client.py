@@ -8,7 +8,7 @@ from random import Random
 import anyio
 import pytest
 
-from restante_agent import AsyncClient, Client, Publication, Ring, StaleClaim
+from restante_agent import AsyncClient, Client, InboxUpdated, Publication, StaleClaim
 from tests.sdk.client.test_client import bodies, fail_first, lose_first
 from tests.sdk.conftest import BASE, ManualClock
 from tests.sdk.fake_inbox import FakeInbox
@@ -77,7 +77,7 @@ def test_subscribe_yields_a_frame_for_a_new_event(server: FakeServer) -> None:
             with anyio.fail_after(10):
                 async with client.subscribe() as stream:
                     async for frame in stream:
-                        if isinstance(frame, Ring):
+                        if isinstance(frame, InboxUpdated):
                             assert frame.cursor_hint == 1
                             return
                         server.inbox.publish()

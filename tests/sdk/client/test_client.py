@@ -18,7 +18,7 @@ from restante_agent import (
     RetryPolicy,
     StaleClaim,
     Unauthenticated,
-    UnexpectedAnswer,
+    UnexpectedResponse,
     Unreachable,
 )
 from tests.sdk.conftest import BASE, ManualClock, make_client
@@ -219,7 +219,7 @@ def test_cursor_gone_has_the_recovery_fields(inbox: FakeInbox, client: Client) -
 
 def test_link_to_another_origin_gets_no_token(client: Client) -> None:
     for url in ("https://elsewhere.example/state", "//elsewhere.example/x", "state"):
-        with pytest.raises(UnexpectedAnswer):
+        with pytest.raises(UnexpectedResponse):
             client.state(url)
     with pytest.raises(NotFound):
         client.state(f"{BASE}/api/v1/agents/{AGENT}/state")
@@ -238,7 +238,7 @@ def test_wrong_secret_raises_invalid_client_without_retry(
 
 def test_non_json_response_suggests_checking_the_url(inbox: FakeInbox, client: Client) -> None:
     fail_first(inbox, "/stats", (200, {"content-type": "text/html"}, b"<html>"))
-    with pytest.raises(UnexpectedAnswer, match="Restante server"):
+    with pytest.raises(UnexpectedResponse, match="Restante server"):
         client.stats()
 
 

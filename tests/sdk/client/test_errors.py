@@ -8,7 +8,7 @@ from restante_agent.errors import ApiError, Problem, RecipientRefused, StaleClai
 
 
 @pytest.mark.parametrize(
-    ("kind", "members", "text"),
+    ("kind", "fields", "text"),
     [
         (
             StaleClaim,
@@ -26,8 +26,8 @@ from restante_agent.errors import ApiError, Problem, RecipientRefused, StaleClai
     ],
 )
 def test_message_includes_the_cause(
-    kind: type[ApiError], members: dict[str, object], text: str
+    kind: type[ApiError], fields: dict[str, object], text: str
 ) -> None:
-    said = str(kind(Problem("slug", 409, detail="No.", members=members)))
+    said = str(kind(Problem("slug", 409, detail="No.", fields=fields)))
     assert said.startswith("No. [slug]")
     assert said.endswith(text)

@@ -16,6 +16,7 @@ from restante_agent import (
     Failure,
     FailureOutcome,
     IdempotencyKeyReused,
+    InboxUpdated,
     InsufficientScope,
     InvalidClient,
     InvalidScope,
@@ -25,7 +26,6 @@ from restante_agent import (
     RecipientRefused,
     Release,
     Renew,
-    Ring,
     Settlement,
     StaleClaim,
     ValidationFailed,
@@ -181,7 +181,7 @@ def test_long_poll_claim_waits_for_an_event(server: Server) -> None:
     agent = server.agent()
 
     taken: list[Claim] = []
-    rings: list[Ring] = []
+    rings: list[InboxUpdated] = []
 
     async def main() -> None:
         async with agent.async_client() as client, anyio.create_task_group() as group:
@@ -195,7 +195,7 @@ def test_long_poll_claim_waits_for_an_event(server: Server) -> None:
                         assert frame.heartbeat_seconds == 5
                         group.start_soon(take)
                         await client.publish(to(agent))
-                    elif isinstance(frame, Ring):
+                    elif isinstance(frame, InboxUpdated):
                         rings.append(frame)
                         break
 

@@ -19,7 +19,7 @@ from restante_agent import (
     ConfigurationError,
     CursorGone,
     Delivery,
-    ServerFailure,
+    ServerError,
     Unreachable,
 )
 from restante_agent.cli.main import main
@@ -68,7 +68,7 @@ def test_timeout_starts_at_the_first_failure(
     run.once()
     run.clock.now += 600
     inbox.before = lambda *_: problem(500, "internal-error")
-    assert seconds_until_raised(run, ServerFailure) <= 60 + 2.4  # The poll interval comes first.
+    assert seconds_until_raised(run, ServerError) <= 60 + 2.4  # The poll interval comes first.
 
 
 def test_retry_after_beyond_the_timeout_gives_up_immediately(
@@ -76,7 +76,7 @@ def test_retry_after_beyond_the_timeout_gives_up_immediately(
 ) -> None:
     inbox.before = lambda *_: problem(503, "overloaded", retry_after=90)
     run = make_fetcher(until_empty=True, give_up_seconds=60.0, waits_for_access=False)
-    assert seconds_until_raised(run, ServerFailure) == 0
+    assert seconds_until_raised(run, ServerError) == 0
 
 
 def test_short_outages_do_not_add_up(make_fetcher: FetcherFactory, inbox: FakeInbox) -> None:

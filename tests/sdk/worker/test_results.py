@@ -23,7 +23,7 @@ from restante_agent.jsontext import MAX_DEPTH
 from restante_agent.protocol.calls import Calls
 from restante_agent.storage import Journal
 from restante_agent.webhook import Delivery as WebhookDelivery
-from restante_agent.webhook_adapters import AsgiReceiver, flask_answer
+from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 from tests.sdk.test_webhook_adapters import asgi
 from tests.sdk_js.node_tests import run_program, with_package
@@ -286,8 +286,8 @@ def test_webhook_handler_result_is_stored_or_rejected(
         receiver = Mock()
         receiver.receive.return_value = WebhookDelivery(event_id, {**client.claim().events[0].raw})
         with pytest.raises(sdk.ConfigurationError, match="pass client="):
-            flask_answer(receiver, request, lambda _: result)
-        assert flask_answer(receiver, request, lambda _: result, client=client)[1] == 202
+            handle_flask_request(receiver, request, lambda _: result)
+        assert handle_flask_request(receiver, request, lambda _: result, client=client)[1] == 202
         assert outcome(client, event_id) == expected
 
 
@@ -318,7 +318,7 @@ def test_webhook_handler_settles_through_the_client(
                 await AsgiReceiver(receiver, lambda _: returned, client=settler)(*arguments)
 
         if adapter == "flask":
-            status = flask_answer(receiver, request, lambda _: returned, client=client)[1]
+            status = handle_flask_request(receiver, request, lambda _: returned, client=client)[1]
         else:
             status, _ = asgi(app, b"{}", {})
         receipt = client.receipt(event_id)

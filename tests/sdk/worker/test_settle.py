@@ -37,7 +37,7 @@ from restante_agent import (
     Unreachable,
     ValidationFailed,
 )
-from restante_agent.api_types import Acked, Rejected, Released, Turned
+from restante_agent.api_types import AckResult, RejectResult, ReleaseResult, TurnResult
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.protocol.calls import Call
 from restante_agent.protocol.messages import Request
@@ -132,7 +132,7 @@ def process(
 
 
 def api_error(kind: type[ApiError], status: int, slug: str = "x", **fields: Any) -> ApiError:
-    return kind(Problem(slug=slug, status=status, members=fields))
+    return kind(Problem(slug=slug, status=status, fields=fields))
 
 
 def turn_conflict(*parts: str) -> ApiError:
@@ -272,11 +272,11 @@ def test_turn_without_a_grant_fails_unless_the_claim_grant_is_missing_too(error:
 @pytest.mark.parametrize(
     ("response", "warnings"),
     [
-        (Rejected(), 1),
-        (Turned(release=(Released(status="quarantined"),)), 1),
-        (Turned(ack=(Acked(event_id="evt_1"),)), 0),
-        (Released(status="pending"), 0),
-        (Acked(event_id="evt_1"), 0),
+        (RejectResult(), 1),
+        (TurnResult(release=(ReleaseResult(status="quarantined"),)), 1),
+        (TurnResult(ack=(AckResult(event_id="evt_1"),)), 0),
+        (ReleaseResult(status="pending"), 0),
+        (AckResult(event_id="evt_1"), 0),
     ],
 )
 def test_quarantine_is_logged(

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, ConfigurationError, InsufficientScope, NO_RETRY, ServerFailure, Unreachable } from "restante-agent";
+import { Agent, ConfigurationError, InsufficientScope, NO_RETRY, ServerError, Unreachable } from "restante-agent";
 
 import { createFixture, networkFailure, ok, problem, recordingLog, requestBodies, runUntilEmpty } from "./support.mjs";
 
@@ -188,7 +188,7 @@ test("untilEmpty gives up if Retry-After exceeds giveUpSeconds, which must not b
   const fixture = createFixture();
   fixture.inbox.before = ({ path }) =>
     path.endsWith("/claim") ? problem(503, "overloaded", {}, { "retry-after": "90" }) : null;
-  await assert.rejects(untilEmpty(fixture), ServerFailure);
+  await assert.rejects(untilEmpty(fixture), ServerError);
   assert.equal(fixture.inbox.count("/claim"), 1);
   await assert.rejects(untilEmpty(fixture, { giveUpSeconds: -1 }), ConfigurationError);
 });

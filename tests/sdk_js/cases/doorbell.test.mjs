@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, NO_RETRY, TimedOut, UnexpectedAnswer } from "restante-agent";
+import { Agent, NO_RETRY, TimedOut, UnexpectedResponse } from "restante-agent";
 
 import { createFixture, importLib, problem, recordingLog } from "./support.mjs";
 
@@ -56,7 +56,7 @@ test("a silent stream times out, and a response that is not a stream is an error
   inbox.before = ({ path }) => (path.endsWith("/subscribe") ? { status: 200, body: {} } : null);
   await assert.rejects(async () => {
     for await (const { kind } of await client.subscribe()) seen.push(kind);
-  }, UnexpectedAnswer);
+  }, UnexpectedResponse);
 });
 
 test("a silent stream is reopened after 2.5 heartbeats, and a notification triggers a claim", async () => {

@@ -11,7 +11,7 @@ import {
   NO_RETRY,
   Overloaded,
   TurnConflict,
-  UnexpectedAnswer,
+  UnexpectedResponse,
   VersionConflict,
 } from "restante-agent";
 
@@ -45,12 +45,12 @@ test("a known problem type selects the error class, and an unknown one falls bac
   }
 });
 
-test("an HTML response and a link to another origin throw UnexpectedAnswer", async () => {
+test("an HTML response and a link to another origin throw UnexpectedResponse", async () => {
   const { inbox, client } = createFixture({ retry: NO_RETRY });
   inbox.before = ({ path }) =>
     path.endsWith("/stats") ? { status: 404, headers: { "content-type": "text/html" }, body: "<p>no" } : null;
-  await assert.rejects(client.stats(), UnexpectedAnswer);
-  await assert.rejects(async () => client.state({ url: "https://elsewhere.example/state" }), UnexpectedAnswer);
+  await assert.rejects(client.stats(), UnexpectedResponse);
+  await assert.rejects(async () => client.state({ url: "https://elsewhere.example/state" }), UnexpectedResponse);
   assert.ok(inbox.count("/state") === 0);
 });
 

@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { importKey, newPair, signingKey, Unauthenticated } from "restante-agent";
+import { importKey, generateKeyPair, signingKey, Unauthenticated } from "restante-agent";
 
 import { createFixture, importLib, problem, withoutEd25519 } from "./support.mjs";
 
@@ -206,7 +206,7 @@ test("a revoked key is replaced, unless it is the application's own key", async 
   server.keys.clear();
   await fixture.client.stats();
   assert.equal(server.keysCreated, 2);
-  const { algorithm, privateKey, publicJwk } = await newPair(false);
+  const { algorithm, privateKey, publicJwk } = await generateKeyPair(false);
   const ownKey = createFixture({ sign: signingKey("key_mine", algorithm, privateKey) });
   const ownKeyServer = requireSignatures(ownKey);
   ownKeyServer.keys.set("key_mine", publicJwk);

@@ -22,9 +22,9 @@ test("pages saves the position after each page and continues after a 410", async
     return path.endsWith("/state") ? ok({ cursor: 8, epoch: "ep_1" }) : null;
   };
   const saved = [];
-  const keep = async (position) => saved.push(`${position.epoch} ${position.cursor}`);
+  const savePosition = async (position) => saved.push(`${position.epoch} ${position.cursor}`);
   const sizes = [];
-  for await (const { events } of pages(fixture.client, { follow: false, keep })) {
+  for await (const { events } of pages(fixture.client, { follow: false, savePosition })) {
     sizes.push([events.length, saved.length]);
   }
   assert.deepEqual(sizes, [

@@ -4,7 +4,7 @@ import { createHmac } from "node:crypto";
 import { readFile } from "node:fs/promises";
 import { test } from "node:test";
 
-import { NotGenuine, Receiver } from "restante-agent/webhook";
+import { VerificationError, Receiver } from "restante-agent/webhook";
 
 // test_unit.py writes this file: {now, secrets, jwks, deliveries: [{url, headers, body}], challenge}
 const SIGNED = JSON.parse(await readFile(process.env.SIGNED, "utf8"));
@@ -55,7 +55,7 @@ test("a modified, forged or expired delivery is rejected", async () => {
     { headers: { "content-digest": "sha-256=:AAAA:" } },
   ];
   for (const change of changes)
-    await assert.rejects(deliver(createReceiver(), DELIVERY, change), NotGenuine, JSON.stringify(change));
+    await assert.rejects(deliver(createReceiver(), DELIVERY, change), VerificationError, JSON.stringify(change));
   const plain = SIGNED.deliveries[1];
   await assert.rejects(deliver(createReceiver(), plain, { url: `${plain.url}?x=1` }), /does not cover/);
   // This attacker knows the secret but not the server's private key.
@@ -74,14 +74,14 @@ test("a modified, forged or expired delivery is rejected", async () => {
 
 test("a challenge is signed with the newest secret, and other text is never signed", async () => {
   const { body, response } = SIGNED.challenge;
-  const { kind, answer } = await createReceiver().receive("POST", DELIVERY.url, {}, bytes(body));
+  const { kind, response: reply } = await createReceiver().receive("POST", DELIVERY.url, {}, bytes(body));
   assert.equal(kind, "challenge");
-  assert.deepEqual(JSON.parse(answer), { challenge_response: response });
+  assert.deepEqual(JSON.parse(reply), { challenge_response: response });
   for (const { id, secret_b64: secret, token_text: challenge, hmac_sha256_hex: expected } of CHALLENGES) {
     if (!/^[\w-]+$/.test(challenge)) continue;
     const request = bytes(JSON.stringify({ type: "callback_challenge", challenge }));
     const received = await new Receiver([`whsec_${secret}`]).receive("POST", DELIVERY.url, {}, request);
-    assert.equal(JSON.parse(received.answer).challenge_response, expected, id);
+    assert.equal(JSON.parse(received.response).challenge_response, expected, id);
   }
   for (const challenge of ["evt_1.1700000000.{}", "", "a b", "x".repeat(300), null]) {
     const request = bytes(JSON.stringify({ type: "callback_challenge", challenge }));
@@ -99,5 +99,5 @@ test("the key set is cached, and fetched again when it is old or lacks a key", a
   now += 11;
   assert.equal((await deliver(receiver, DELIVERY)).id, "evt_1");
   now += 300;
-  await assert.rejects(deliver(receiver, DELIVERY), NotGenuine);
+  await assert.rejects(deliver(receiver, DELIVERY), VerificationError);
 });

@@ -15,7 +15,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from restante_agent import jsontext
-from restante_agent.auth.store import KeptLogin, StoredTokens
+from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.auth.tokens import (
     TOKEN_PATH,
     USER_AGENT,
@@ -29,13 +29,13 @@ from restante_agent.errors import (
     ConfigurationError,
     IntermediaryError,
     LoginBusy,
-    LoginEnded,
-    LoginRefused,
+    LoginDenied,
+    LoginExpired,
     OAuthError,
     RateLimited,
     RestanteError,
-    ServerFailure,
-    UnexpectedAnswer,
+    ServerError,
+    UnexpectedResponse,
     Unreachable,
 )
 from restante_agent.protocol.messages import (
@@ -89,7 +89,7 @@ class DeviceCodes:
 class NewLogin:
     """The result of `log_in`. `key_location` describes where the encryption key is stored."""
 
-    store: KeptLogin
+    store: SavedLogin
     tokens: StoredTokens
     key_location: str
 
@@ -101,7 +101,7 @@ def log_in(
     scopes: Collection[str],
     host: str,
     show_codes: Callable[[DeviceCodes], None],
-    open_store: Callable[[str], KeptLogin],
+    open_store: Callable[[str], SavedLogin],
     wall: Callable[[], float],
     random: Random,
 ) -> Exchange[NewLogin]:
@@ -110,7 +110,7 @@ def log_in(
     `host` is the machine name that the operator sees. `wall` returns the Unix time.
 
     Raises:
-        LoginRefused: The operator denied the login, or the code expired.
+        LoginDenied: The operator denied the login, or the code expired.
         LoginBusy: Another process holds the store's lock.
         ConfigurationError: The tokens cannot be stored.
 
@@ -122,7 +122,7 @@ def log_in(
     tokens = _parse_tokens(response, StoredTokens("", client_id), now=wall())
     agent_id = _read_subject(tokens.access_token)
     if client_id.startswith("agt_") and agent_id != client_id:
-        raise UnexpectedAnswer(f"the server logged in {agent_id} instead of {client_id}")
+        raise UnexpectedResponse(f"the server logged in {agent_id} instead of {client_id}")
     store = open_store(agent_id)
     yield from _acquire_lock(store, random)
     try:
@@ -136,7 +136,7 @@ def log_in(
     return NewLogin(store, tokens, key_location)
 
 
-def log_out(store: KeptLogin, *, random: Random, local: bool) -> Exchange[bool]:
+def log_out(store: SavedLogin, *, random: Random, local: bool) -> Exchange[bool]:
     """Revoke a login unless `local` is set, delete it, and return whether there was one.
 
     If the revocation fails, the login stays in the store so that the caller can retry.
@@ -163,14 +163,14 @@ def _discover_endpoints(base_url: str) -> Exchange[Endpoints]:
     )
     metadata = _parse_object(reply, "OAuth metadata")
     if (issuer := metadata.get("issuer")) != base_url:  # RFC 8414 section 3.3
-        raise UnexpectedAnswer(
+        raise UnexpectedResponse(
             f"the server at {base_url} identifies itself as {issuer!r}: pass that URL with --url"
         )
 
     def check_origin(name: str) -> str:
         url = metadata.get(name)
         if not isinstance(url, str) or not url.startswith(base_url + "/") or urlsplit(url).fragment:
-            raise UnexpectedAnswer(f"the server's {name} is not under {base_url}: {url!r}")
+            raise UnexpectedResponse(f"the server's {name} is not under {base_url}: {url!r}")
         return url
 
     device, revocation = (
@@ -184,7 +184,7 @@ def _request_codes(
     endpoints: Endpoints, client_id: str, scopes: Collection[str], host: str
 ) -> Exchange[DeviceCodes]:
     if endpoints.device is None:
-        raise UnexpectedAnswer("the server does not support device login: use a client secret")
+        raise UnexpectedResponse("the server does not support device login: use a client secret")
     fields = {"client_id": client_id, "host": host}
     if scopes:
         fields["scope"] = " ".join(scopes)
@@ -200,7 +200,7 @@ def _request_codes(
             interval_seconds=float(body.get("interval") or 5.0),
         )
     except (KeyError, TypeError, ValueError) as error:
-        raise UnexpectedAnswer("the server returned invalid device codes") from error
+        raise UnexpectedResponse("the server returned invalid device codes") from error
 
 
 def _poll_for_tokens(
@@ -223,9 +223,9 @@ def _poll_for_tokens(
         pause = interval = _next_poll_interval(error, interval)
         if not isinstance(error, OAuthError):
             log.warning("still waiting for approval: %s", error)
-        if isinstance(error, RateLimited | ServerFailure):
+        if isinstance(error, RateLimited | ServerError):
             pause = max(interval, error.retry_after_seconds or 0.0)
-    raise LoginRefused("expired_token", _REFUSALS["expired_token"])
+    raise LoginDenied("expired_token", _REFUSALS["expired_token"])
 
 
 def _next_poll_interval(error: RestanteError, interval: float) -> float:
@@ -236,17 +236,17 @@ def _next_poll_interval(error: RestanteError, interval: float) -> float:
         if error.error == "slow_down":
             return interval + 5.0
         if error.error in _REFUSALS:
-            raise LoginRefused(error.error, _REFUSALS[error.error], status=error.status)
+            raise LoginDenied(error.error, _REFUSALS[error.error], status=error.status)
     if isinstance(error, Unreachable | IntermediaryError):
         return max(interval, min(interval * 2, _MAX_POLL_SECONDS))
-    if isinstance(error, RateLimited | ServerFailure):
+    if isinstance(error, RateLimited | ServerError):
         return interval
     raise error
 
 
 def _revoke(endpoints: Endpoints, tokens: StoredTokens) -> Exchange[None]:
     if endpoints.revocation is None:
-        raise UnexpectedAnswer("the server cannot revoke tokens; use --local to delete the login")
+        raise UnexpectedResponse("the server cannot revoke tokens; use --local to delete the login")
     fields = {
         "token": tokens.refresh_token,
         "token_type_hint": "refresh_token",
@@ -263,7 +263,7 @@ def _revoke(endpoints: Endpoints, tokens: StoredTokens) -> Exchange[None]:
 class LoginCredentials:
     """A stored login as a client's credentials, with the client's monotonic and wall clocks."""
 
-    store: KeptLogin
+    store: SavedLogin
     monotonic: Callable[[], float]
     wall: Callable[[], float]
 
@@ -296,7 +296,7 @@ def refresh_login(
     """Return an access token other than `rejected`, reusing another process's unless `fresh` is set.
 
     Raises:
-        LoginEnded: The login has expired, or was revoked or deleted.
+        LoginExpired: The login has expired, or was revoked or deleted.
         LoginBusy: Another process holds the store's lock.
 
     """
@@ -363,20 +363,20 @@ def _quick_retry_delay(error: RestanteError, random: Random) -> float | None:
         isinstance(error, Unreachable) and error.may_have_happened
     ):
         return random.uniform(0.0, 0.5)
-    if isinstance(error, ServerFailure):
+    if isinstance(error, ServerError):
         return min(2.0, error.retry_after_seconds or random.uniform(0.0, 0.5))
     return None
 
 
-def _make_login_ended(store: KeptLogin) -> LoginEnded:
-    return LoginEnded(
+def _make_login_ended(store: SavedLogin) -> LoginExpired:
+    return LoginExpired(
         "invalid_grant",
         f"the login of {store.agent_id} at {store.base_url} is no longer valid; log in again:"
         f" restante-agent login --url {store.base_url} --agent {store.agent_id}",
     )
 
 
-def _acquire_lock(store: KeptLogin, random: Random) -> Exchange[None]:
+def _acquire_lock(store: SavedLogin, random: Random) -> Exchange[None]:
     waited = 0.0
     while not store.try_lock():
         if waited >= LOCK_TIMEOUT_SECONDS:
@@ -389,7 +389,7 @@ def _acquire_lock(store: KeptLogin, random: Random) -> Exchange[None]:
         yield Pause(pause)
 
 
-def _read_if_possible(store: KeptLogin) -> StoredTokens | None:
+def _read_if_possible(store: SavedLogin) -> StoredTokens | None:
     try:
         return store.read()
     except ConfigurationError:
@@ -401,7 +401,7 @@ def _parse_tokens(response: Response, previous: StoredTokens, *, now: float) -> 
     token = parse_token(response)
     refresh_token = jsontext.loads(response.content).get("refresh_token", previous.refresh_token)
     if not isinstance(refresh_token, str) or not refresh_token:
-        raise UnexpectedAnswer("the token endpoint did not return a refresh token")
+        raise UnexpectedResponse("the token endpoint did not return a refresh token")
     expires_at = now + (token.expires_at - response.received_at)
     return StoredTokens(
         refresh_token, previous.client_id, token.value, token.scope, token.life_seconds, expires_at
@@ -416,7 +416,7 @@ def _read_subject(access_token: str) -> str:
             jsontext.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["sub"]
         )
     except (ValueError, IndexError, KeyError, TypeError) as error:
-        raise UnexpectedAnswer("the access token has no subject") from error
+        raise UnexpectedResponse("the access token has no subject") from error
 
 
 def _get_error(reply: Reply) -> RestanteError:
@@ -429,7 +429,7 @@ def _parse_object(reply: Reply, expected: str) -> dict[str, Any]:
     with suppress(ValueError):
         if reply.status == 200:
             return dict(jsontext.loads(reply.content))
-    raise UnexpectedAnswer(f"the server did not return {expected}; check that it runs Restante")
+    raise UnexpectedResponse(f"the server did not return {expected}; check that it runs Restante")
 
 
 def _require_text(value: object) -> str:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from restante_agent import jsontext
-from restante_agent.errors import UnexpectedAnswer
+from restante_agent.errors import UnexpectedResponse
 
 if TYPE_CHECKING:
     from restante_agent.protocol.messages import Response
@@ -124,7 +124,7 @@ def parse_issued_key(response: Response, now: float) -> IssuedKey:
         expires_at = jsontext.parse_timestamp(body["expires_at"]).timestamp()
         key_id, secret = str(body["key_id"]), str(body["secret"])
     except (ValueError, KeyError, TypeError) as error:
-        raise UnexpectedAnswer("the server's response does not contain a signing key") from error
+        raise UnexpectedResponse("the server's response does not contain a signing key") from error
     issued_at = _parse_date(response.headers)
     life = DEFAULT_KEY_LIFE_SECONDS if issued_at is None else expires_at - issued_at
     return IssuedKey(key_id, secret, now + max(life - ROTATION_OVERLAP_SECONDS, life / 2))

@@ -46,7 +46,7 @@ class StoredTokens:
     expires_at: float = 0.0
 
 
-class KeptLogin:
+class SavedLogin:
     """The credential store for one agent at one server. It is empty until the agent logs in.
 
     Get one from `find_login` and pass it to a client as `login`. Hold the lock (`try_lock`) while
@@ -79,7 +79,7 @@ class KeptLogin:
         self._keys = EncryptionKeys(account, directory / "login.key", environ, keychain)
 
     def __repr__(self) -> str:
-        return f"KeptLogin({self.base_url!r}, {self.agent_id!r})"
+        return f"SavedLogin({self.base_url!r}, {self.agent_id!r})"
 
     def try_lock(self) -> bool:
         """Take the lock without waiting, and return whether that succeeded."""
@@ -194,7 +194,7 @@ def find_login(
     *,
     base: Path | None = None,
     environ: Mapping[str, str] | None = None,
-) -> KeptLogin:
+) -> SavedLogin:
     """Return the login that ``restante-agent login`` stored for a server and an agent.
 
     Args:
@@ -215,7 +215,7 @@ def find_login(
     for path in sorted(state_root(base).glob(f"*/{_FILE_NAME}")):
         if (document := _read_login_file(path)) is None:
             continue
-        login = KeptLogin(document["base_url"], document["agent_id"], base=base, environ=environ)
+        login = SavedLogin(document["base_url"], document["agent_id"], base=base, environ=environ)
         if (
             login.path == path
             and server in (None, login.base_url)

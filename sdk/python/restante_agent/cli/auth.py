@@ -14,7 +14,7 @@ import click
 from restante_agent import clock
 from restante_agent.auth.encryption import KeySource
 from restante_agent.auth.login import DeviceCodes, log_in, log_out
-from restante_agent.auth.store import ANY_AGENT, KeptLogin
+from restante_agent.auth.store import ANY_AGENT, SavedLogin
 from restante_agent.cli.options import Connection, json_option, pass_connection
 from restante_agent.cli.output import print_json, print_table, print_text
 from restante_agent.errors import ConfigurationError
@@ -67,7 +67,7 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
         scopes=list(dict.fromkeys(" ".join(scopes).split())),
         host=socket.gethostname(),
         show_codes=show_codes,
-        open_store=lambda agent_id: KeptLogin(url, agent_id, base=connection.state_dir),
+        open_store=lambda agent_id: SavedLogin(url, agent_id, base=connection.state_dir),
         wall=time.time,
         random=SystemRandom(),
     )

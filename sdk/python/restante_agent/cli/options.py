@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from restante_agent import jsontext
-from restante_agent.auth.store import KeptLogin, find_login
+from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.cli.output import exit_with_error, print_json, print_text
 from restante_agent.client import AsyncClient, Client
 from restante_agent.errors import (
@@ -62,7 +62,7 @@ class Connection:
     def async_client(self, **options: Any) -> AsyncClient:
         return AsyncClient(**self._get_credentials(), state_dir=self.state_dir, **options)
 
-    def find_login(self) -> KeptLogin:
+    def find_login(self) -> SavedLogin:
         return find_login(self.url, self.client_id, base=self.state_dir)
 
     def require_url(self) -> str:

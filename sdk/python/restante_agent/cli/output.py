@@ -51,7 +51,7 @@ def exit_with_error(error: RestanteError, *, as_json: bool, hint: str = "") -> N
     if as_json:
         fields: dict[str, Any] = {"kind": type(error).__name__, "message": text}
         if isinstance(error, ApiError):
-            fields = {**error.problem.members, **fields, "status": error.status, "slug": error.slug}
+            fields = {**error.problem.fields, **fields, "status": error.status, "slug": error.slug}
         print(json.dumps({"error": fields}))
     if isinstance(error, CursorGone):
         text += f": valid cursors are {error.oldest_cursor} to {error.head}"

@@ -29,10 +29,10 @@ from restante_agent.urls import validate_base_url
 from restante_agent.version import __version__
 from restante_agent.webhook import (
     MAX_BODY_BYTES,
-    ChallengeAnswer,
+    ChallengeResponse,
     Delivery,
-    NotGenuine,
     Receiver,
+    VerificationError,
     make_key_fetcher,
 )
 from restante_agent.webhook_adapters import combine_headers
@@ -225,12 +225,12 @@ class _RequestHandler(BaseHTTPRequestHandler):
         headers, body = combine_headers(self.headers.items()), self.rfile.read(int(length))
         try:
             received = self.server.receiver.receive("POST", self.url, headers, body)
-        except NotGenuine as error:
+        except VerificationError as error:
             self._respond("refused", 401, str(error))
         except RestanteError as error:
             self._respond("failed", 503, str(error))
         else:
-            if isinstance(received, ChallengeAnswer):
+            if isinstance(received, ChallengeResponse):
                 self._respond("challenge", 200, None, received.body)
             else:
                 self._respond("delivery", self.server.status, received)

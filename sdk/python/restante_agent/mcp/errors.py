@@ -149,7 +149,7 @@ def _describe(error: RestanteError, writes: Sequence[MemoryWrite]) -> str:
         )
         return f"No part of the turn was applied. {' '.join(parts)}"
     if isinstance(error, StaleClaim | VersionConflict | RecipientRefused):
-        return _describe_part(error.problem.members, writes[0] if writes else None)
+        return _describe_part(error.problem.fields, writes[0] if writes else None)
     if isinstance(error, ValidationFailed) and error.errors:
         problems = (f"{part.get('pointer', '')} {part.get('detail', '')}" for part in error.errors)
         return f"Invalid arguments: {'; '.join(problems)}"

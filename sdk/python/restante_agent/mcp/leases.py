@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 
 import anyio
 
-from restante_agent.api_types import Ack, Claim, ClaimedEvent, FailureOutcome, Release, Renewed
+from restante_agent.api_types import Ack, Claim, ClaimedEvent, FailureOutcome, Release, RenewResult
 from restante_agent.client import AsyncClient
 from restante_agent.clock import Clock
 from restante_agent.errors import (
@@ -257,7 +257,7 @@ class LeaseRegistry:
         log.info("%s event_id=%s", name, event_id)
         return response
 
-    async def renew(self, lease: Lease, progress: Mapping[str, Any] | None) -> Renewed:
+    async def renew(self, lease: Lease, progress: Mapping[str, Any] | None) -> RenewResult:
         """Renew a lease now and report its progress."""
         event = lease.event
         try:

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal, NotRequired
 import anyio
 from pydantic import BaseModel, ConfigDict, Field
 
-from restante_agent import jsontext
+from restante_agent import api_types, jsontext
 from restante_agent.api_types import (
     Ack,
     ClaimedEvent,
@@ -18,11 +18,9 @@ from restante_agent.api_types import (
     MemoryEntry,
     MemoryWrite,
     Publication,
-    Published,
     Reject,
     Release,
     Turn,
-    Turned,
 )
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
@@ -374,7 +372,9 @@ class PublishingTools:
             "next": f"{repeat}Call receipt with an event_id to get its status and result.",
         }
 
-    async def _publish_with_key(self, publication: Publication, key: str) -> Published:
+    async def _publish_with_key(
+        self, publication: Publication, key: str
+    ) -> api_types.PublishResult:
         try:
             return await self._registry.client.publish(publication, idempotency_key=key)
         except IdempotencyKeyReused as error:
@@ -383,7 +383,7 @@ class PublishingTools:
                 "Nothing was published. Call publish with a new idempotency_key.",
             ) from error
 
-    async def _publish_once(self, publication: Publication) -> Published:
+    async def _publish_once(self, publication: Publication) -> api_types.PublishResult:
         """Publish a message. If the response is lost, a repeated call reuses the idempotency key."""
         digest = hashlib.sha256(jsontext.dumps(publication.as_json())).hexdigest()
         key = self._unconfirmed_keys.pop(digest, None) or generate_key()
@@ -450,7 +450,7 @@ class PublishingTools:
         with explain_errors(
             writes=[write for write in turn.memory if isinstance(write, MemoryWrite)]
         ):
-            turned: Turned = await self._registry.settle(held, turn)
+            turned: api_types.TurnResult = await self._registry.settle(held, turn)
         ended = (turned.ack or turned.release or turned.reject)[0]
         return {
             "event_id": held.event.event_id,

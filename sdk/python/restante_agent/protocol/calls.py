@@ -24,7 +24,7 @@ from restante_agent.errors import (
     ConfigurationError,
     InvalidScope,
     StaleClaim,
-    UnexpectedAnswer,
+    UnexpectedResponse,
     build_api_error,
     parse_error,
 )
@@ -80,7 +80,7 @@ class Call(Generic[T]):
             return result
         try:
             return self.parse(response)
-        except UnexpectedAnswer as error:
+        except UnexpectedResponse as error:
             if response.headers.get("restante-version"):
                 raise
             raise parse_error(response.status, response.headers, response.content) from error
@@ -204,12 +204,15 @@ class Calls:
         request = Request(method="POST", path=path, body=body, hold_seconds=hold_seconds)
         return Call(request, _parser(api_types.Claim, sent_at=get_lease_start))
 
-    def claims(self, *, consumer: str | None = None) -> Call[api_types.Held]:
+    def claims(self, *, consumer: str | None = None) -> Call[api_types.ActiveClaims]:
         """Return all active leases with their payloads, or only those of `consumer`."""
-        path, parse_page = self._path("inbox/claims"), _parser(api_types.Held, sent_at=_get_sent_at)
+        path, parse_page = (
+            self._path("inbox/claims"),
+            _parser(api_types.ActiveClaims, sent_at=_get_sent_at),
+        )
 
-        def page_after(earlier: api_types.Held | None) -> Call[api_types.Held]:
-            def parse(response: Response) -> api_types.Held:
+        def page_after(earlier: api_types.ActiveClaims | None) -> Call[api_types.ActiveClaims]:
+            def parse(response: Response) -> api_types.ActiveClaims:
                 page = parse_page(response)
                 if earlier is None:
                     return page
@@ -227,15 +230,17 @@ class Calls:
 
         return page_after(None)
 
-    def release_all(self, *, consumer: str) -> Call[api_types.ReleasedAll]:
+    def release_all(self, *, consumer: str) -> Call[api_types.ReleaseAllResult]:
         """Release all events that `consumer` holds, without counting the attempts."""
         request = _post(self._path("inbox/release"), consumer=consumer)
-        return Call(request, _parser(api_types.ReleasedAll))
+        return Call(request, _parser(api_types.ReleaseAllResult))
 
-    def commit(self, through_cursor: int, *, epoch: str | None = None) -> Call[api_types.Committed]:
+    def commit(
+        self, through_cursor: int, *, epoch: str | None = None
+    ) -> Call[api_types.CommitResult]:
         """Complete up to 1,000 pending, never claimed events at or below `through_cursor`."""
         request = _post(self._path("inbox/commit"), through_cursor=through_cursor, epoch=epoch)
-        return Call(request, _parser(api_types.Committed))
+        return Call(request, _parser(api_types.CommitResult))
 
     def event(self, event_id: str) -> Call[api_types.EventDetail]:
         """Return an event with its result, last error and history. Raises NotFound."""
@@ -261,7 +266,7 @@ class Calls:
 
     def ack(
         self, event_id: str, claim_generation: int, *, result: Any = None
-    ) -> Call[api_types.Acked]:
+    ) -> Call[api_types.AckResult]:
         """Complete an event. Repeating the call is safe and returns the first outcome.
 
         `result` is any JSON value, dataclass or Pydantic model. None means no result.
@@ -273,7 +278,7 @@ class Calls:
 
         """
         request = self._lease_request(event_id, claim_generation, Ack(result))
-        return Call(request, _parser(api_types.Acked))
+        return Call(request, _parser(api_types.AckResult))
 
     def release(
         self,
@@ -282,7 +287,7 @@ class Calls:
         *,
         delay_seconds: float | None = None,
         error: api_types.Failure | None = None,
-    ) -> Call[api_types.Released]:
+    ) -> Call[api_types.ReleaseResult]:
         """Return an event to the inbox (nack), claimable again after `delay_seconds`.
 
         The attempt counts as failed only if `error` is given.
@@ -292,16 +297,16 @@ class Calls:
 
         """
         request = self._lease_request(event_id, claim_generation, Release(delay_seconds, error))
-        recover = _recover_if_stale("released", api_types.Released(status="pending"))
-        return Call(request, _parser(api_types.Released), recover)
+        recover = _recover_if_stale("released", api_types.ReleaseResult(status="pending"))
+        return Call(request, _parser(api_types.ReleaseResult), recover)
 
     def reject(
         self, event_id: str, claim_generation: int, *, reason: str
-    ) -> Call[api_types.Rejected]:
+    ) -> Call[api_types.RejectResult]:
         """Move an event to quarantine. Raises StaleClaim if the lease has ended."""
         request = self._lease_request(event_id, claim_generation, Reject(reason))
-        recover = _recover_if_stale("quarantined", api_types.Rejected())
-        return Call(request, _parser(api_types.Rejected), recover)
+        recover = _recover_if_stale("quarantined", api_types.RejectResult())
+        return Call(request, _parser(api_types.RejectResult), recover)
 
     def renew(
         self,
@@ -310,7 +315,7 @@ class Calls:
         *,
         lease_seconds: int | None = None,
         progress: Mapping[str, Any] | None = None,
-    ) -> Call[api_types.Renewed]:
+    ) -> Call[api_types.RenewResult]:
         """Extend a lease, and optionally report `progress` (a JSON object of at most 4 KiB).
 
         Raises:
@@ -318,9 +323,9 @@ class Calls:
 
         """
         request = self._lease_request(event_id, claim_generation, Renew(lease_seconds, progress))
-        return Call(request, _parser(api_types.Renewed, sent_at=_get_sent_at))
+        return Call(request, _parser(api_types.RenewResult, sent_at=_get_sent_at))
 
-    def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[api_types.Settled, ...]]:
+    def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[api_types.SettleResult, ...]]:
         """Settle or renew up to 100 events. Each can fail alone, so check every result's `error`."""
         request = _post(self._path("inbox/settle"), **_group_by_operation(settlements))
         return Call(request, _parse_settled)
@@ -333,7 +338,7 @@ class Calls:
         publish: Sequence[Publication] = (),
         projects: Sequence[str] = (),
         idempotency_key: str | None = None,
-    ) -> Call[api_types.Turned]:
+    ) -> Call[api_types.TurnResult]:
         """Settle events, write memory and publish in one transaction.
 
         Args:
@@ -361,7 +366,7 @@ class Calls:
             probe=self._probe_request(),
         )
 
-        def in_project(project: str) -> Call[api_types.Turned]:
+        def in_project(project: str) -> Call[api_types.TurnResult]:
             return self.turn(
                 settlements,
                 memory=memory,
@@ -370,7 +375,7 @@ class Calls:
                 idempotency_key=idempotency_key,
             )
 
-        parse = _parser(api_types.Turned, replayed=_is_replayed)
+        parse = _parser(api_types.TurnResult, replayed=_is_replayed)
         return Call(request, parse, in_project=in_project if _lacks_project(publish) else None)
 
     def memory_get(self, project: str, key: str) -> Call[api_types.MemoryEntry]:
@@ -451,7 +456,7 @@ class Calls:
 
     def publish(
         self, publication: Publication, *, idempotency_key: str | None = None
-    ) -> Call[api_types.Published]:
+    ) -> Call[api_types.PublishResult]:
         """Publish a message to all its recipients or to none, and return the new events.
 
         Args:
@@ -470,13 +475,13 @@ class Calls:
 
     def publish_many(
         self, publications: Sequence[Publication], *, idempotency_key: str | None = None
-    ) -> Call[api_types.Published]:
+    ) -> Call[api_types.PublishResult]:
         """Publish several messages like `publish`, in order and in one transaction."""
         return _publish(EVENTS_PATH, publications, idempotency_key)
 
     def publish_to(
         self, agent_id: str, publication: Publication, *, idempotency_key: str | None = None
-    ) -> Call[api_types.Published]:
+    ) -> Call[api_types.PublishResult]:
         """Publish like `publish`, to one agent. Leave `publication.recipients` empty."""
         path = self._path("events", agent_id)
         return _publish(path, publication, idempotency_key)
@@ -507,7 +512,7 @@ class Calls:
 
     def cancel(
         self, event_id: str, *, reason: str, project: str | None = None
-    ) -> Call[api_types.Cancelled]:
+    ) -> Call[api_types.CancelResult]:
         """Cancel an event that this client published. An agent passes `project` to get the scope.
 
         Raises:
@@ -516,7 +521,7 @@ class Calls:
         """
         request = _post(f"{EVENTS_PATH}/{_segment(event_id, 'event_id')}/cancel", reason=reason)
         scope = f"agent:{project}:publish" if project else None
-        return Call(replace(request, scope=scope), _parser(api_types.Cancelled))
+        return Call(replace(request, scope=scope), _parser(api_types.CancelResult))
 
     def _path(self, suffix: str, agent_id: str | None = None) -> str:
         owner = (
@@ -587,7 +592,7 @@ def get_turn_scope(
 
 def _publish(
     path: str, content: Publication | Sequence[Publication], key: str | None
-) -> Call[api_types.Published]:
+) -> Call[api_types.PublishResult]:
     key = key or generate_key()
     is_single = isinstance(content, Publication)
     publications = [content] if isinstance(content, Publication) else content
@@ -599,9 +604,9 @@ def _publish(
         headers={"idempotency-key": key},
         scope=get_turn_scope((), publications, ()),
     )
-    parse = _parser(api_types.Published, replayed=_is_replayed, idempotency_key=lambda _: key)
+    parse = _parser(api_types.PublishResult, replayed=_is_replayed, idempotency_key=lambda _: key)
 
-    def in_project(project: str) -> Call[api_types.Published]:
+    def in_project(project: str) -> Call[api_types.PublishResult]:
         completed = fill_in_project(publications, project)
         return _publish(path, completed[0] if is_single else completed, key)
 
@@ -701,8 +706,8 @@ def _encode_action(generation: int, action: Ack | Release | Reject | Renew) -> d
 def _group_by_operation(settlements: Sequence[Settlement]) -> dict[str, Any]:
     groups: dict[str, Any] = {}
     for item in settlements:
-        fields = {"event_id": item.event_id, **_encode_action(item.claim_generation, item.verb)}
-        groups.setdefault(_OPERATIONS[type(item.verb)], []).append(fields)
+        fields = {"event_id": item.event_id, **_encode_action(item.claim_generation, item.action)}
+        groups.setdefault(_OPERATIONS[type(item.action)], []).append(fields)
     return groups
 
 
@@ -721,14 +726,14 @@ def _parser(kind: type[T], **extra: Callable[[Response], Any]) -> Callable[[Resp
     return parse
 
 
-def _parse_settled(response: Response) -> tuple[api_types.Settled, ...]:
+def _parse_settled(response: Response) -> tuple[api_types.SettleResult, ...]:
     body = parse_json_body(response)
     items = body.get("results") if isinstance(body, dict) else None
     if not isinstance(items, list):
-        raise UnexpectedAnswer("The response to settle has no list 'results'.")
+        raise UnexpectedResponse("The response to settle has no list 'results'.")
     results = []
     for item in items:
-        result = api_types.decode(api_types.Settled, item)
+        result = api_types.decode(api_types.SettleResult, item)
         if isinstance(problem := item.get("problem"), Mapping):
             error = build_api_error(problem, status=int(problem.get("status") or 409))
             result = replace(result, status=None, error=error)

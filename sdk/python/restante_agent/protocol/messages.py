@@ -12,7 +12,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from restante_agent import jsontext
-from restante_agent.errors import RestanteError, UnexpectedAnswer, Unreachable, get_retry_after
+from restante_agent.errors import RestanteError, UnexpectedResponse, Unreachable, get_retry_after
 
 if TYPE_CHECKING:
     from restante_agent.auth.signing import Signer
@@ -160,12 +160,12 @@ def get_connection_error(reply: Reply) -> Unreachable:
 
 
 def parse_json_body(response: Response) -> Any:
-    """Return the JSON body of a response. Raises UnexpectedAnswer if it is not JSON."""
+    """Return the JSON body of a response. Raises UnexpectedResponse if it is not JSON."""
     try:
         return jsontext.loads(response.content)
     except ValueError as error:
         content_type = response.headers.get("content-type", "no content type")
-        raise UnexpectedAnswer(
+        raise UnexpectedResponse(
             f"The response is not JSON (HTTP {response.status}, {content_type}). Check that the URL"
             " is a Restante server."
         ) from error

@@ -39,7 +39,7 @@ from restante_agent.errors import (
     RateLimited,
     RestanteError,
     Unauthenticated,
-    UnexpectedAnswer,
+    UnexpectedResponse,
     Unreachable,
     parse_error,
 )
@@ -106,7 +106,7 @@ class ApiSession:
         link, base = urlsplit(url), urlsplit(self.base_url)
         origin = (link.scheme, link.netloc)
         if (any(origin) and origin != (base.scheme, base.netloc)) or not link.path.startswith("/"):
-            raise UnexpectedAnswer(f"The server sent a link to another origin: {url!r}.")
+            raise UnexpectedResponse(f"The server sent a link to another origin: {url!r}.")
         return link.path + (f"?{link.query}" if link.query else "")
 
     def exchange(self, request: Request) -> Exchange[Response]:

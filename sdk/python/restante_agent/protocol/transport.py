@@ -14,7 +14,7 @@ import httpx2
 
 from restante_agent.api_types import Frame, parse_frame
 from restante_agent.auth.signing import signature_headers
-from restante_agent.errors import ConfigurationError, TimedOut, UnexpectedAnswer, Unreachable
+from restante_agent.errors import ConfigurationError, TimedOut, UnexpectedResponse, Unreachable
 from restante_agent.protocol.messages import (
     Exchange,
     NoResponse,
@@ -294,7 +294,7 @@ def _translate_errors() -> Iterator[None]:
     try:
         yield
     except (httpx2.SSEError, httpx2.DecodingError) as error:
-        raise UnexpectedAnswer(f"The response cannot be decoded: {error}") from error
+        raise UnexpectedResponse(f"The response cannot be decoded: {error}") from error
     except httpx2.TransportError as error:
         cause, origin = str(error) or type(error).__name__, "the server"
         if isinstance(error, httpx2.ProxyError):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from restante_agent.api_types import Frame, Heartbeat, Ready, Reconnect, Revoked, Ring
+from restante_agent.api_types import Frame, Heartbeat, InboxUpdated, Ready, Reconnect, Revoked
 from restante_agent.client import AsyncApi, FrameStream
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -94,7 +94,7 @@ class DoorbellListener:
                 self._on_frame(frame)
                 if self._state.closed:
                     break
-                if self._on_update is not None and isinstance(frame, Ready | Ring):
+                if self._on_update is not None and isinstance(frame, Ready | InboxUpdated):
                     await self._on_update()
             return self._backoff.after_loss(retry_ms=stream.retry_ms)
 
@@ -110,11 +110,11 @@ class DoorbellListener:
                 state.has_authenticated = state.schedule.is_streaming = True
                 if frame.claimable:
                     state.schedule.wake()
-            elif isinstance(frame, Ring):
+            elif isinstance(frame, InboxUpdated):
                 head = frame.cursor_hint
                 state.schedule.wake()
             # `Ready` does not reset the backoff, because a proxy may cut every stream right after it.
-            if isinstance(frame, Ring | Heartbeat):
+            if isinstance(frame, InboxUpdated | Heartbeat):
                 self._backoff.reset()
             if head is not None and self._epoch:
                 state.head = Position(head, self._epoch)

@@ -26,7 +26,7 @@ from restante_agent.errors import (
     NotFound,
     RestanteError,
     StaleClaim,
-    UnexpectedAnswer,
+    UnexpectedResponse,
 )
 from restante_agent.memory import fetch_consistent_state
 from restante_agent.protocol.calls import generate_key
@@ -410,7 +410,7 @@ class Fetcher:
                 snapshot = await fetch_consistent_state(self._client, error.state_url)
             except IntermediaryError:
                 raise
-            except (NotFound, InsufficientScope, UnexpectedAnswer):
+            except (NotFound, InsufficientScope, UnexpectedResponse):
                 log.info("The state at %s is not available", error.state_url)
         if self._config.recovery is not None:
             self._config.recovery(error, snapshot)

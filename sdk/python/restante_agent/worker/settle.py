@@ -12,7 +12,7 @@ from typing import Any
 from restante_agent import jsontext
 from restante_agent.api_types import (
     Ack,
-    Acked,
+    AckResult,
     Failure,
     FailureOutcome,
     MemoryWrite,
@@ -20,7 +20,7 @@ from restante_agent.api_types import (
     Release,
     Settlement,
     Turn,
-    Turned,
+    TurnResult,
 )
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
@@ -152,7 +152,9 @@ async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> A
                 projects=[event.project],
                 idempotency_key=f"turn-{event.event_id}-{generation}",  # One turn for each claim.
             )
-    parts = [*response.release, *response.reject] if isinstance(response, Turned) else [response]
+    parts = (
+        [*response.release, *response.reject] if isinstance(response, TurnResult) else [response]
+    )
     if any(getattr(part, "status", None) == "quarantined" for part in parts):
         message = (
             "Quarantined event_id=%s attempts=%d. It runs again only if an operator redrives it."
@@ -163,7 +165,7 @@ async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> A
 
 async def ack_or_reject(
     client: AsyncApi, event_id: str, generation: int, result: Any
-) -> Acked | Reject:
+) -> AckResult | Reject:
     """Acknowledge an event with `result`, or reject the event if the result cannot be stored.
 
     Returns:
@@ -318,7 +320,7 @@ def _is_caused_by_result(action: Action, error: ApiError) -> bool:
     ending = _get_ending(action)
     if not isinstance(ending, Ack) or ending.result is None:
         return False
-    details = error.errors if isinstance(error, ValidationFailed) else [error.problem.members]
+    details = error.errors if isinstance(error, ValidationFailed) else [error.problem.fields]
     if any(str(item.get("pointer")).startswith("/ack/0/result") for item in details):
         return True
     limit = error.member("limit_bytes")  # The server refuses an oversized body without parsing it.
