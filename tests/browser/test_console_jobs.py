@@ -189,9 +189,9 @@ def test_pages_update_live_and_show_when_offline(house: Furnished, page: Page) -
     expect(page.locator("#read")).to_contain_text("Latest #1")
     page.context.set_offline(True)
     send(house.boss, publications(agent, "research", "late", 1))
-    expect(page.get_by_text("Asking again every 10 s")).to_be_visible()
+    expect(page.get_by_text("Retrying every 10 s")).to_be_visible()
     page.context.set_offline(False)
-    expect(page.get_by_text("Asking again every 10 s")).to_be_hidden()
+    expect(page.get_by_text("Retrying every 10 s")).to_be_hidden()
 
 
 def test_keyboard_shortcuts_navigate_and_toggle_local_time(house: Furnished, page: Page) -> None:
