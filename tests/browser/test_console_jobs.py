@@ -70,15 +70,17 @@ def status(house: Furnished, path: str) -> Any:
 def test_bulk_redrive_requeues_failed_events(house: Furnished, page: Page, wave: int) -> None:
     page.goto("/overview")
     expect(page).to_have_title(re.compile(r"^\(!\) Overview"))
-    page.locator("#alerts").get_by_role("link", name="Triage").first.click()
+    page.locator("#alerts").get_by_role("link", name="View events").first.click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("E_SCHEMA")
-    page.get_by_role("link", name="Redrive all").click()
+    page.get_by_role("link", name=f"Redrive {wave:,} events").click()
     expect(page.locator(".totals")).to_contain_text(f"{wave:,}")
     page.get_by_label("All at once").check()
-    page.get_by_label("Why").fill("the field is there now")
+    page.get_by_label("Reason").fill("the field is there now")
     page.get_by_role("button", name=f"Redrive {wave:,} events").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text(f"{wave:,}")
-    expect(page.get_by_text("Done")).to_be_visible(timeout=WAVE_MILLISECONDS)  # without a reload
+    expect(page.get_by_text("Completed on")).to_be_visible(
+        timeout=WAVE_MILLISECONDS
+    )  # without a reload
     left = status(house, "admin/quarantine?limit=1")
     assert sum(group["count"] for group in left["groups"]) == 3
     clerk = house.agents["invoice-reconciler"]

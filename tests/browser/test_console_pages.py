@@ -133,20 +133,20 @@ def test_amend_form_survives_back_and_submits_on_enter(browser: Browser, house: 
     page = context.new_page()
     page.set_default_timeout(STEP_MILLISECONDS)
     page.goto("/quarantine/amend?all=yes")
-    page.get_by_label("What changes in each payload").fill('{"currency": "EUR"}')
-    page.get_by_role("button", name="Check").click()
-    page.get_by_label("Why").fill("it is always euros")
-    page.get_by_role("button", name="count again").click()
+    page.get_by_label("Patch to apply to each payload").fill('{"currency": "EUR"}')
+    page.get_by_role("button", name="Preview changes").click()
+    page.get_by_label("Reason").fill("it is always euros")
+    page.get_by_role("button", name="Refresh counts").click()
     page.locator("a[href^='/events/evt_']").click()
     assert "/events/evt_" in page.url
     page.go_back()
-    assert page.get_by_label("Why").input_value() == "it is always euros"
+    assert page.get_by_label("Reason").input_value() == "it is always euros"
     page.get_by_role("button", name="Discard", exact=True).click()
-    assert page.get_by_label("Why").input_value() == "it is always euros"
-    page.get_by_label("to go on").fill("0")
-    page.get_by_label("to go on").press("Enter")
+    assert page.get_by_label("Reason").input_value() == "it is always euros"
+    page.get_by_label("to confirm").fill("0")
+    page.get_by_label("to confirm").press("Enter")
     page.wait_for_load_state()
-    assert "Nothing was done" in page.locator("#error").inner_text()
+    assert "Nothing was changed" in page.locator("#error").inner_text()
     context.close()
 
 
@@ -157,14 +157,14 @@ def test_form_state_survives_theme_change_and_history_navigation(
     page = context.new_page()
     page.set_default_timeout(STEP_MILLISECONDS)
     page.goto("/quarantine/redrive?all=yes")
-    page.get_by_label("Why").fill("half a reason")
+    page.get_by_label("Reason").fill("half a reason")
     page.get_by_title("Dark theme").click()
     page.locator("html[data-theme=dark]").wait_for()
-    assert page.get_by_label("Why").input_value() == "half a reason"
+    assert page.get_by_label("Reason").input_value() == "half a reason"
     assert page.url.endswith("/quarantine/redrive?all=yes")
     page.get_by_title("System theme").click()
     page.locator("html:not([data-theme])").wait_for()
-    page.get_by_label("Why").fill(" ")
+    page.get_by_label("Reason").fill(" ")
     page.locator("#bulk-form footer button").click()
     page.locator("#error").wait_for()
     there = page.url

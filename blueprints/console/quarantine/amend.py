@@ -52,7 +52,7 @@ blueprint = Blueprint("amend", __name__)
 
 EMPTY_PATCH = "{\n  \n}"
 PATCH_CHANGED = (
-    "Nothing was done: what changes was changed since it was checked. This is what it would do now."
+    "The patch or its options changed after the preview. Review the new preview and submit again."
 )
 
 
@@ -90,13 +90,9 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
         error = validate_json(edited, max_bytes=app_state().settings.payload_limit_bytes)
         diff = diff_lines(original, edited) if error is None else None
         if error is None and step == "go" and not 0 < len(reason) <= MAX_REASON_LENGTH:
-            error = (
-                f"Say why, in at most {MAX_REASON_LENGTH:,} characters: it is kept with the event."
-            )
+            error = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters."
         elif error is None and step == "go" and needs_force and not order.force:
-            error = (
-                "It would run late, or a second time: say that it is to be amended all the same."
-            )
+            error = "This event could run out of order or twice. Select “Amend anyway” to continue."
     if step == "go" and error is None:
         try:
             job_id = create_once(session, lambda: jobs.start_job(session, admin, order))
@@ -141,22 +137,22 @@ def _needs_force(session: Session, admin: Administrator, order: TriageRequest) -
 
 def validate_json(text: str, *, max_bytes: int, noun: str = "payload") -> str | None:
     """Return why the text is not a valid payload or patch, with its position, or None."""
-    if len(text.encode("utf-8", "surrogatepass")) > max_bytes:
-        return f"A {noun} may have {max_bytes:,} bytes; this has more."
+    if (size := len(text.encode("utf-8", "surrogatepass"))) > max_bytes:
+        return f"The {noun} is {size:,} bytes. The limit is {max_bytes:,} bytes."
     try:
         value = json.loads(text, parse_int=float)  # int() refuses more than 4,300 digits
     except json.JSONDecodeError as error:
         return f"Line {error.lineno}, column {error.colno}: {error.msg}."
     except RecursionError:
-        return f"It is nested deeper than {MAX_DEPTH} levels."
+        return f"The {noun} is nested more than {MAX_DEPTH} levels deep."
     if not isinstance(value, dict):
-        return f"Line 1, column 1: a {noun} is a JSON object, {{ … }}."
+        return f"Line 1, column 1: The {noun} must be a JSON object."
     if NESTED.match(text.lstrip().encode("utf-8", "surrogatepass")) is None:
-        return f"It is nested deeper than {MAX_DEPTH} levels."
+        return f"The {noun} is nested more than {MAX_DEPTH} levels deep."
     try:
         orjson.loads(text)
     except (orjson.JSONDecodeError, UnicodeEncodeError) as error:
-        return f"It is no JSON: {error}."
+        return f"The {noun} is not valid JSON: {error}."
     return None
 
 
@@ -188,11 +184,11 @@ def _start_patch_job(session: Session) -> Response:
     error, field = "", ""
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
         error, field = (
-            f"Say why, in at most {MAX_REASON_LENGTH:,} characters. Nothing was done.",
+            f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters. Nothing was changed.",
             "why",
         )
     elif pace not in PACE_SECONDS:
-        error, field = "Choose how they go. Nothing was done.", "way"
+        error, field = "Select a rate. Nothing was changed.", "way"
     elif form.get("seen") != _hash_patch(form):
         error = PATCH_CHANGED
     if error or _validate_patch(_patch_text(form)) is not None:
@@ -328,5 +324,5 @@ def _validate_patch(text: str) -> str | None:
     max_bytes = app_state().settings.payload_limit_bytes
     error = validate_json(text, max_bytes=max_bytes, noun="merge patch")
     if error is None and (duplicate := find_duplicate_key(text.encode())) is not None:
-        return f"It names the member {duplicate[:64]!r} twice in one object."
+        return f"The field {duplicate[:64]!r} appears twice in the same object. Remove one of them."
     return error

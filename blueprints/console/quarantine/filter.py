@@ -25,22 +25,22 @@ from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
 UNKNOWN_ID = bytes(16)
-TIME_RANGES = {"1": "the last hour", "24": "the last 24 hours", "168": "the last 7 days"}
+TIME_RANGES = {"1": "Last hour", "24": "Last 24 hours", "168": "Last 7 days"}
 REASON_LABELS = {
-    "attempts_exhausted": "attempts used up",
-    "rejected": "rejected",
-    "release_loop": "released again and again",
+    "attempts_exhausted": "Max attempts reached",
+    "rejected": "Rejected by the agent",
+    "release_loop": "Release limit reached",
 }
-INVALID_CHOICE = "there is none like that"
+INVALID_CHOICE = "This value is not one of the available options"
 MAX_SELECTED_EVENTS = 100
 _CAUSE = re.compile(r"[0-9a-f]{32}")
 _FILTER_LABELS = {
     "cause": "cause",
     "project": "project",
     "inbox": "inbox",
-    "code": "code",
+    "code": "error code",
     "reason": "reason",
-    "hours": "in",
+    "hours": "time range",
     "since": "since",
     "until": "until",
 }
@@ -112,12 +112,14 @@ class QuarantineFilter:
 def check_query(args: MultiDict[str, str]) -> None:
     """Raise InvalidInput for an unknown or repeated parameter, which could widen a bulk action."""
     errors = {
-        name[:60]: "there is no such filter"
+        name[:60]: "This filter does not exist"
         for name in args
         if name not in (*SELECTION_FIELDS, "draft")
     }
     repeated = (name for name in SELECTION_FIELDS - {"event"} if len(args.getlist(name)) > 1)
-    _raise_if_invalid({**errors, **dict.fromkeys(repeated, "it is given twice")})
+    _raise_if_invalid(
+        {**errors, **dict.fromkeys(repeated, "This parameter appears more than once in the URL")}
+    )
 
 
 def parse_selection(
@@ -127,20 +129,21 @@ def parse_selection(
     selection = parse_filter(session, admin, args)
     if "ticked" in args:
         if not selection.events:
-            detail = "Nothing was done. Go back and tick the events that you mean."
+            detail = "Go back and select at least one event. Nothing was changed."
             back_url = url_for("console.quarantine.events") + selection.query()
-            raise InvalidInput(detail, title="Nothing is ticked", back_url=back_url)
+            raise InvalidInput(detail, title="No events selected", back_url=back_url)
         return QuarantineFilter(FailureFilter(), {}, selection.events)
     _raise_if_invalid(selection.errors)
     if selection.events and any(name in selection.fields for name in _FILTER_LABELS):
-        _raise_if_invalid({"event": "single events and a filter do not go together"})
+        _raise_if_invalid({"event": "Provide either event IDs or a filter, not both"})
     if not selection.is_explicit:
         detail = (
-            "Choose a cause or tick events; for all that lies there the address ends in ?all=yes. "
-            "Nothing was done."
+            "Select a cause or individual events. To select every quarantined event, "
+            "add ?all=yes to the URL. "
+            "Nothing was changed."
         )
         raise InvalidInput(
-            detail, title="Which events?", back_url=url_for("console.quarantine.index")
+            detail, title="No events selected", back_url=url_for("console.quarantine.index")
         )
     return selection
 
@@ -148,7 +151,8 @@ def parse_selection(
 def _raise_if_invalid(errors: Mapping[str, str]) -> None:
     if errors:
         raise InvalidInput(
-            f"{join_errors(errors)} Nothing was done.", back_url=url_for("console.quarantine.index")
+            f"{join_errors(errors)} Nothing was changed.",
+            back_url=url_for("console.quarantine.index"),
         )
 
 

@@ -48,8 +48,8 @@ MAX_REASON_LENGTH = 2_000
 MAX_INBOXES_SHOWN = 6
 """The number of affected inboxes that a dry run names."""
 SELECTION_CHANGED = (
-    "The events are no longer those that were counted, so nothing was done. "
-    "This is what it would be now."
+    "The matching events changed after the dry run, so the job was not started. "
+    "Review the new counts and submit again."
 )
 PACE_SECONDS = {"first": 0.05, "spread": 0.05, "slow": 1.0, "now": 0.0}
 """Seconds between events. `first` sends one event as a canary, and the rest once it completes."""
@@ -213,20 +213,22 @@ def _start_job(session: Session, action: TriageAction) -> Response:
         return response
     reason = form.get("why", "").strip()
     if not reason or len(reason) > MAX_REASON_LENGTH:
-        problem = "Say why" if not reason else f"At most {MAX_REASON_LENGTH:,} characters"
-        error = f"{problem}: it is kept with each event and in the audit. Nothing was done."
+        error = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters. Nothing was changed."
         return redirect_with_error(session, action, error, "why")
     force = action is TriageAction.REDRIVE and form.get("force") == "yes"
     expected = parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
-        error = "None would go: all would run late or twice. Tick that, or leave them. Nothing was done."
+        error = (
+            "All of these events could run out of order or twice. "
+            "Select the checkbox to include them. Nothing was changed."
+        )
         return redirect_with_error(session, action, error, "force")
     if action is TriageAction.DISCARD and parse_count(form.get("typed", "")) != expected:
-        error = "That is not the number of events. Nothing was done."
+        error = "The number you typed does not match the number of events. Nothing was changed."
         return redirect_with_error(session, action, error, "typed")
     pace = form.get("way", "first") if action is TriageAction.REDRIVE else "now"
     if pace not in PACE_SECONDS:
-        error = "Choose how they go. Nothing was done."
+        error = "Select a rate. Nothing was changed."
         return redirect_with_error(session, action, error, "way")
     order = _build_request(
         action,

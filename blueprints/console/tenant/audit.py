@@ -43,26 +43,26 @@ PAGE_SIZE = 50
 VERIFY_BATCH_SIZE = 2_000
 """The number of entries that one request verifies, which takes a fraction of a second."""
 FILTER_LABELS = {
-    "action": "did",
-    "actor": "by",
-    "target": "to",
-    "since": "since",
-    "until": "up to and with",
+    "action": "action",
+    "actor": "actor",
+    "target": "target",
+    "since": "start date",
+    "until": "end date",
 }
 _MAX_FILTER_LENGTH = 190
 ACTOR_LABELS = {
-    "application": "an application",
-    "client": "somebody unknown",
-    "command": "a command",
-    "server": "the server",
+    "application": "Application",
+    "client": "Unknown client",
+    "command": "Command line",
+    "server": "Server",
 }
 """Labels for the kinds of actor that have no name."""
 _REASON_LABELS = {
-    ("session.begin", "link"): "by a sign-in link",
-    ("session.begin", "oidc"): "by the identity provider",
-    ("link.create", "sign_in"): "to sign in",
-    ("link.create", "invite"): "as an invitation",
-    ("token.issue", "device"): "to a device",
+    ("session.begin", "link"): "Signed in with a link",
+    ("session.begin", "oidc"): "Signed in with the identity provider",
+    ("link.create", "sign_in"): "Sign-in link",
+    ("link.create", "invite"): "Invitation link",
+    ("token.issue", "device"): "Device login",
 }
 _ROLE_ACTIONS = ("operator.invite", "operator.update")
 EXPORT_BATCH_SIZE = 500
@@ -199,7 +199,7 @@ def parse_audit_filter(
         if action in list(Action):
             filters["action"] = Action(action)
         else:
-            errors["action"] = "there is no such action"
+            errors["action"] = "Select an action from the list"
     for name in ("actor", "target"):
         if name in fields:
             text = fields[name]
@@ -230,7 +230,7 @@ def export(session: Session) -> Response:
     """Stream the matching entries as CSV or JSON Lines, newest first, and audit the export."""
     format_ = request.form.get("format", "")
     if format_ not in _FORMATS:
-        raise InvalidInput(join_errors({"format": f"it is one of {', '.join(_FORMATS)}"}))
+        raise InvalidInput(join_errors({"format": f"Use {' or '.join(_FORMATS)}"}))
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
     audit_filter = parse_audit_filter(session, admin, request.form)

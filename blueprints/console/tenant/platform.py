@@ -61,7 +61,7 @@ def tenants(session: Session) -> Response:
 
 
 @blueprint.post("/platform/tenants")
-@permission_required(Permission.TENANTS_WRITE, sudo_label="Create the tenant")
+@permission_required(Permission.TENANTS_WRITE, sudo_label="Create tenant")
 def create_tenant(session: Session) -> Response:
     """Create a tenant."""
     name = request.form.get("name", "").strip()
@@ -100,12 +100,12 @@ def _describe_keys(keys: Sequence[ServerKey], now: datetime) -> list[tuple[Serve
     described, signing = [], set[str]()
     for key in keys:
         if not key.may_sign(now):
-            described.append((key, "verifies"))
+            described.append((key, "Verification only"))
         elif key.purpose in signing:
-            described.append((key, "is published, signs next"))
+            described.append((key, "Upcoming"))
         else:
             signing.add(key.purpose)
-            described.append((key, "signs"))
+            described.append((key, "Active"))
     return described
 
 

@@ -40,7 +40,7 @@ blueprint = Blueprint("projects", __name__)
 PAGE_SIZE = 50
 UNIT_SECONDS = {"min": 60, "h": 3_600, "d": 86_400}
 """The length of each unit in which a duration can be entered."""
-POLICY_LABELS = {OnQuarantine.SKIP: "go on", OnQuarantine.HOLD: "hold the key"}
+POLICY_LABELS = {OnQuarantine.SKIP: "Continue", OnQuarantine.HOLD: "Hold"}
 
 
 @blueprint.get("/projects")
@@ -88,7 +88,7 @@ def update(session: Session, slug: str) -> Response:
             session, project, status=422, errors=field_errors(error), submitted=form
         )
     except RecipientRefused:
-        message = "the tenant has no agent of this name that has a grant for the project"
+        message = "Enter the name of an agent that has a scope in this project"
         errors = {"unread_escalate_to": message}
         return _render_project(session, project, status=422, errors=errors, submitted=form)
     return redirect(url_for("console.projects.show", slug=project.slug, set="yes"))
@@ -102,7 +102,7 @@ def _render_conflict(session: Session, project: ProjectSettings, changes: FormCh
         "unread_after_seconds": f"{current['unread_after_seconds']} {current['unit']}"
         if project.unread_after_seconds
         else "never",
-        "unread_escalate_to": current["unread_escalate_to"] or "the operators",
+        "unread_escalate_to": current["unread_escalate_to"] or "operators",
     }
     names = {*changes.changed, *({"unit"} if "unread_after_seconds" in changes.changed else ())}
     fields = current | {name: request.form.get(name, "")[:190] for name in names}
@@ -129,9 +129,11 @@ def _parse_form(session: Session, tenant_id: bytes) -> dict[str, Any]:
     form = request.form
     policy, after = form.get("on_quarantine", ""), form.get("unread_after_seconds", "").strip()
     if policy not in list(OnQuarantine):
-        raise ValidationFailed.at("/on_quarantine", "choose one of the two")
+        raise ValidationFailed.at("/on_quarantine", "Select Continue or Hold")
     if after and not (after.isascii() and after.isdigit() and len(after) < 10):
-        raise ValidationFailed.at("/unread_after_seconds", "must be a whole number, or nothing")
+        raise ValidationFailed.at(
+            "/unread_after_seconds", "Enter a whole number, or leave this empty"
+        )
     agent_name = form.get("unread_escalate_to", "").strip()
     escalate_to = OPERATORS
     if agent_name:

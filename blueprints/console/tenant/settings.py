@@ -82,15 +82,15 @@ def _render_conflict(
 def _describe_value(value: Any) -> str:
     """Format a field's value for an error message."""
     if isinstance(value, bool):
-        return "yes" if value else "no"
-    return ", ".join(str(value).splitlines()) or "nothing"
+        return "on" if value else "off"
+    return ", ".join(str(value).splitlines()) or "empty"
 
 
 def _parse_form(form: MultiDict[str, str]) -> dict[str, Any]:
     """Return the submitted settings. Raise ValidationFailed if the limit is not a number."""
     limit = form.get("max_pending", "").replace(",", "").strip()
     if limit and not (limit.isascii() and limit.isdigit() and len(limit) < 12):
-        raise ValidationFailed.at("/max_pending", "must be a whole number, or nothing")
+        raise ValidationFailed.at("/max_pending", "Enter a whole number, or leave this empty")
     return {
         "require_signatures": form.get("require_signatures") == "yes",
         "allowed_origins": _parse_lines(form, "allowed_origins"),

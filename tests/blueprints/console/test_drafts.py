@@ -27,11 +27,11 @@ def test_recount_keeps_patch_and_reason(world: World, alice: Caller, bob: Caller
     browser = signed_in(world)
     browser.get(f"{AMEND}?inbox=alice")
     preview_patch(browser, patch=PATCH)
-    assert read_totals(browser)["matches"] == "1"
+    assert read_totals(browser)["Matching events"] == "1"
     quarantine_events(alice, bob, "y")
-    assert "count again" in browser.page.buttons()
+    assert "Refresh counts" in browser.page.buttons()
     switch_action(browser, AMEND, "amend", patch=PATCH, why="it is euros", way="slow")
-    assert read_totals(browser)["match"] == "2"
+    assert read_totals(browser)["Matching events"] == "2"
     form = browser.page.form(AMEND)
     kept = {name: form[name] for name in ("patch", "why", "way", "inbox")}
     assert kept == {"patch": PATCH, "why": "it is euros", "way": "slow", "inbox": "alice"}
@@ -71,11 +71,11 @@ def test_preview_has_a_private_expiring_get_url(world: World, alice: Caller, bob
     location = browser.answer.headers["Location"]
     assert "EUR" not in location
     browser.follow()
-    assert read_totals(browser)["would be amended"] == "2"
+    assert read_totals(browser)["Events to amend"] == "2"
     quarantine_events(alice, bob, "z")
     browser.get("/quarantine")
     browser.get(location)  # back
-    assert read_totals(browser)["would be amended"] == "2", "only the counted events"
+    assert read_totals(browser)["Events to amend"] == "2", "only the counted events"
     assert browser.page.form(AMEND)["patch"] == PATCH
     other = signed_in(world, email="b@example.com")
     other.get(location)
@@ -101,7 +101,7 @@ def test_unknown_switch_target_is_treated_as_a_submit(
     browser.send(DISCARD, to=to, why="w")
     browser.follow()
     message = browser.page.one("div", role="alert").text
-    assert "not the number" in message, "it is handled as a submit without the count"
+    assert "does not match the number" in message, "it is handled as a submit without the count"
 
 
 def test_drafts_per_session_are_limited(world: World) -> None:

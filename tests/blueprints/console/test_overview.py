@@ -35,12 +35,12 @@ def figures(browser: Browser) -> dict[str, str]:
 def test_quiet_tenant_has_no_alerts(world: World) -> None:
     browser = signed_in(world)
     browser.get("/overview")
-    assert "Nothing needs you" in browser.page.text
+    assert "No issues" in browser.page.text
     assert alert_titles(browser) == []
     assert figures(browser)["Pending"] == "0"
     marks = [item.one("span") for item in browser.page.one("dl", **{"class": "stats"}).all("dt")]
     assert {item.attributes["class"] for item in marks} == {""}, "zero values have no colour"
-    assert "as table" not in browser.page.text
+    assert "Show table" not in browser.page.text
     assert "(!)" not in browser.page.one("title").text
 
 
@@ -56,18 +56,18 @@ def test_alerts_are_ordered_by_severity_with_working_links(
     browser.send(f"/inboxes/{bob.id}/pause")
     browser.get("/overview")
     assert alert_titles(browser) == [
-        "2 events quarantined by one cause",
-        "1 event quarantined by one cause",
-        "alice is away with mail waiting",
-        "bob is paused and keeps receiving",
+        "2 events quarantined: x",
+        "1 event quarantined: another",
+        "alice is offline and has pending events",
+        "bob is paused but still receives events",
     ]
     assert figures(browser) | {"Oldest pending": ""} == {
         "Pending": "3",
         "Oldest pending": "",
         "In flight": "0",
         "Quarantined": "3",
-        "Leases ended": "0",
-        "Delivery, p50": "\u2013",
+        "Expired leases": "0",
+        "Latency (p50)": "\u2013",
     }
     links = [a.attributes["href"] for a in browser.page.all("a", **{"class": "button"})]
     for link in links:
@@ -75,7 +75,7 @@ def test_alerts_are_ordered_by_severity_with_working_links(
     browser.get(f"/inboxes/{bob.id}")
     browser.send(f"/inboxes/{bob.id}/disable")
     browser.get("/overview")
-    assert alert_titles(browser)[-1] == "bob cannot sign in, and has mail"
+    assert alert_titles(browser)[-1] == "bob is disabled and has pending events"
 
 
 def alert_link(browser: Browser, begins: str) -> str:
@@ -108,18 +108,18 @@ def test_full_growing_and_abandoned_inboxes_raise_alerts(
     browser = signed_in(world)
     browser.get("/overview")
     assert alert_titles(browser) == [
-        "bob is about to be full",
+        "bob is almost full",
         "bob is falling behind",
-        "1 lease ended and nobody has taken the work up",
-        "bob is away with mail waiting",
+        "1 expired lease has not been reclaimed",
+        "bob is offline and has pending events",
     ]
     assert "102 of 120" in browser.page.one("ol", **{"class": "alerts"}).text
     assert (
-        alert_link(browser, "bob is about")
+        alert_link(browser, "bob is almost")
         == alert_link(browser, "bob is falling")
         == f"/inboxes/{bob.id}"
     )
-    browser.get(alert_link(browser, "1 lease"))
+    browser.get(alert_link(browser, "1 expired lease"))
     assert "1/5" in browser.page.text
 
 
@@ -134,7 +134,7 @@ def test_grouped_alert_links_to_a_filtered_sorted_list(
     world.pass_time(3_600)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for state, begins in (
-        ("away_with_mail", "2 agents are away"),
+        ("away_with_mail", "2 offline agents"),
         ("paused", "2 agents are paused"),
     ):
         if state == "paused":
@@ -154,7 +154,7 @@ def test_wu_039_overview_excludes_other_tenants(world: World, alice: Caller, bob
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     rival.get("/overview")
-    assert "Nothing needs you" in rival.page.text
+    assert "No issues" in rival.page.text
     assert "alice" not in rival.page.text
     assert figures(rival)["Quarantined"] == "0"
 
@@ -206,13 +206,13 @@ def test_history_is_shown_as_charts_and_as_tables(
     browser.get(f"/overview?range={name}")
     charts = browser.page.all("figure", role="img")
     assert [item.attributes["aria-label"].split(" over ")[0] for item in charts] == [
-        "Arrivals and completions a minute",
+        "Arrivals and completions per minute",
         "Delivery latency",
     ]
-    assert figures(browser)["Delivery, p50"].endswith(("ms", "s"))
+    assert figures(browser)["Latency (p50)"].endswith(("ms", "s"))
     legends = [item.text for item in browser.page.all("p", **{"class": "legend"})]
-    assert [item.startswith("last ") for item in legends] == [True, True]
-    assert ["known, per minute" in item for item in legends] == [True, False]
+    assert [item.startswith("Events per minute, last ") for item in legends] == [True, False]
+    assert legends[1].startswith("Latest values")
     browser.get(f"/overview?range={name}&view=table")
     assert not browser.page.all("figure")
     for table in browser.page.all("table"):
@@ -231,10 +231,10 @@ def test_truncated_alert_list_links_to_all_alerts(
     worst = alert_titles(browser)
     assert len(worst) == 2
     (more,) = [item for item in browser.page.all("a") if "needs=all" in item.attributes["href"]]
-    assert (more.text, "range=6h" in more.attributes["href"]) == ("all 3", True)
+    assert (more.text, "range=6h" in more.attributes["href"]) == ("Show all 3", True)
     browser.get(more.attributes["href"])
-    assert alert_titles(browser) == [*worst, "alice is away with mail waiting"]
-    (back,) = [item for item in browser.page.all("a") if item.text == "the worst alone"]
+    assert alert_titles(browser) == [*worst, "alice is offline and has pending events"]
+    (back,) = [item for item in browser.page.all("a") if item.text == "Show fewer"]
     assert back.attributes["href"] == "/overview?range=6h"
 
 

@@ -36,8 +36,8 @@ def test_events_of_removed_agents_raise_no_alerts(world: World, alice: Caller, b
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/overview")
     assert alert_titles(browser) == [
-        "1 lease ended and nobody has taken the work up",
-        "bob is away with mail waiting",
+        "1 expired lease has not been reclaimed",
+        "bob is offline and has pending events",
     ]
     browser.get(f"/inboxes/{bob.id}/remove")
     browser.send(f"/inboxes/{bob.id}/remove", why="gone", typed="bob")

@@ -52,7 +52,7 @@ def test_approval_reminder_is_shown_only_to_admins(hooked: CallbackSetup, world:
         browser.get("/overview")
         rail = browser.page.one("nav", **{"aria-label": "Console"})
         assert ("pending approval" in rail.text) is expected
-        assert ("waits for approval" in browser.page.text) is expected
+        assert ("is pending approval" in browser.page.text) is expected
         browser.get("/callbacks")
         assert "Pending approval" in [item.text for item in browser.page.all("h2")]
 
@@ -68,4 +68,4 @@ def test_agent_with_active_callback_is_not_shown_as_away(
     hooked.admin.get("/inboxes?state=away")
     assert "classifier" not in hooked.admin.page.one("main").text
     hooked.admin.get("/overview")
-    assert "is away with mail waiting" not in hooked.admin.page.text
+    assert "is offline and has pending events" not in hooked.admin.page.text

@@ -114,14 +114,14 @@ def test_overview_reports_pending_and_suspended_callbacks(hooked: CallbackSetup)
         needs = browser.page.all("ol", **{"class": "alerts"})
         lines = [line for found in needs for line in found.all("li")]
         steps = {line.one("strong").text: line.all("a")[-1].attributes["href"] for line in lines}
-        return {words: leads for words, leads in steps.items() if "callback" in words}
+        return {words: leads for words, leads in steps.items() if "webhook" in words}
 
     suspended = "/callbacks?state=suspended"
-    assert told() == {"1 callback waits for approval": "/callbacks?state=pending_approval"}
+    assert told() == {"1 webhook is pending approval": "/callbacks?state=pending_approval"}
     asks = browser.page.one("ol", **{"class": "alerts"}).text
     assert "hooks.example.com for " in asks, "the alert names the agent and the host"
-    assert "oldest " in asks
-    for step, then in (("approve", {}), ("suspend", {"1 callback is suspended": suspended})):
+    assert "Oldest: " in asks
+    for step, then in (("approve", {}), ("suspend", {"1 webhook is suspended": suspended})):
         hooked.page(callback_id)
         hooked.does(callback_id, step)
         assert told() == then

@@ -114,7 +114,7 @@ def test_amend_validates_previews_and_creates_a_correction(
     assert ("removed", '-  "n": 1') in lines
     assert ("added", '+  "n": 2') in lines
     browser.send(path, step="go")
-    assert (browser.answer.status_code, "Say why" in browser.page.text) == (422, True)
+    assert (browser.answer.status_code, "Enter a reason" in browser.page.text) == (422, True)
     form = {**browser.page.form(path), "step": "go", "why": "a slip of the producer"}
     job = browser.post(path, form).headers["Location"]
     assert job.startswith("/quarantine/jobs/job_")
@@ -137,10 +137,10 @@ def test_amend_validates_previews_and_creates_a_correction(
     [
         ("", "Line 1, column 1"),
         ("[]", "a JSON object"),
-        ('{"a": NaN}', "no JSON"),
-        ('{"a": "\\ud800"}', "no JSON"),
-        ('{"a": ' + "[" * 64 + "]" * 64 + "}", "deeper than 64"),
-        ('{"a": ' + "[" * 100_000 + "]" * 100_000 + "}", "deeper than 64"),
+        ('{"a": NaN}', "not valid JSON"),
+        ('{"a": "\\ud800"}', "not valid JSON"),
+        ('{"a": ' + "[" * 64 + "]" * 64 + "}", "more than 64 levels"),
+        ('{"a": ' + "[" * 100_000 + "]" * 100_000 + "}", "more than 64 levels"),
         ('{"a": "' + "x" * 300_000 + '"}', "262,144 bytes"),
         ('{"a"\n 1}', "Line 2, column 2"),
     ],
@@ -259,7 +259,7 @@ def test_amend_marks_coarse_diff_and_skips_invalid_json(
     browser.send(path, step="check", payload=many, why="a reason")
     assert browser.answer.status_code == 422
     assert browser.page.all("ol", **{"class": "diff"}) == []
-    assert "Nothing: it is the payload as it was" not in browser.page.text
+    assert "The payload is unchanged" not in browser.page.text
 
 
 def test_event_that_expired_through_retention_is_republished_once(

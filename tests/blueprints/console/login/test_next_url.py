@@ -132,4 +132,4 @@ def test_completed_form_cannot_be_reused_with_other_values(
     job = browser.post(path, form).headers["Location"]
     assert browser.post(path, form).headers["Location"] == job
     assert browser.post(path, {**form, "why": "twice"}).status_code == 422
-    assert "was not done" in browser.page.text
+    assert "new values were not saved" in browser.page.text

@@ -144,4 +144,4 @@ def test_existing_operator_is_not_duplicated(visitor: Visitor, world: World) -> 
 
 def test_platform_admin_has_no_tenant(visitor: Visitor, world: World) -> None:
     assert visitor.sign_in(groups=["root"]).status_code == 303
-    assert "Platform ·" in visitor.get("/account").text
+    assert "<bdi>Platform</bdi> ·" in visitor.get("/account").text

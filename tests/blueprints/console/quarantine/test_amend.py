@@ -40,23 +40,23 @@ def test_all_events_of_a_cause_are_amended_after_preview(
         if a.attributes["href"].startswith("/quarantine/causes/")
     )
     browser.get(cause)
-    (link,) = [a for a in browser.page.all("a") if a.text == "Amend all 2…"]
+    (link,) = [a for a in browser.page.all("a") if a.text == "Amend 2 events…"]
     browser.get(link.attributes["href"])
     assert browser.heading == "Amend 2 events"
     check_markup(browser.page)
     check_style_size(browser.page)
     preview_patch(browser, patch=PATCH)
-    assert read_totals(browser) == {"match": "2", "would be amended": "2"}
+    assert read_totals(browser) == {"Matching events": "2", "Events to amend": "2"}
     assert changes(browser) == ['+ "currency": "EUR"']
     assert ("payload.read", "done") in actions(world)
     check_markup(browser.page)
     browser.send(AMEND, step="go", why=" ")
     browser.follow()
-    assert "Nothing was done" in browser.page.one("div", role="alert").text
+    assert "Nothing was changed" in browser.page.one("div", role="alert").text
     browser.send(AMEND, step="go", why="it is always euros", patch='{"currency": "USD"}')
     browser.follow()
     message = browser.page.one("div", role="alert").text
-    assert message.startswith("Nothing was done: what changes was changed since it was checked")
+    assert message.startswith("The patch or its options changed after the preview")
     preview_patch(browser, patch=PATCH)
     form = {**browser.page.form(AMEND), "step": "go", "why": "it is always euros", "way": "now"}
     browser.post(AMEND, form)
@@ -67,7 +67,7 @@ def test_all_events_of_a_cause_are_amended_after_preview(
     assert [item.reason for item in entry] == ["2 events: it is always euros"]
     run_triage_jobs(world)
     browser.get(job)
-    assert read_totals(browser)["amended"] == "2 of 2"
+    assert read_totals(browser)["Events amended"] == "2 of 2"
     claimed = alice.claim(limit=10)
     assert [(e["payload"], e["corrects"]) for e in claimed] == [
         ({"n": 1, "currency": "EUR"}, item) for item in ids[:2]
@@ -80,14 +80,14 @@ def test_noop_patch_invalid_patch_or_stale_count_amends_nothing(
     ids = quarantine_events(alice, bob, "x", "y", "z")
     browser = signed_in(world)
     browser.get("/quarantine/events")
-    assert "Amend ticked…" in browser.page.buttons()
+    assert "Amend selected…" in browser.page.buttons()
     browser.get(AMEND, query_string={"event": ids[:2]})
     preview_patch(browser, patch='{"n": 1}')
     assert browser.page.all("ol", **{"class": "diff"}) == []
-    assert read_totals(browser)["would be amended"] == "0"
+    assert read_totals(browser)["Events to amend"] == "0"
     assert "Amend 2 events" not in browser.page.buttons()
     preview_patch(browser, patch='{"m": 1, "m": 2}')
-    assert "names the member 'm' twice" in browser.page.one("div", role="alert").text
+    assert "field 'm' appears twice" in browser.page.one("div", role="alert").text
     for wrong in ("[1]", "{", '"x"'):
         preview_patch(browser, patch=wrong)
         assert browser.answer.status_code == 422
@@ -98,7 +98,7 @@ def test_noop_patch_invalid_patch_or_stale_count_amends_nothing(
     browser.post(AMEND, form)  # The form dict holds only the last of the two events.
     browser.follow()
     message = browser.page.one("div", role="alert").text
-    assert "no longer those that were counted" in message, "the total differs from the count"
+    assert "changed after the dry run" in message, "the total differs from the count"
     run_triage_jobs(world)
     assert alice.claim() == []
 
@@ -155,13 +155,13 @@ def test_preview_count_excludes_skipped_events(world: World, alice: Caller, bob:
     browser.get(f"{AMEND}?all=yes")
     preview_patch(browser, patch='{"n": 2}')
     actual = read_totals(browser)
-    assert actual["match"] == "4"
-    assert actual["would be amended"] == "2"
-    left = "left out: it belongs to an assignment: redrive it or reassign the assignment"
+    assert actual["Matching events"] == "4"
+    assert actual["Events to amend"] == "2"
+    left = "Skipped: part of an assignment (redrive or reassign instead)"
     assert actual[left] == "1"
     assert "alice 2" in browser.page.all("p", **{"class": "breakdown"})[0].text
     (go,) = [item for item in browser.page.buttons() if item.startswith("Amend 1")]
-    assert go == "Amend 1, then 1Amend 2 events"
+    assert go == "Amend 1 event, then 1 moreAmend 2 events"
     check_markup(browser.page)
     browser.get(f"/events/{work}")
     assert not [item for item in browser.page.buttons() if item.startswith("Amend")]
@@ -177,20 +177,28 @@ def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Cal
     browser = signed_in(world)
     browser.get(f"{AMEND}?all=yes")
     preview_patch(browser, patch=PATCH)
-    assert read_totals(browser)["would be amended"] == "0"
-    assert read_totals(browser)["left out: a later event of the same key is already settled"] == "1"
+    assert read_totals(browser)["Events to amend"] == "0"
+    assert (
+        read_totals(browser)[
+            "Skipped: would run out of order (a later event with the same ordering key is already settled)"
+        ]
+        == "1"
+    )
     preview_patch(browser, force="yes")
-    assert read_totals(browser)["would be amended"] == "1"
+    assert read_totals(browser)["Events to amend"] == "1"
     assert "checked" in browser.page.one("input", name="force").attributes
     browser.send(AMEND, step="go", why="w")  # no longer ticked
     browser.follow()
-    assert "changed since" in browser.page.one("div", role="alert").text
+    assert "changed after the preview" in browser.page.one("div", role="alert").text
     path = f"/events/{late['event_id']}/amend"
     browser.get(f"/events/{late['event_id']}")
     browser.send(path)
     browser.send(path, step="check", payload='{"n": 2}')
     browser.send(path, step="go", why="w")
-    assert (browser.answer.status_code, "It would run late" in browser.page.text) == (422, True)
+    assert (browser.answer.status_code, "could run out of order" in browser.page.text) == (
+        422,
+        True,
+    )
     browser.send(path, step="go", why="w", force="yes")
     assert browser.answer.headers["Location"].startswith("/quarantine/jobs/job_")
     run_triage_jobs(world)

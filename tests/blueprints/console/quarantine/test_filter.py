@@ -20,7 +20,7 @@ def test_empty_selection_returns_422(world: World, alice: Caller, bob: Caller, a
     form = browser.page.form(REDRIVE)
     sent = {name: text for name, text in form.items() if name != "event"}
     assert browser.get(action, query_string=sent).status_code == 422
-    assert browser.heading == "Nothing is ticked"
+    assert browser.heading == "No events selected"
     (back,) = [a for a in browser.page.all("a") if a.text == "Back to the list"]
     assert back.attributes["href"] == "/quarantine/events?inbox=alice&hours=24"
     assert browser.get(action, query_string={**sent, "event": ids[:1]}).status_code == 200
@@ -56,7 +56,7 @@ def test_recount_keeps_the_reason(world: World, alice: Caller, bob: Caller, acti
     browser = signed_in(world)
     browser.get(f"{action}?inbox=alice")
     quarantine_events(alice, bob, "y")
-    assert "count again" in browser.page.buttons()
+    assert "Refresh counts" in browser.page.buttons()
     browser.send(action, to=action.rpartition("/")[2], why="as agreed")
     assert browser.answer.status_code == 303
     assert browser.follow().status_code == 200

@@ -21,14 +21,14 @@ def test_job_shows_who_stopped_it(world: World, alice: Caller, bob: Caller) -> N
     browser, other = signed_in(world), signed_in(world, email="other@example.com")
     job = start_redrive(browser, "slow")
     other.get(job)
-    assert "Stop, keep the rest" in other.page.buttons()
+    assert "Stop job" in other.page.buttons()
     assert other.page.one("footer", id="stop")
     other.send(f"{job}/cancel")
     for address in (job, f"{job}/progress"):
         browser.get(address)
         assert "Stopped by other@example.com" in browser.page.text
     browser.get("/quarantine/jobs")
-    assert "Redrive 3 stopped" in browser.page.text
+    assert "Redrive 3 events stopped" in browser.page.text
     stops = world.service("acme", "ci", ["tenant:quarantine:write"])
     job = start_redrive(browser, "slow")
     assert stops.post(f"{ADMIN}/jobs/{job.rpartition('/')[2]}/cancel", {}).status_code == 200
@@ -44,10 +44,10 @@ def test_progress_fragment_contains_all_changing_values(
     job = start_redrive(browser, "slow")
     browser.get(f"{job}/progress")
     message = browser.page.text
-    assert "What is left by cause" in message
-    assert "answered 503 and alike 3" in message
+    assert "Remaining events by cause" in message
+    assert "answered 503 and similar errors 3" in message
     assert "Running, about 3 s left" in message
-    assert "What is left" not in browser.get(job).text.split('id="progress"')[0]
+    assert "Remaining events" not in browser.get(job).text.split('id="progress"')[0]
 
 
 def test_finished_job_has_no_stop_button(world: World, alice: Caller, bob: Caller) -> None:
@@ -64,7 +64,7 @@ def test_finished_job_has_no_stop_button(world: World, alice: Caller, bob: Calle
     assert browser.page.one("footer", id="stop").attributes["hx-swap-oob"] == "delete"
     browser.get(job)
     assert not browser.page.all("footer", id="stop")
-    assert "Stop, keep the rest" not in browser.page.buttons()
+    assert "Stop job" not in browser.page.buttons()
 
 
 def test_last_admin_is_not_offered_disable_or_role_change(world: World) -> None:

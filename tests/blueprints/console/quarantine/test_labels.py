@@ -21,13 +21,13 @@ def test_dry_run_shows_readable_cause_and_first_event(
         browser.get(links(browser, action)[0])
         head = browser.page.all("div", **{"class": "head"})[0]
         assert "no field" in head.text
-        assert "type note" in head.text
-        assert "what failed up to" in head.text
+        assert "Type note" in head.text
+        assert "Quarantined before" in head.text
         cause = browser.page.form(action)["cause"]
         assert cause not in browser.page.text
         if action == REDRIVE:
             (first,) = [a for a in browser.page.all("a") if a.attributes["href"].endswith(ids[0])]
-            assert first.text == f"alice {sequence}"
+            assert first.text == f"alice #{sequence}"
         browser.get("/quarantine")
 
 
@@ -37,7 +37,7 @@ def test_empty_match_shows_no_form(world: World, action: str) -> None:
     browser = signed_in(world)
     for query, status in ((f"?cause={'0' * 32}", 404), ("?cause=x", 404), ("?all=yes", 200)):
         assert browser.get(f"{action}{query}").status_code == status
-        expected = "Quarantine is empty" if status == 200 else "Nothing of it lies in quarantine"
+        expected = "Quarantine is empty" if status == 200 else "No matching events in quarantine"
         assert browser.heading == expected
         assert browser.page.all("form", action=action) == []
 
@@ -74,20 +74,20 @@ def test_pages_warn_about_an_overlapping_running_job(
     rest = links(browser, DISCARD)[1]
     cause = links(browser, "/quarantine/causes/")[0]
     browser.get(orders[0])
-    assert "still to do" not in browser.page.text
+    assert "already includes" not in browser.page.text
     browser.send(REDRIVE, why="mended", way="slow")
     job = browser.answer.headers["Location"]
     run_triage_jobs(world)
     for address in (*orders, cause):
         browser.get(address)
         note = browser.page.one("div", **{"class": "alert amber"})
-        assert "A running redrive of 3 has 2 of these still to do." in note.text
+        assert "A running redrive job already includes 2 of these events." in note.text
         assert links(browser, "/quarantine/jobs/") == [job]
     browser.get(rest)
     assert browser.page.all("div", **{"class": "alert amber"}) == []
     browser.get("/quarantine")
-    assert "Redrive of 3 events: E_SCHEMA" in browser.page.one("div", id="running").text
-    assert "2 in the redrive started" in browser.page.one("div", id="causes").text
+    assert "Redrive 3 events: E_SCHEMA" in browser.page.one("div", id="running").text
+    assert "2 queued in the redrive job started" in browser.page.one("div", id="causes").text
     assert links(browser, job) == [job, f"{job}#stop", job]
     browser.get(job)
-    assert "What is left by cause E_SCHEMA no field 2" in browser.page.one("main").text
+    assert "Remaining events by cause E_SCHEMA no field 2" in browser.page.one("main").text

@@ -30,10 +30,10 @@ def test_empty_quarantine_shows_an_explanation(world: World) -> None:
     browser = signed_in(world)
     browser.get("/quarantine")
     assert "Quarantine is empty" in browser.page.text
-    assert "attempts are used up" in browser.page.text
+    assert "reaches its attempt limit" in browser.page.text
     assert links(browser, REDRIVE) == []
     browser.get("/quarantine?code=E_NONE")
-    assert "Nothing lies here with code E_NONE" in browser.page.text
+    assert "No events match error code “E_NONE”" in browser.page.text
     assert "/quarantine" in links(browser, "/quarantine")
 
 
@@ -46,17 +46,17 @@ def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob:
     ]
     assert [item.text for item in browser.page.all("span", **{"class": "count"})] == ["1 event"]
     trend = browser.page.all("svg", **{"class": "trend"})[0].attributes["aria-label"]
-    assert trend.startswith("By hour of the last 24: 2 in all, at most 2")
+    assert trend.startswith("Failures in the last 24 h: 2 in total, 2 in the peak hour")
     browser.get(links(browser, REDRIVE)[0])
     assert browser.heading == "Redrive 2 events"
-    assert read_totals(browser) == {"would be redriven": "2"}
-    assert browser.page.one("p", **{"class": "breakdown"}).text == "alice"
+    assert read_totals(browser) == {"Events to redrive": "2"}
+    assert browser.page.one("p", **{"class": "breakdown"}).text == "Inbox: alice"
     assert f"/events/{ids[0]}" in links(browser, "/events/")
-    assert browser.page.one("main").buttons()[-1] == "Redrive 1, then 1Redrive 2 events"
+    assert browser.page.one("main").buttons()[-1] == "Redrive 1 event, then 1 moreRedrive 2 events"
     assert browser.send(REDRIVE, why="  ").status_code == 303
     browser.follow()
     assert browser.heading == "Redrive 2 events"
-    assert "Say why" in browser.page.one("div", role="alert").text
+    assert "Enter a reason" in browser.page.one("div", role="alert").text
     browser.send(REDRIVE, why="the schema has it now", way="now")
     assert browser.answer.status_code == 303
     job = browser.answer.headers["Location"]
@@ -69,12 +69,15 @@ def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob:
     browser.get(f"{job}/progress")
     assert browser.page.all("html") == []
     assert "hx-trigger" not in browser.page.one("div", id="progress").attributes
-    assert read_totals(browser)["redriven"] == "2 of 2"
+    assert read_totals(browser)["Events redriven"] == "2 of 2"
     browser.get(job)
     assert "hx-get" not in browser.answer.text
     assert [e["event_id"] for e in alice.claim(limit=10)] == ids[:2]
     browser.get("/quarantine/jobs")
-    assert "Redrive 2 done 2 of 2 ops@example.com the schema has it now" in browser.page.text
+    assert (
+        "Redrive 2 events completed 2 of 2 ops@example.com the schema has it now"
+        in browser.page.text
+    )
 
 
 def test_redrive_excludes_events_added_after_the_count(
@@ -89,7 +92,7 @@ def test_redrive_excludes_events_added_after_the_count(
     browser.send(REDRIVE, why="one was counted", way="now")
     run_triage_jobs(world)
     browser.get(browser.answer.headers["Location"])
-    assert read_totals(browser)["redriven"] == "1 of 1"
+    assert read_totals(browser)["Events redriven"] == "1 of 1"
 
 
 def test_redrive_is_refused_if_a_counted_event_left(
@@ -104,7 +107,7 @@ def test_redrive_is_refused_if_a_counted_event_left(
     run_triage_jobs(world)
     browser.send(REDRIVE, why="late", way="now")
     browser.follow()
-    assert "no longer those that were counted" in browser.page.text
+    assert "changed after the dry run" in browser.page.text
     assert browser.heading == "Redrive 1 event"
     assert alice.get(f"A/inbox/{ids[1]}").json["status"] == "quarantined"
 
@@ -114,13 +117,13 @@ def test_redrive_tries_one_event_first_by_default(world: World, alice: Caller, b
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
     assert browser.page.form(REDRIVE)["way"] == "first"
-    assert browser.page.one("span", **{"class": "if-first"}).text == "Redrive 1, then 2"
+    assert browser.page.one("span", **{"class": "if-first"}).text == "Redrive 1 event, then 2 more"
     browser.send(REDRIVE, why="is it mended?")
     job = browser.answer.headers["Location"]
     assert audit_entries(world)[-1].reason == "1, then 2 events: is it mended?"
     run_triage_jobs(world)
     browser.get(job)
-    assert "The other 2 follow once it is completed" in browser.page.text
+    assert "test event to complete before sending 2 more events" in browser.page.text
     assert links(browser, "/events/") == [f"/events/{ids[0]}"]
     (event,) = alice.claim(limit=10)
     refusal = {"claim_generation": event["claim_generation"], "reason": "x"}
@@ -128,8 +131,10 @@ def test_redrive_tries_one_event_first_by_default(world: World, alice: Caller, b
     world.pass_time(2)
     run_triage_jobs(world)
     browser.get(job)
-    assert "the first one failed again, so the rest stays in quarantine" in browser.page.text
-    assert read_totals(browser)["kept back when it was stopped"] == "2"
+    assert (
+        "the test event failed again. The remaining events stay in quarantine" in browser.page.text
+    )
+    assert read_totals(browser)["Left in quarantine"] == "2"
 
 
 def test_single_event_redrive_mentions_no_remainder(
@@ -142,8 +147,8 @@ def test_single_event_redrive_mentions_no_remainder(
     job = browser.answer.headers["Location"]
     run_triage_jobs(world)
     browser.get(job)
-    assert "It went back. This ends once it is completed." in browser.page.text
-    assert "follow" not in browser.page.one("div", id="progress").text
+    assert "This job finishes when the agent completes the event." in browser.page.text
+    assert "before sending" not in browser.page.one("div", id="progress").text
 
 
 def test_unknown_pace_is_rejected(world: World, alice: Caller, bob: Caller) -> None:
@@ -152,7 +157,7 @@ def test_unknown_pace_is_rejected(world: World, alice: Caller, bob: Caller) -> N
     browser.get(f"{REDRIVE}?all=yes")
     browser.send(REDRIVE, why="mended", way="nonsense")
     browser.follow()
-    assert "Choose how they go" in browser.page.text
+    assert "Select a rate" in browser.page.text
     assert browser.page.form(REDRIVE)["way"] == "first"
     assert browser.get("/quarantine/jobs").status_code == 200
     assert links(browser, "/quarantine/jobs/") == []
@@ -186,7 +191,7 @@ def test_discard_requires_typing_the_count(world: World, alice: Caller, bob: Cal
     assert "This cannot be undone" in browser.page.text
     browser.send(DISCARD, why="junk", typed="3")
     browser.follow()
-    assert "not the number" in browser.page.one("div", role="alert").text
+    assert "does not match the number" in browser.page.one("div", role="alert").text
     assert alice.get(f"A/inbox/{ids[0]}").json["status"] == "quarantined"
     browser.send(DISCARD, why="junk", typed="2")
     run_triage_jobs(world)
@@ -208,8 +213,8 @@ def test_job_can_be_stopped(
     browser.get(job)
     browser.send(f"{job}/cancel")
     browser.get(job)
-    assert read_totals(browser)["kept back when it was stopped"] == "2"
-    assert "Stop, keep the rest" not in browser.page.buttons()
+    assert read_totals(browser)["Left in quarantine"] == "2"
+    assert "Stop job" not in browser.page.buttons()
 
 
 def test_events_are_paginated_and_filtered(world: World, alice: Caller, bob: Caller) -> None:
@@ -242,7 +247,7 @@ def test_wu_039_causes_and_jobs_of_other_tenants_return_404(
     assert "Quarantine is empty" in rival.page.text
     paths = (cause, f"/quarantine/causes/{'0' * 32}")
     actual = [(rival.get(path).status_code, rival.heading) for path in paths]
-    assert actual == [(404, "Nothing of it lies in quarantine")] * 2
+    assert actual == [(404, "No matching events in quarantine")] * 2
     signature = cause.rpartition("/")[2]
     for action in (REDRIVE, DISCARD):
         assert rival.get(f"{action}?cause={signature}").status_code == 404
@@ -255,7 +260,7 @@ def test_wu_039_causes_and_jobs_of_other_tenants_return_404(
     assert rival.get("/quarantine/events?inbox=alice").status_code == 200
     assert rival.page.all("input", name="event") == []
     assert mine.get(job).status_code == 200
-    assert "Stop, keep the rest" in mine.page.buttons()
+    assert "Stop job" in mine.page.buttons()
 
 
 @pytest.mark.parametrize("total", ["", "-1", "two", "99999999999"])
@@ -267,7 +272,7 @@ def test_form_with_invalid_count_does_nothing(
     browser.get(f"{REDRIVE}?all=yes")
     browser.send(REDRIVE, why="w", total=total)
     browser.follow()
-    assert "so nothing was done" in browser.page.one("div", role="alert").text
+    assert "so the job was not started" in browser.page.one("div", role="alert").text
     assert alice.get(f"A/inbox/{event}").json["status"] == "quarantined"
 
 
@@ -284,7 +289,7 @@ def test_out_of_order_redrive_works_with_force(world: World) -> None:
     agent.post(f"A/inbox/{later['event_id']}/ack", {"claim_generation": later["claim_generation"]})
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    assert read_totals(browser)["would be redriven"] == "0"
+    assert read_totals(browser)["Events to redrive"] == "0"
     browser.send(REDRIVE, why="late is right", way="now", force="yes")
     run_triage_jobs(world)
     assert [e["event_id"] for e in agent.claim()] == [event["event_id"]]

@@ -25,14 +25,14 @@ def test_redrive_that_needs_force_is_refused_without_it(
         assert alice.post(f"A/inbox/{event['event_id']}/{verb}", body).status_code == 200
     browser = signed_in(world)
     open_dry_run(browser)
-    assert read_totals(browser)["would be redriven"] == "0"
+    assert read_totals(browser)["Events to redrive"] == "0"
     assert "Redrive 0" not in browser.page.one("main").text
     (tick,) = [item.text for item in browser.page.all("label", **{"class": "checkbox"})][:1]
-    assert tick == "Redrive 1, though it would run late or twice"
+    assert tick == "Include 1 event that could run out of order or twice"
     before = len(audit_entries(world))
     browser.send(REDRIVE, why="again", way="now")
     browser.follow()
-    assert "None would go" in browser.page.one("div", role="alert").text
+    assert "Select the checkbox to include them" in browser.page.one("div", role="alert").text
     assert "aria-invalid" in browser.page.one("input", name="force").attributes
     assert len(audit_entries(world)) == before
     browser.send(REDRIVE, why="again", way="now", force="yes")
@@ -49,8 +49,8 @@ def test_events_of_removed_agents_are_skipped_and_reported(
     assert boss.post(f"{ADMIN}/agents/{alice.id}/remove", {}).status_code == 200
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     open_dry_run(browser)
-    label = "left out: its agent is removed, so nobody would claim it: discard it"
-    assert read_totals(browser) == {"match": "2", "would be redriven": "1", label: "1"}
+    label = "Skipped: the agent was removed (discard instead)"
+    assert read_totals(browser) == {"Matching events": "2", "Events to redrive": "1", label: "1"}
     assert not browser.page.all("input", name="force")
     browser.send(REDRIVE, why="again", way="now")
     assert audit_entries(world)[-1].reason == "1 events: again"

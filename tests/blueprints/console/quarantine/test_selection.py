@@ -53,7 +53,7 @@ def selected_ids(browser: Browser, action: str) -> list[str]:
 )
 def test_url_without_selection_returns_422(browser: Browser, action: str, query: str) -> None:
     assert browser.get(f"{action}{query}").status_code == 422
-    assert browser.heading == "Which events?"
+    assert browser.heading == "No events selected"
     assert browser.page.all("form", action=action) == []
     browser.get(f"{action}?all=yes")
     assert browser.heading.endswith(" 3 events")
@@ -64,7 +64,7 @@ def test_form_without_selection_returns_422(browser: Browser, action: str) -> No
     form = {"csrf": browser.token(), "why": "w", "total": "3", "matched": "3", "typed": "3"}
     for more in ({}, {"step": "check"}, {"why": ""}, {"to": "discard"}):
         assert browser.post(action, {**form, **more}).status_code == 422
-        assert browser.heading == "Which events?"
+        assert browser.heading == "No events selected"
 
 
 @pytest.mark.parametrize(("action", "typed"), [(REDRIVE, {"why": ""}), (DISCARD, {"typed": "7"})])
@@ -77,7 +77,7 @@ def test_rejected_form_keeps_the_selection(
     for _ in range(2):  # The first load and a reload.
         assert browser.get(location).status_code == 200
         assert selected_ids(browser, action) == ids[:1]
-        assert "Nothing was done" in browser.page.one("div", role="alert").text
+        assert "Nothing was changed" in browser.page.one("div", role="alert").text
     assert browser.page.form(action)["why"] == typed.get("why", "kept")
     response = browser.send("/theme", theme="dark")
     assert response.headers["Location"] == location
@@ -144,7 +144,7 @@ def test_unknown_or_conflicting_parameters_return_422(
 ) -> None:
     assert browser.get(f"{action}?{wrong}").status_code == 422
     assert browser.heading == "Invalid request"
-    assert "Nothing was done" in browser.page.text
+    assert "Nothing was changed" in browser.page.text
 
 
 @pytest.mark.parametrize("action", ACTIONS)
@@ -152,7 +152,7 @@ def test_until_parameter_narrows_the_selection(
     browser: Browser, ids: list[str], action: str
 ) -> None:
     browser.get(f"{action}?until=2020-01-01")
-    assert browser.heading == "Nothing of it lies in quarantine"
+    assert browser.heading == "No matching events in quarantine"
     browser.get(f"{action}?until=2035-01-01")
     assert browser.heading.endswith(" 3 events")
     assert browser.page.form(action)["until"] == "2035-01-01"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import json
+import re
 from typing import Any
 
 import pytest
@@ -99,7 +100,7 @@ def test_entry_page_shows_details_and_detects_tampering(world: World) -> None:
     browser.get("/audit?action=agent.pause")
     link = browser.page.one("tbody").one("a").attributes["href"]
     browser.get(link)
-    for expected in ("agent.pause", "because", "192.0.2.7", "req-1", "its hash is right"):
+    for expected in ("agent.pause", "because", "192.0.2.7", "req-1", "Hash is valid"):
         assert expected in browser.page.text, expected
     before = browser.page.one("a", rel="prev").attributes["href"]
     browser.get(before)
@@ -110,7 +111,7 @@ def test_entry_page_shows_details_and_detects_tampering(world: World) -> None:
         )
     )
     browser.get(link)
-    assert "This is not what was written" in browser.page.text
+    assert "This entry has been altered" in browser.page.text
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     assert rival.get(link).status_code == 404
@@ -129,7 +130,7 @@ def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPa
         browser.get(onward[0].attributes["content"].removeprefix("0;url="))
         steps += 1
     count = sum(entry.chain_id == world.tenants["acme"] for entry in audit_entries(world))
-    assert f"All {count} entries are what was written." in browser.page.text
+    assert f"Audit log verified: {count} entries, no changes found." in browser.page.text
     assert steps >= 3
     assert browser.get("/audit/verification", headers={"Restante-Live": "1"}).status_code == 204
     assert len(audit_entries(world)) == before
@@ -142,7 +143,7 @@ def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPa
     while onward := browser.page.all("meta", **{"http-equiv": "refresh"}):
         last = onward[0].attributes["content"].removeprefix("0;url=")
         browser.get(last)
-    assert "is not what was written: the entry was modified" in browser.page.text
+    assert re.search(r"Verification failed at entry \d+: the entry was modified", browser.page.text)
     assert browser.get("/audit/verification?from=forged").status_code == 404
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com")
@@ -167,7 +168,7 @@ def test_wu_033_export_is_safe_for_spreadsheets(
     world.agent("acme", "=1+1", verbs("main"))
     browser = signed_in(world)
     browser.get("/audit")
-    assert "begins with an apostrophe" in browser.page.text
+    assert "prefixed with an apostrophe" in browser.page.text
     response = export(browser, "csv")
     assert response.headers["Content-Type"] == "text/csv; charset=utf-8"
     assert response.headers["Content-Disposition"] == 'attachment; filename="audit.csv"'
@@ -198,10 +199,10 @@ def test_wu_034_export_is_per_tenant_bounded_and_ends_with_session(
     browser = signed_in(world)
     assert "theirs" not in export(browser, "jsonl").text
     wrongs: tuple[tuple[dict[str, str], str], ...] = (
-        ({}, "Format: it is one of csv, jsonl"),
-        ({"format": "xls"}, "Format: it is one of csv, jsonl"),
-        ({"format": "csv", "since": "yesterday"}, "Since: Enter a date"),
-        ({"format": "csv", "action": "x.y"}, "Did: there is no such action"),
+        ({}, "Format: Use csv or jsonl"),
+        ({"format": "xls"}, "Format: Use csv or jsonl"),
+        ({"format": "csv", "since": "yesterday"}, "Start date: Enter a date"),
+        ({"format": "csv", "action": "x.y"}, "Action: Select an action from the list"),
     )
     for wrong, expected in wrongs:
         response = browser.post("/audit/export", {"csrf": browser.token(), **wrong})
@@ -227,12 +228,12 @@ def test_list_shows_target_names_without_repeating_them(world: World) -> None:
     browser.get("/audit?action=project.create")
     rows = [[cell.text for cell in row.all("td")] for row in browser.page.one("tbody").all("tr")]
     assert [(by, to, why) for _, by, to, why in rows] == [
-        ("an application", "other", ""),
-        ("an application", "main", ""),
+        ("Application", "other", ""),
+        ("Application", "main", ""),
     ]
     browser.get("/audit?action=session.begin")
     cells = [cell.text for cell in browser.page.one("tbody").all("td")]
-    assert (cells[1], cells[3]) == ("boss@example.com", "by a sign-in link")
+    assert (cells[1], cells[3]) == ("boss@example.com", "Signed in with a link")
 
 
 def test_callback_name_is_resolved_only_in_its_tenant(world: World) -> None:

@@ -13,7 +13,7 @@ from restante.audit.listing import StoredEntry
 @pytest.mark.parametrize(
     ("action", "reason", "words"),
     [
-        ("session.begin", "link", "by a sign-in link"),
+        ("session.begin", "link", "Signed in with a link"),
         ("operator.invite", "a@example.com, tenant_admin", "tenant admin"),
         (
             "operator.update",

@@ -22,9 +22,9 @@ def test_status_page_shows_version_database_and_maintenance(world: World, alice:
     assert "Restante 0.1.0" in text
     assert world.house.settings.public_url in text
     assert "SQLite" in text or "MySQL" in text or "MariaDB" in text
-    assert text.count("nothing is overdue") == 4
-    assert "Maintenance does not run" in text
-    assert "tokens signs" in text.replace("  ", " ")
+    assert text.count("Up to date") == 4
+    assert "Maintenance is not running" in text
+    assert "Tokens Active" in text.replace("  ", " ")
     assert "PRIVATE" not in browser.answer.text
     links = [
         a.attributes["href"] for a in browser.page.one("nav", **{"aria-label": "Console"}).all("a")
@@ -50,7 +50,7 @@ def test_creating_a_tenant_requires_recent_authentication(world: World, alice: C
     browser = signed_in(world, who)
     browser.get("/platform/tenants")
     assert "acme" in browser.page.text
-    assert "1 agents" in browser.page.text
+    assert "1 agent " in browser.page.text
     world.pass_time(1200)
     browser.send("/platform/tenants", name="new-one")
     assert browser.answer.headers["Location"].startswith("/sign-in/again")
@@ -65,7 +65,7 @@ def test_creating_a_tenant_requires_recent_authentication(world: World, alice: C
     assert actions(world)[-1] == ("tenant.create", "done")
     browser.get("/platform/tenants")
     assert "new-one" in browser.page.text
-    assert "required" in browser.page.text
+    assert "Required" in browser.page.text
     browser.get("/platform/audit")
     assert "tenant.create" in browser.page.text
     assert "agent.create" not in browser.page.text

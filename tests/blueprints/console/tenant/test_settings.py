@@ -37,12 +37,12 @@ def test_project_is_created_and_configured(world: World, admin: Browser, alice: 
     assert response.status_code == 303
     assert actions(world)[-1] == ("project.update", "done")
     admin.get(response.headers["Location"])
-    assert "It is set." in admin.page.text
+    assert "Settings saved." in admin.page.text
     now = admin.page.form("/projects/main")
     assert (now["on_quarantine"], now["unread_after_seconds"]) == ("hold", "90")
     assert now["unread_escalate_to"] == "alice"
     admin.get("/projects")
-    assert "told to alice after 1 h 30 min" in admin.page.text
+    assert "Alert alice after 1 h 30 min" in admin.page.text
     world.tenant("rival", "theirs")
     admin.get("/projects")
     assert rows(admin) == ["main", "other", "third"]
