@@ -49,11 +49,14 @@ def test_list_shows_counts_and_can_be_filtered(world: World, alice: Caller, bob:
         assert find_rows(browser, "alice") == [], none
     assert browser.get("/inboxes?page=forged").status_code == 404
     browser.get("/inboxes?state=nonsense")
-    assert "State: there is none like that" in browser.page.one("div", role="alert").text
+    assert (
+        "State: This value is not one of the available options"
+        in browser.page.one("div", role="alert").text
+    )
     assert browser.page.all("th", scope="row") == []
     for path in (f"/inboxes/{alice.id}", "/callbacks", "/assignments"):
         assert browser.get(f"{path}?state=nonsense").status_code == 422, path
-        assert "State: there is none like that" in browser.page.text
+        assert "State: This value is not one of the available options" in browser.page.text
 
 
 def test_inboxes_are_paginated_by_name(world: World) -> None:
