@@ -4,7 +4,7 @@ An application that shares the database can publish in its own transaction
 (see docs/how-to/publish-in-a-transaction.md):
 
     producer = producer_of(session, "svc_…")
-    publish(session, producer, [message(["agt_…"], project="p", payload={…})])
+    publish(session, producer, [message(["agent-name"], project="p", payload={…})])
 
 Event ids are known at once. The rows are written just before the commit, and sequence numbers are
 known after it. A rollback leaves no events and sends no notifications.
@@ -13,8 +13,16 @@ To learn the code, read `restante.lifecycle`, then `publishing.publish`, `leasin
 `leasing.settle`.
 """
 
-from restante.inbox.publishing.library import message, producer_of
+from restante.inbox.publishing.library import Message, message, producer_of, publish
 from restante.inbox.publishing.publication import Publication, Published
-from restante.inbox.publishing.publish import publish
+from restante.storage.transaction import RetryTransaction
 
-__all__ = ["Publication", "Published", "message", "producer_of", "publish"]
+__all__ = [
+    "Message",
+    "Publication",
+    "Published",
+    "RetryTransaction",
+    "message",
+    "producer_of",
+    "publish",
+]

@@ -44,8 +44,9 @@ def report_addresses_as_given(agent_ids: Mapping[str, bytes]) -> Iterator[None]:
 
     def restate(error: RecipientRefused) -> RecipientRefused:
         refused = set(error.members["recipients"])
-        given = (text for text, raw in agent_ids.items() if encode_id(Prefix.AGENT, raw) in refused)
-        return RecipientRefused(recipients=sorted(given))
+        resolved = {text: encode_id(Prefix.AGENT, raw) for text, raw in agent_ids.items()}
+        given = {text for text, public_id in resolved.items() if public_id in refused}
+        return RecipientRefused(recipients=sorted(given | (refused - set(resolved.values()))))
 
     try:
         yield

@@ -1,14 +1,14 @@
 """Helpers for applications that publish in their own database transaction.
 
-`publish` trusts its input. For HTTP requests the API validates the body. For applications,
-`message` applies the same checks.
+The engine trusts its input. For HTTP requests, the API validates the body and resolves agent names.
+For applications, `message` and `publish` do the same.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import fields, is_dataclass
+from dataclasses import dataclass, fields, is_dataclass, replace
 from datetime import UTC, datetime
 from typing import Any
 
@@ -16,11 +16,13 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
+from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_MESSAGE, has_no_controls
 from restante.accounts.projects import load_projects
-from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
+from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
 from restante.inbox.json_text import check_depth
-from restante.inbox.publishing.publication import Publication
+from restante.inbox.publishing.addresses import report_addresses_as_given, resolve_addresses
+from restante.inbox.publishing.publication import Publication, Published
+from restante.inbox.publishing.publish import publish as publish_resolved
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import SLUG, parse_scope
 from restante.permissions.token_scopes import expand_grants
@@ -30,7 +32,54 @@ from restante.storage.tables.accounts import granted_scope, principal
 
 PAYLOAD_BYTES = 256 * 1024
 _REPORTABLE_STATUSES = frozenset({"quarantined", "expired", "cancelled"})
+_REPEATED_RECIPIENT = "must not contain the same agent twice"
 _PREFIXES = {PrincipalKind.SERVICE: Prefix.SERVICE, PrincipalKind.AGENT: Prefix.AGENT}
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """A validated publication, with the agent names or ids that `publish` resolves for it."""
+
+    publication: Publication
+    recipients: tuple[str, ...]
+    reply_to: str | None
+
+
+def publish(
+    session: Session, producer: Principal, messages: Sequence[Message | Publication]
+) -> list[Published]:
+    """Publish events as part of the application's transaction.
+
+    Event ids are known at once. The rows are written just before the commit, which can raise two
+    more errors: `InboxFull`, and `RetryTransaction` if another transaction has used one of the
+    idempotency keys in the meantime. After `RetryTransaction`, run the whole transaction again.
+
+    Args:
+        session: The application's session.
+        producer: The result of `producer_of`.
+        messages: The results of `message`. A `Publication` is published without validation.
+
+    Returns:
+        One `Published` for each message and recipient, in the order given.
+
+    Raises:
+        InsufficientScope: The producer may not publish in a project.
+        ValidationFailed: A field is invalid, such as an unknown project or a reserved type.
+        RecipientRefused: A recipient is unknown or has no access to the project.
+        IdempotencyKeyReused: An idempotency key was used before with a different message.
+        UnsupportedSession: Events cannot be written in this session.
+    """
+    session = join_transaction(session)
+    addresses = [
+        address
+        for item in messages
+        if isinstance(item, Message)
+        for address in (*item.recipients, item.reply_to)
+        if address is not None
+    ]
+    agent_ids = resolve_addresses(session, producer.tenant_id, addresses)
+    with report_addresses_as_given(agent_ids):
+        return publish_resolved(session, producer, [_resolve(item, agent_ids) for item in messages])
 
 
 def producer_of(session: Session, public_id: str) -> Principal:
@@ -93,16 +142,14 @@ def message(
     supersedes_key: str | None = None,
     report: Collection[str] = (),
     payload_limit_bytes: int = PAYLOAD_BYTES,
-) -> Publication:
-    """Validate a message and return it as a `Publication` for `publish`.
+) -> Message:
+    """Validate a message and return it for `publish`.
 
-    The arguments and their limits are those of the HTTP API. Ids are
-    strings such as `agt_…`, and datetimes must have a time zone. `type` defaults to
-    `payload["type"]`.
+    The arguments and their limits are those of the HTTP API. `recipients` and `reply_to` take agent
+    names or ids. Datetimes must have a time zone. `type` defaults to `payload["type"]`.
 
     Raises:
         ValidationFailed: An argument is invalid. The error names it.
-        RecipientRefused: A recipient or `reply_to` is not an agent id.
         PayloadTooLarge: The serialised payload exceeds `payload_limit_bytes`.
     """
     event_type = type if type is not None else payload.get("type")
@@ -121,8 +168,14 @@ def message(
         "must be 1 to 64 letters, digits, hyphens or underscores",
     )
     _check(
-        "recipients", len(set(recipients)) == len(recipients) > 0, "name each once, at least one"
+        "recipients",
+        recipients and not isinstance(recipients, str),
+        "must be a list of at least one agent name or ID",
     )
+    _check("recipients", len(set(recipients)) == len(recipients), _REPEATED_RECIPIENT)
+    for recipient in recipients:
+        _check_text("recipients", recipient, MAX_NAME_LENGTH)
+    _check_text("reply_to", reply_to, MAX_NAME_LENGTH)
     _check("type", isinstance(event_type, str), "must be a string")
     _check_text("type", str(event_type), 128)
     _check("priority", _is_int_between(priority, -100, 100), "must be an integer from -100 to 100")
@@ -161,13 +214,12 @@ def message(
     check_depth(text, "/payload")
     if b"null" in text:  # orjson writes NaN and infinity as null.
         _check_finite(payload, "/payload")
-    return Publication(
-        recipients=tuple(_parse_agent_id(name) for name in recipients),
+    publication = Publication(
+        recipients=(),
         project=project,
         type=str(event_type),
         payload=text,
         priority=priority,
-        reply_to=None if reply_to is None else _parse_agent_id(reply_to),
         available_at=_to_naive_utc("available_at", available_at),
         delay_seconds=delay_seconds,
         expires_at=_to_naive_utc("expires_at", expires_at),
@@ -181,6 +233,17 @@ def message(
         ordering_key=ordering_key,
         supersedes_key=supersedes_key,
     )
+    return Message(publication, tuple(recipients), reply_to)
+
+
+def _resolve(item: Message | Publication, agent_ids: Mapping[str, bytes]) -> Publication:
+    if isinstance(item, Publication):
+        return item
+    recipients = tuple(agent_ids[address] for address in item.recipients)
+    # An agent can be listed once by name and once by id.
+    _check("recipients", len(set(recipients)) == len(recipients), _REPEATED_RECIPIENT)
+    reply_to = None if item.reply_to is None else agent_ids[item.reply_to]
+    return replace(item.publication, recipients=recipients, reply_to=reply_to)
 
 
 def _check(name: str, condition: object, problem: str) -> None:
@@ -214,13 +277,6 @@ def _check_text(name: str, text: str | None, maximum: int) -> None:
 
 def _is_int_between(value: object, minimum: int, maximum: int) -> bool:
     return isinstance(value, int) and not isinstance(value, bool) and minimum <= value <= maximum
-
-
-def _parse_agent_id(text: str) -> bytes:
-    raw = decode_id(Prefix.AGENT, text)
-    if raw is None:
-        raise RecipientRefused(recipients=[text])
-    return raw
 
 
 def _to_naive_utc(name: str, moment: datetime | None) -> datetime | None:

@@ -22,7 +22,7 @@ from restante.storage.ids import Prefix, encode_id
 class Publication:
     """A message for one or more recipients. Each recipient gets its own event.
 
-    Applications build it with `message`, which validates the fields. All times are naive UTC.
+    The fields must already be valid. Applications use `message` instead. All times are naive UTC.
 
     Attributes:
         payload: The text of a JSON object. It is stored byte for byte.
@@ -194,8 +194,7 @@ class Published:
 
     Attributes:
         sequence_number: The event's position in the inbox. It is None until the transaction
-            commits,
-            and for a scheduled event.
+            commits, and for a scheduled event.
         existing: True if an earlier publication with the same idempotency key created the event.
     """
 
@@ -204,6 +203,11 @@ class Published:
     state: State
     sequence_number: int | None = None
     existing: bool = False
+
+    @property
+    def public_id(self) -> str:
+        """The event's id as the HTTP API shows it (`evt_…`)."""
+        return encode_id(Prefix.EVENT, self.event_id)
 
 
 @dataclass(slots=True)

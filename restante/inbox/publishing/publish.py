@@ -89,7 +89,7 @@ def publish(
     Args:
         session: The open transaction.
         producer: The service or agent that publishes.
-        publications: The messages to publish. Applications build them with `message`.
+        publications: The messages to publish. Applications use `library.publish` instead.
         server_type: For the server's own use. Permits this one reserved event type.
 
     Returns:

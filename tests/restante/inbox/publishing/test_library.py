@@ -146,6 +146,29 @@ def test_producer_reflects_current_status_and_scopes(mail: Mailbox, tenant: Tena
         producer_of(session, service.public_id)
 
 
+def test_recipients_and_reply_to_accept_agent_names(engine: Engine, mail: Mailbox) -> None:
+    name = mail.agent.name
+    event = message([name], project="p", type="t", payload={}, reply_to=name)
+    with Session(engine) as session, session.begin():
+        producer = producer_of(session, mail.tenant.service.public_id)
+        (published,) = publish(session, producer, [event])
+    received = mail.take_one().told
+    assert received["event_id"] == published.public_id
+    assert received["reply_to"] == mail.agent.public_id
+
+
+def test_invalid_recipients_are_reported_as_given(engine: Engine, mail: Mailbox) -> None:
+    unknown = sorted(["nobody", AGENT, mail.tenant.service.public_id])
+    twice = [mail.agent.name, mail.agent.public_id]
+    with unchanged(mail.database), Session(engine) as session, session.begin():
+        producer = producer_of(session, mail.tenant.service.public_id)
+        with pytest.raises(RecipientRefused) as raised:
+            publish(session, producer, [message(unknown, project="p", type="t", payload={})])
+        assert raised.value.members["recipients"] == unknown
+        with pytest.raises(ValidationFailed, match="same agent twice"):
+            publish(session, producer, [message(twice, project="p", type="t", payload={})])
+
+
 AGENT = "agt_" + "0" * 32
 
 
@@ -180,16 +203,14 @@ def test_message_rejects_invalid_fields(members: dict[str, Any], pointer: str) -
 
 
 def test_message_validates_recipients_and_payload_size() -> None:
-    with pytest.raises(RecipientRefused):
-        message(["svc_" + "0" * 32], project="p", payload={"type": "t"})
-    for nobody in ([], [AGENT, AGENT]):
+    for invalid in ([], [AGENT, AGENT], "mailer", [""], ["a\x00"]):
         with pytest.raises(ValidationFailed):
-            message(nobody, project="p", payload={"type": "t"})
+            message(invalid, project="p", payload={"type": "t"})
     with pytest.raises(PayloadTooLarge):
         message([AGENT], project="p", payload={"type": "t", "x": "y" * 262_144})
     later = datetime(2031, 1, 1, 3, tzinfo=UTC) + timedelta(hours=1)
     made = message([AGENT], project="p", payload={"type": "t"}, available_at=later)
-    assert made.available_at == datetime(2031, 1, 1, 4)
+    assert made.publication.available_at == datetime(2031, 1, 1, 4)
 
 
 @pytest.mark.parametrize(
