@@ -1,4 +1,7 @@
-"""The agent that sends acknowledgements: each once, however often the event comes."""
+"""An agent that sends each order confirmation once, even if its event is delivered twice.
+
+README.md in this folder explains how to run the example.
+"""
 
 from __future__ import annotations
 
@@ -12,57 +15,55 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from restante_agent import AttemptFailed, Delivery
 
 
-class Mailing(DeclarativeBase):
-    """What the mail service keeps, in a database of its own."""
+class MailBase(DeclarativeBase):
+    """The base class for the email service's tables, which are in a separate database."""
 
 
-class Sent(Mailing):
-    """A mail that was accepted. `work_id`: what it was for, whoever asked, however often."""
+class SentEmail(MailBase):
+    """An email that the service accepted. `work_id` is its idempotency key."""
 
     __tablename__ = "mail_sent"
     work_id: Mapped[str] = mapped_column(String(64), primary_key=True)
     body: Mapped[str] = mapped_column(Text)
 
 
-class AnotherBody(Exception):
-    """This work was accepted with another text: nothing is sent in its name."""
+class ConflictingEmail(Exception):
+    """A different email was already sent with this work ID."""
 
 
 def accept(session: Session, work: dict[str, Any]) -> bool:
-    """Store the email and its work id in one commit, and return whether it is new.
-
-    The decision stands where the effect happens: a repeat is answered with what was done.
-    """
+    """Store the email unless its work ID is already known, and return whether it is new."""
     body = json.dumps(work, sort_keys=True)
-    sent = session.get(Sent, work["work_id"])
+    sent = session.get(SentEmail, work["work_id"])
     if sent is None:
-        session.add(Sent(work_id=work["work_id"], body=body))
+        session.add(SentEmail(work_id=work["work_id"], body=body))
         try:
             session.commit()
-        except IntegrityError:  # another worker was first
+        except IntegrityError:  # Another worker stored the same email first.
             session.rollback()
-            sent = session.get_one(Sent, work["work_id"])
+            sent = session.get_one(SentEmail, work["work_id"])
         else:
             return True
     if sent.body != body:
-        raise AnotherBody(work["work_id"])
+        raise ConflictingEmail(work["work_id"])
     return False
 
 
-def handler(session_factory: Any) -> Any:
-    """For `restante_agent.Agent`: what it returns is the result that the shop's receipt shows."""
+def make_handler(session_factory: Any) -> Any:
+    """Return a handler for `restante_agent.Agent`. Its result appears in the event's receipt."""
 
     def handle(delivery: Delivery) -> dict[str, Any]:
         work = delivery.event.payload
         with session_factory() as session:
             try:
                 new = accept(session, work)
-            except AnotherBody as error:
-                raise AttemptFailed("another_body", str(error)) from error
-        return {"work_id": work["work_id"], "sent_again": not new}
+            except ConflictingEmail as error:
+                raise AttemptFailed("conflicting_email", str(error)) from error
+        return {"work_id": work["work_id"], "duplicate": not new}
 
     return handle
 
 
-def sent_count(session: Session) -> int:
-    return len(session.scalars(select(Sent)).all())
+def count_sent(session: Session) -> int:
+    """Return the number of emails that the service has accepted."""
+    return len(session.scalars(select(SentEmail)).all())

@@ -1,4 +1,7 @@
-"""A shop that shares its database with Restante: the order and the word of it are one commit."""
+"""A shop that commits an order and its event in one transaction.
+
+README.md in this folder explains how to run the example.
+"""
 
 from __future__ import annotations
 
@@ -11,19 +14,19 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from restante.inbox import message, producer_of, publish
 
 
-class Shop(DeclarativeBase):
-    """The shop's own tables; Restante has its own beside them."""
+class ShopBase(DeclarativeBase):
+    """The base class for the shop's tables, which are in the same database as Restante's."""
 
 
-class Product(Shop):
+class Product(ShopBase):
     __tablename__ = "shop_product"
     product_id: Mapped[str] = mapped_column(String(20), primary_key=True)
     price: Mapped[Decimal] = mapped_column(Numeric(10, 2))
     stock: Mapped[int]
 
 
-class Order(Shop):
-    """`request`: the caller's name for this purchase, so that a repeat finds the order it made."""
+class Order(ShopBase):
+    """An order. `request` is the caller's idempotency key, which lets a retry find the order."""
 
     __tablename__ = "shop_order"
     number: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
@@ -33,7 +36,7 @@ class Order(Shop):
     status: Mapped[str] = mapped_column(String(10), default="pending")
 
 
-class Line(Shop):
+class Line(ShopBase):
     __tablename__ = "shop_line"
     number: Mapped[int] = mapped_column(ForeignKey("shop_order.number"), primary_key=True)
     product_id: Mapped[str] = mapped_column(ForeignKey("shop_product.product_id"), primary_key=True)
@@ -41,12 +44,12 @@ class Line(Shop):
     price: Mapped[Decimal] = mapped_column(Numeric(10, 2))
 
 
-class AnotherPurchase(Exception):
-    """The request's name was used for other goods or another customer: nothing was ordered."""
+class ConflictingOrder(Exception):
+    """The idempotency key was already used for different products or a different customer."""
 
 
 class SoldOut(Exception):
-    """There is not as much of a product: nothing was ordered."""
+    """A product does not have enough stock."""
 
 
 def place_order(
@@ -59,17 +62,17 @@ def place_order(
     service: str,
     mailer: str,
 ) -> Order:
-    """Take the order and have its acknowledgement sent; the caller commits both or neither.
+    """Add an order and publish an event for its confirmation email. The caller commits both.
 
-    `service` publishes (`svc_…`), `mailer` is the agent that sends (`agt_…`). What is said is fixed
-    here: the total agreed on, not what a catalogue says a day later.
+    `service` is the ID of the publishing service, and `mailer` is the name or ID of the agent that
+    sends the email. The event contains the total, so a later price change cannot affect the email.
     """
     placed = session.scalar(select(Order).where(Order.request == request))
     if placed is not None:
         lines = session.scalars(select(Line).where(Line.number == placed.number))
         ordered = {line.product_id: line.quantity for line in lines}
         if (placed.customer, ordered) != (customer, dict(wanted)):
-            raise AnotherPurchase(request)
+            raise ConflictingOrder(request)
         return placed
     new_lines = []
     for product_id, quantity in sorted(wanted.items()):
@@ -85,7 +88,7 @@ def place_order(
     session.add(order)
     session.flush()
     session.add_all(new_lines)
-    said = message(
+    event = message(
         [mailer],
         project="shop",
         type="order_received",
@@ -99,5 +102,5 @@ def place_order(
             "message": "Order received; payment still pending",
         },
     )
-    publish(session, producer_of(session, service), [said])
+    publish(session, producer_of(session, service), [event])
     return order

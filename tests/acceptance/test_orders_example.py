@@ -32,7 +32,7 @@ EXAMPLE = ROOT / "examples" / "orders"
 
 
 def load(name: str) -> ModuleType:
-    """A module of the example, which is no package."""
+    """Import a module of the example, which is not a package."""
     spec = importlib.util.spec_from_file_location(f"example_{name}", EXAMPLE / f"{name}.py")
     assert spec is not None
     assert spec.loader is not None
@@ -53,26 +53,26 @@ class Scene:
     mails: Engine
     folder: Path
 
-    def order(self, session: Session, number: int = 103, **members: Any) -> Any:
-        said = {
+    def order(self, session: Session, number: int = 103, **overrides: Any) -> Any:
+        defaults = {
             "request": f"purchase-{number}",
             "customer": "Mina",
             "wanted": {"mug": 1, "tea": 2},
             "service": self.stage.producer["client_id"],
             "mailer": self.stage.agent["agent_id"],
         }
-        return shop.place_order(session, number, **(said | members))
+        return shop.place_order(session, number, **(defaults | overrides))
 
     def work(self, handle: Any = None) -> None:
         """Run the agent until its inbox is empty."""
         who = self.stage.agent
         with Client(self.stage.served.url, who["client_id"], who["client_secret"]) as client:
-            handle = handle or mailer.handler(sessionmaker(self.mails))
+            handle = handle or mailer.make_handler(sessionmaker(self.mails))
             Agent(client, handle, state_dir=self.folder).run(until_empty=True)
 
     def sent(self) -> int:
         with Session(self.mails) as session:
-            return int(mailer.sent_count(session))
+            return int(mailer.count_sent(session))
 
     def count(self, table: Any) -> int:
         with Session(self.engine) as session:
@@ -88,13 +88,13 @@ def scene(stage: SetUp, backend: str, tmp_path: Path) -> Iterator[Scene]:
     if backend != "sqlite":
         url = url.set(drivername="mysql+pymysql")
     engine, mails = create_engine(url), create_engine(f"sqlite:///{tmp_path}/mails.db")
-    shop.Shop.metadata.create_all(engine)
-    mailer.Mailing.metadata.create_all(mails)
+    shop.ShopBase.metadata.create_all(engine)
+    mailer.MailBase.metadata.create_all(mails)
     with Session(engine) as session, session.begin():
         session.add(shop.Product(product_id="mug", price=Decimal("20.00"), stock=1))
         session.add(shop.Product(product_id="tea", price=Decimal("4.50"), stock=7))
     yield Scene(made, engine, mails, tmp_path / "state")
-    shop.Shop.metadata.drop_all(engine)
+    shop.ShopBase.metadata.drop_all(engine)
     engine.dispose()
     mails.dispose()
 
@@ -109,13 +109,13 @@ def test_order_and_event_commit_atomically(scene: Scene) -> None:
     with Session(scene.engine) as session, session.begin():
         order = scene.order(session)
         assert order.total == Decimal("29.00")
-    # this process has no hub: the server's tailer finds the commit, and only that one
+    # This process has no hub, so the server finds the commit by polling. The rollback left nothing.
     assert bell.wait_for("inbox_updated").data == {"cursor_hint": 1}
     # Retrying the purchase returns the same order and publishes no second event.
     with Session(scene.engine) as session, session.begin():
         assert scene.order(session).number == 103
         for other in ({"wanted": {"tea": 1}}, {"customer": "Nina"}):
-            with pytest.raises(shop.AnotherPurchase):
+            with pytest.raises(shop.ConflictingOrder):
                 scene.order(session, **other)
     scene.work()
     assert (scene.sent(), scene.count(shop.Order), scene.count(shop.Line)) == (1, 1, 2)
@@ -133,7 +133,7 @@ def test_redelivered_event_sends_only_one_email(scene: Scene) -> None:
     with Session(scene.mails) as session:
         assert mailer.accept(session, event["payload"])
     results: list[dict[str, Any]] = []
-    handle = mailer.handler(sessionmaker(scene.mails))
+    handle = mailer.make_handler(sessionmaker(scene.mails))
 
     def watched(delivery: Any) -> dict[str, Any]:
         results.append(handle(delivery))
@@ -143,9 +143,9 @@ def test_redelivered_event_sends_only_one_email(scene: Scene) -> None:
     with Client(scene.stage.served.url, who["client_id"], who["client_secret"]) as client:
         client.release(event["event_id"], event["claim_generation"])
     scene.work(watched)
-    assert results == [{"work_id": "order-103-ack", "sent_again": True}]
+    assert results == [{"work_id": "order-103-ack", "duplicate": True}]
     assert scene.sent() == 1
-    with Session(scene.mails) as session, pytest.raises(mailer.AnotherBody):
+    with Session(scene.mails) as session, pytest.raises(mailer.ConflictingEmail):
         mailer.accept(session, event["payload"] | {"total": "31.00"})
 
 
