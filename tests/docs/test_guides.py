@@ -11,7 +11,7 @@ from tests.docs.checkout import follow, serve_demo
 from tests.docs.frameworks import use_cached_frameworks
 from tests.docs.pages import PAGES, Block, blocks, page_id
 from tests.sdk_js.node_tests import node
-from tests.support.unavailable import had
+from tests.support.unavailable import had, run
 
 RUNNABLE = [page for page in PAGES if any(b.is_command and not b.is_exempt for b in blocks(page))]
 
@@ -20,8 +20,11 @@ RUNNABLE = [page for page in PAGES if any(b.is_command and not b.is_exempt for b
 @pytest.mark.parametrize("page", RUNNABLE, ids=page_id)
 def test_page_commands_print_the_documented_output(page: Path, tmp_path: Path) -> None:
     page_blocks = list(blocks(page))
-    if any(block.language == "js" and not block.is_exempt for block in page_blocks):
+    tested = [block for block in page_blocks if not block.is_exempt]
+    if any(block.language == "js" or "npm install" in block.text for block in tested):
         had(node)
+    if any("jq " in block.text for block in tested):
+        had(partial(run, ["jq", "--version"], failing="The page needs jq"))
     for number, block in enumerate(page_blocks):
         if "frameworks" in block.options:
             page_blocks[number] = had(partial(use_cached_frameworks, block, tmp_path))

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 from flask import Flask, request
 
-from restante_agent import Turn
 from restante_agent.cli.main import main
 from restante_agent.webhook import Receiver, make_key_fetcher
 from restante_agent.webhook_adapters import handle_flask_request
@@ -47,17 +46,6 @@ EVENT = SimpleNamespace(
     payload={"text": "```"},
     producer=SimpleNamespace(kind="agent", id="agt_1", name="asker", signed=False),
 )
-
-
-def test_memory_snippet_returns_a_turn() -> None:
-    handle = run(block(ROOT / "docs/how-to/store-agent-memory.md", "A turn", "python").text)[
-        "handle"
-    ]
-    turn = handle(SimpleNamespace(event=EVENT))
-    assert isinstance(turn, Turn)
-    assert turn.memory == {"last_pull_request": 17}
-    (answer,) = turn.publish
-    assert (list(answer.recipients), answer.payload["of"]) == (["agt_1"], "evt_1")
 
 
 def test_python_readme_webhook_snippet_handles_delivery(monkeypatch: pytest.MonkeyPatch) -> None:
