@@ -1,7 +1,7 @@
 """Download the programs that `make test-all` needs, so that no test spends its timeout on a download.
 
 Run it with `make test-tools`. Downloads go into the test cache (`RESTANTE_TEST_CACHE`, by default
-`~/.cache/restante-tests`). MariaDB and Chromium cannot run from a folder, so they are installed with
+`~/.cache/restante-tests`). MariaDB, Chromium and jq are instead installed with
 apt if they are missing and this runs as root. Tests that need an unavailable program are skipped with
 the reason, except in CI, where that is an error.
 """
@@ -18,10 +18,18 @@ from tests.support import axe_core, chromium, debian, identity_providers, mariad
 from tests.support.mcp_clients import launch
 from tests.support.unavailable import Unavailable
 
+
+def ensure_jq() -> None:
+    """Install jq, which the documentation's shell examples use, if it is missing."""
+    if debian.on_path("jq") is None:
+        debian.install("jq")
+
+
 TOOLS: dict[str, Callable[[], object]] = {
     "MariaDB": mariadb.ensure,
     "MySQL": mysql.ensure,
     "Chromium": chromium.program,
+    "jq": ensure_jq,
     "nginx": debian.nginx,
     "HAProxy": debian.haproxy,
     "Caddy": debian.caddy,

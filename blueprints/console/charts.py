@@ -132,6 +132,7 @@ def _choose_scale(maximum: float) -> tuple[float, float]:
     """Return the tick step (1, 2 or 5 times a power of ten) and a maximum of up to five steps."""
     if maximum <= 0:
         return 1.0, 1.0
+    maximum = max(maximum, 0.5)  # Labels have one decimal, so a step below 0.1 would repeat them.
     power = 10.0 ** math.floor(math.log10(maximum))
     for step in (power / 5, power / 2, power, power * 2):
         if maximum <= step * 5:

@@ -234,7 +234,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
             administrator.audit,
             _AUDIT_ACTIONS[_public_action(request.action)],
             target=encode_id(Prefix.JOB, job_id),
-            reason=f"{_format_total(summary.total, canary=canary)} events: {request.reason}",
+            reason=f"{_format_total(summary.total, canary=canary)}: {request.reason}",
         ),
     )
     return job_id
@@ -270,7 +270,9 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
 
 
 def _format_total(total: int, *, canary: bool) -> str:
-    return f"1, then {total - 1}" if canary and total > 1 else str(total)
+    if total == 1:
+        return "1 event"
+    return f"{total} events, with 1 test event first" if canary and total else f"{total} events"
 
 
 def _select_events(

@@ -64,7 +64,7 @@ def test_alerts_are_ordered_by_severity_with_working_links(
     assert figures(browser) | {"Oldest pending": ""} == {
         "Pending": "3",
         "Oldest pending": "",
-        "In flight": "0",
+        "In progress": "0",
         "Quarantined": "3",
         "Expired leases": "0",
         "Latency (p50)": "\u2013",

@@ -118,9 +118,9 @@ def test_redrive_tries_one_event_first_by_default(world: World, alice: Caller, b
     browser.get(f"{REDRIVE}?all=yes")
     assert browser.page.form(REDRIVE)["way"] == "first"
     assert browser.page.one("span", **{"class": "if-first"}).text == "Redrive 1 event, then 2 more"
-    browser.send(REDRIVE, why="is it mended?")
+    browser.send(REDRIVE, why="is it fixed?")
     job = browser.answer.headers["Location"]
-    assert audit_entries(world)[-1].reason == "1, then 2 events: is it mended?"
+    assert audit_entries(world)[-1].reason == "3 events, with 1 test event first: is it fixed?"
     run_triage_jobs(world)
     browser.get(job)
     assert "test event to complete before sending 2 more events" in browser.page.text
@@ -143,7 +143,7 @@ def test_single_event_redrive_mentions_no_remainder(
     quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    browser.send(REDRIVE, why="is it mended?")
+    browser.send(REDRIVE, why="is it fixed?")
     job = browser.answer.headers["Location"]
     run_triage_jobs(world)
     browser.get(job)

@@ -37,7 +37,7 @@ def test_redrive_that_needs_force_is_refused_without_it(
     assert len(audit_entries(world)) == before
     browser.send(REDRIVE, why="again", way="now", force="yes")
     assert browser.answer.status_code == 303
-    assert audit_entries(world)[-1].reason == "1 events: again"
+    assert audit_entries(world)[-1].reason == "1 event: again"
 
 
 def test_events_of_removed_agents_are_skipped_and_reported(
@@ -53,4 +53,4 @@ def test_events_of_removed_agents_are_skipped_and_reported(
     assert read_totals(browser) == {"Matching events": "2", "Events to redrive": "1", label: "1"}
     assert not browser.page.all("input", name="force")
     browser.send(REDRIVE, why="again", way="now")
-    assert audit_entries(world)[-1].reason == "1 events: again"
+    assert audit_entries(world)[-1].reason == "1 event: again"
