@@ -57,7 +57,7 @@ def keys_rotate(emergency: str | None, *, as_json: bool) -> None:
             )
     serialized = [_serialize_key(key) for key in rotation.keys]
     result = {
-        "made": list(rotation.created),
+        "created": list(rotation.created),
         "removed": [emergency] if emergency else [],
         "keys": serialized,
     }
@@ -123,18 +123,20 @@ def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
             str(column): _reencrypt_column(database, column, secret_keys)
             for column in ENCRYPTED_COLUMNS
         }
-        reencrypted = sum(counts["resealed"] for counts in columns.values())
-        unchanged = sum(counts["already"] for counts in columns.values())
+        reencrypted = sum(counts["reencrypted"] for counts in columns.values())
+        unchanged = sum(counts["already_current"] for counts in columns.values())
         undecryptable = [
-            f"{name} in row {row}" for name, counts in columns.items() for row in counts["unopened"]
+            f"{name} in row {row}"
+            for name, counts in columns.items()
+            for row in counts["undecryptable"]
         ]
         reason = f"re-encrypted {reencrypted}, could not decrypt {len(undecryptable)}"
         entry = AuditEntry(None, command_audit_context(), Action.SECRETS_ROTATE, reason=reason)
         database.run(lambda s: record(s, entry))
     result = {
         "ok": not undecryptable,
-        "resealed": reencrypted,
-        "already": unchanged,
+        "reencrypted": reencrypted,
+        "already_current": unchanged,
         "columns": columns,
     }
     lines = [
@@ -165,4 +167,8 @@ def _reencrypt_column(
         unchanged += batch.already_current
         undecryptable += batch.undecryptable
         after, more = batch.after, batch.after is not None
-    return {"resealed": reencrypted, "already": unchanged, "unopened": undecryptable}
+    return {
+        "reencrypted": reencrypted,
+        "already_current": unchanged,
+        "undecryptable": undecryptable,
+    }

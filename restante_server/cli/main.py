@@ -62,8 +62,6 @@ SCOPE_HELP = (
     "A scope that the service may request. Use agent:PROJECT:publish to publish in one project, or "
     f"any of {', '.join(TenantScope)}. Repeat the option for more scopes."
 )
-# The text output of `maintain --once` uses these labels for the keys of its JSON output.
-_COUNT_LABELS = {"told": "escalated", "made": "created"}
 
 
 @click.group(
@@ -447,7 +445,6 @@ def maintain(*, once: bool, as_json: bool) -> None:
         pass  # Run the same database checks as `serve`.
     results = {name: dict(counts) for name, counts in run_maintenance(settings, once=once).items()}
     lines = (
-        f"{name}: {', '.join(f'{_COUNT_LABELS.get(k, k)} {v}' for k, v in c.items())}"
-        for name, c in results.items()
+        f"{name}: {', '.join(f'{k} {v}' for k, v in c.items())}" for name, c in results.items()
     )
     print_result(results, "\n".join(lines) or "Maintenance stopped.", as_json=as_json)

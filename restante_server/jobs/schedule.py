@@ -150,7 +150,7 @@ def reroute_unread_assignments(job: PeriodicJob) -> JobResult:
 
 def escalate_unread_events(job: PeriodicJob) -> JobResult:
     """Escalate events that have stayed unread for longer than their project allows."""
-    result = {"told": 0, "failed": 0, "more": 0}
+    result = {"escalated": 0, "failed": 0, "more": 0}
     for policy in job.database.run(load_escalation_policies):
         after = job.cursors.pop(policy.project_id, b"")
         due = job.database.run(
@@ -173,7 +173,7 @@ def escalate_unread_events(job: PeriodicJob) -> JobResult:
                     agent=recipient_id.hex(),
                 )
                 continue
-            result["told"] += escalated.events
+            result["escalated"] += escalated.events
             result["more"] |= int(escalated.has_more or len(due) == BATCH_SIZE)
     return result
 
@@ -200,8 +200,8 @@ def rotate_server_keys(job: PeriodicJob) -> JobResult:
     """Rotate the server keys that are too old, if a rotation schedule is configured."""
     schedule = job.database.context.key_schedule
     if schedule is None:
-        return {"made": 0}
-    return {"made": job.database.run(lambda session: rotate_due_keys(session, schedule))}
+        return {"created": 0}
+    return {"created": job.database.run(lambda session: rotate_due_keys(session, schedule))}
 
 
 def sweep_streams(job: PeriodicJob, streams: OpenStreams[Claims]) -> JobResult:

@@ -136,8 +136,8 @@ def house(serve: Callable[..., Served], migrated_database_url: str, backend: str
 
 
 def rotate(house: House) -> dict[str, Any]:
-    told = house.served.command.json("secrets", "rotate")
-    return {name: told[name] for name in ("ok", "resealed", "already")}
+    result = house.served.command.json("secrets", "rotate")
+    return {name: result[name] for name in ("ok", "reencrypted", "already_current")}
 
 
 @pytest.mark.timeout(300)
@@ -147,13 +147,13 @@ def test_secret_rotation_keeps_tokens_keys_and_sessions_valid(house: House) -> N
     house.serve_with(NEWER_KEY, SECRET_KEY)
     house.check()
     house.mint()
-    assert rotate(house) == {"ok": True, "resealed": 2, "already": 1}
-    assert rotate(house) == {"ok": True, "resealed": 0, "already": 3}
+    assert rotate(house) == {"ok": True, "reencrypted": 2, "already_current": 1}
+    assert rotate(house) == {"ok": True, "reencrypted": 0, "already_current": 3}
     house.check()
     # Now only the new key is needed.
     house.serve_with(NEWER_KEY)
     house.check()
-    assert rotate(house) == {"ok": True, "resealed": 0, "already": 3}
+    assert rotate(house) == {"ok": True, "reencrypted": 0, "already_current": 3}
     house.database.engine.dispose()
 
 
@@ -171,8 +171,10 @@ def test_removing_old_secret_key_too_early_fails_at_startup(house: House) -> Non
     told = early.run("secrets", "rotate", "--json")
     assert told.returncode == 1
     columns = json.loads(told.stdout)["columns"]
-    assert columns["restante_signing_key.secret_encrypted"]["unopened"] == [house.signers[0].key_id]
-    assert len(columns["restante_server_key.private_encrypted"]["unopened"]) == 1
+    assert columns["restante_signing_key.secret_encrypted"]["undecryptable"] == [
+        house.signers[0].key_id
+    ]
+    assert len(columns["restante_server_key.private_encrypted"]["undecryptable"]) == 1
     words = early.run("secrets", "rotate")
     assert (
         f"Cannot decrypt restante_signing_key.secret_encrypted in row {house.signers[0].key_id}"
@@ -191,15 +193,15 @@ def test_removing_old_secret_key_too_early_fails_at_startup(house: House) -> Non
 def test_maintenance_rotates_old_token_key(migrated_database_url: str) -> None:
     database = upgraded(migrated_database_url)
     command = RestanteCommand(migrated_database_url)
-    (first,) = command.json("keys", "rotate")["made"]
+    (first,) = command.json("keys", "rotate")["created"]
     aged = update(server_key).values(created_at=database.run(database_now) - timedelta(days=35))
     database.run(lambda s: s.connection().execute(aged))
     database.engine.dispose()
     command.environment["RESTANTE_KEY_ROTATION_DAYS"] = "40"
-    assert command.json("maintain", "--once")["key_rotation"] == {"made": 0}
+    assert command.json("maintain", "--once")["key_rotation"] == {"created": 0}
     del command.environment["RESTANTE_KEY_ROTATION_DAYS"]
-    assert command.json("maintain", "--once")["key_rotation"] == {"made": 1}
-    assert command.json("maintain", "--once")["key_rotation"] == {"made": 0}
+    assert command.json("maintain", "--once")["key_rotation"] == {"created": 1}
+    assert command.json("maintain", "--once")["key_rotation"] == {"created": 0}
     told = command.text("keys", "rotate", f"--emergency={first}")
     assert told.startswith(f"Removed {first}.")
     refused = command.run("keys", "rotate", "--emergency", "-none", "--json")

@@ -128,7 +128,7 @@ def remove_key(victim: Victim) -> None:
     kid = kid_of(victim.token)
     result = victim.stage.served.command.json("keys", "rotate", f"--emergency={kid}")
     assert result["removed"] == [kid]
-    assert [key["kid"] for key in result["keys"]] == result["made"]
+    assert [key["kid"] for key in result["keys"]] == result["created"]
 
 
 @pytest.mark.parametrize(
@@ -183,7 +183,7 @@ def test_revocation_takes_effect_on_every_worker(
 
 def test_rotated_key_is_published_everywhere_before_it_signs(nodes: Nodes, victim: Victim) -> None:
     result = victim.stage.served.command.json("keys", "rotate")
-    (new,) = result["made"]
+    (new,) = result["created"]
     connections = nodes.connections()
     for one in connections:
         keys = one.call("/oauth/jwks.json", victim.token)[1]["keys"]

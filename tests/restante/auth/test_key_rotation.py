@@ -212,13 +212,13 @@ def test_maintenance_rotates_keys_on_schedule(database: TestDatabase, keys: Toke
     services = JobGroup(
         [s for s in make_maintenance_jobs(database) if s.name == KEY_ROTATION_JOB.name]
     )
-    assert services.run_once() == {"key_rotation": {"made": 0}}
+    assert services.run_once() == {"key_rotation": {"created": 0}}
     pass_time(database, days=30)
-    assert services.run_once() == {"key_rotation": {"made": 1}}
-    assert services.run_once() == {"key_rotation": {"made": 0}}
+    assert services.run_once() == {"key_rotation": {"created": 1}}
+    assert services.run_once() == {"key_rotation": {"created": 0}}
     database.context.key_schedule = None
     pass_time(database, days=100)
-    assert services.run_once() == {"key_rotation": {"made": 0}}
+    assert services.run_once() == {"key_rotation": {"created": 0}}
 
 
 def test_other_purpose_keys_rotate_and_verify_no_tokens(

@@ -17,7 +17,7 @@ from restante_server.jobs.schedule import ESCALATIONS_JOB, READ_MARKS_JOB
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import unchanged
 
-NO_ESCALATIONS = {"told": 0, "failed": 0, "more": 0}
+NO_ESCALATIONS = {"escalated": 0, "failed": 0, "more": 0}
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def test_unread_event_is_escalated_once(tenant: Tenant, mail: Mailbox, boss: Mai
     with unchanged(mail.database):
         assert run_escalations(tenant) == NO_ESCALATIONS
     pass_time(mail.database, 2)
-    assert run_escalations(tenant) == NO_ESCALATIONS | {"told": 1}
+    assert run_escalations(tenant) == NO_ESCALATIONS | {"escalated": 1}
     (escalated,) = boss.take()
     assert escalated.told["type"] == "unread_escalation"
     assert escalated.told["producer"] == {
@@ -111,7 +111,7 @@ def test_read_claimed_and_finished_events_are_not_escalated(
     waiting = mail.publish(ordering_key="o")
     pass_time(mail.database, 61)
     assert (
-        run_escalations(tenant)["told"] == 4
+        run_escalations(tenant)["escalated"] == 4
     )  # Two unclaimed events and the two with an ordering key.
     escalated = {row.event_id for row in load_escalations(tenant)}
     assert {unread.event_id, waiting.event_id} < escalated
@@ -123,7 +123,7 @@ def test_escalation_without_a_target_goes_to_operators(tenant: Tenant, mail: Mai
     events = [mail.publish() for _ in range(3)]
     pass_time(mail.database, 61)
     before = mail.inbox_row()
-    assert run_escalations(tenant)["told"] == 3
+    assert run_escalations(tenant)["escalated"] == 3
     assert mail.inbox_row() == before
     newest = load_escalations(tenant, limit=2)
     assert [row.event_id for row in newest] == [e.event_id for e in reversed(events[1:])]
@@ -140,9 +140,9 @@ def test_unread_escalation_is_escalated_to_operators(
     set_policy(tenant, boss)
     mail.publish()
     pass_time(mail.database, 61)
-    assert run_escalations(tenant)["told"] == 1
+    assert run_escalations(tenant)["escalated"] == 1
     pass_time(mail.database, 61)
-    assert run_escalations(tenant)["told"] == 1
+    assert run_escalations(tenant)["escalated"] == 1
     (row,) = load_escalations(tenant, for_operators=True)
     assert (row.recipient_id, row.escalated_to) == (boss.id, None)
     pass_time(mail.database, 61)
@@ -161,7 +161,7 @@ def test_unavailable_target_falls_back_to_operators(
         gone = update(principal).where(principal.c.principal_id == boss.id)
         gone = gone.values(status="removed")
     mail.run(lambda s: s.connection().execute(gone))
-    assert run_escalations(tenant)["told"] == 1
+    assert run_escalations(tenant)["escalated"] == 1
     assert boss.inbox_row().head == 0
     assert len(load_escalations(tenant, for_operators=True)) == 1
 
@@ -172,9 +172,11 @@ def test_every_project_has_its_own_policy(tenant: Tenant, mail: Mailbox, boss: M
     mail.publish(project="q")
     mail.publish()
     pass_time(mail.database, 61)
-    assert run_escalations(tenant)["told"] == 1
+    assert run_escalations(tenant)["escalated"] == 1
     pass_time(mail.database, 600)
-    assert run_escalations(tenant)["told"] == 2  # The event in q, and the unread escalation in p.
+    assert (
+        run_escalations(tenant)["escalated"] == 2
+    )  # The event in q, and the unread escalation in p.
     set_policy(tenant, None, None, "p")
     set_policy(tenant, None, None, "q")
     mail.publish()
@@ -189,8 +191,8 @@ def test_large_backlog_is_escalated_in_batches(
     alike = mail.publication(payload=b"{}", extra_payloads=(b"{}",) * 699)
     mail.publish_many([alike])
     pass_time(mail.database, 61)
-    assert run_escalations(tenant) == {"told": 500, "failed": 0, "more": 1}
-    assert run_escalations(tenant) == {"told": 200, "failed": 0, "more": 0}
+    assert run_escalations(tenant) == {"escalated": 500, "failed": 0, "more": 1}
+    assert run_escalations(tenant) == {"escalated": 200, "failed": 0, "more": 0}
     assert boss.inbox_row().head == 700
     assert len({row.event_id for row in load_escalations(tenant, limit=1000)}) == 700
 
@@ -205,7 +207,7 @@ def test_escalations_survive_event_retention(tenant: Tenant, mail: Mailbox) -> N
     assert [row.status for row in load_escalations(tenant)] == ["expired"]
     mail.publish()
     pass_time(mail.database, 61)
-    assert run_escalations(tenant)["told"] == 1
+    assert run_escalations(tenant)["escalated"] == 1
     assert tenant.database.run(lambda s: list_of_others(s, tenant)) == []
 
 
@@ -250,7 +252,7 @@ def test_reading_another_project_postpones_an_escalation_by_a_bounded_time(
     pass_time(mail.database, 3 + BUFFERED_FOR.total_seconds())
     mail.publish(project="q")
     mail.mark_read("q")
-    assert run_escalations(tenant)["told"] == 1
+    assert run_escalations(tenant)["escalated"] == 1
 
 
 def test_escalation_is_not_postponed_for_an_online_agent_that_has_not_read(
@@ -260,7 +262,7 @@ def test_escalation_is_not_postponed_for_an_online_agent_that_has_not_read(
     mail.publish()
     pass_time(mail.database, 3)
     mail.run(lambda session: write_presence(session, [mail.id]))
-    assert run_escalations(tenant)["told"] == 1
+    assert run_escalations(tenant)["escalated"] == 1
 
 
 def test_escalation_is_not_postponed_for_an_agent_that_read_long_ago(
@@ -272,4 +274,4 @@ def test_escalation_is_not_postponed_for_an_agent_that_read_long_ago(
     pass_time(mail.database, 60)
     mail.publish()
     pass_time(mail.database, 3)
-    assert run_escalations(tenant)["told"] == 1
+    assert run_escalations(tenant)["escalated"] == 1
