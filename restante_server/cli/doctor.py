@@ -1,7 +1,7 @@
 """The checks of `restante doctor`: settings, host, database, schema, clocks and proxy.
 
 `Doctor` runs them all. Many checks look for settings that are valid on their own but do not fit
-each other, the host or the database. docs/how-to/deploy.md lists every finding.
+each other, the host or the database. docs/reference/doctor.md lists every finding.
 """
 
 from __future__ import annotations

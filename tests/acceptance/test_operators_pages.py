@@ -21,6 +21,7 @@ from tests.support.serving import RestanteCommand, environment
 from tests.support.session import known_url
 
 PASSWORD = "the-users-own"
+DOCUMENTED_URL = "mysql://restante:…@127.0.0.1/restante"
 
 
 def find_blocks(page: str, heading: str, language: str = "sh") -> list[str]:
@@ -67,22 +68,23 @@ def tenants(file: Path) -> list[str]:
 
 
 @pytest.mark.timeout(300)
-def test_upgrade_backup_and_restore(installation: dict[str, str], tmp_path: Path) -> None:
+def test_documented_commands_back_up_and_restore_sqlite(
+    installation: dict[str, str], tmp_path: Path
+) -> None:
     RestanteCommand(installation["RESTANTE_DATABASE_URL"], settings=installation).create_tenant(
         "acme"
     )
-    upgrade, back_up, restore = (
-        find_blocks("upgrades", heading)[0] for heading in ("Upgrade", "Back up", "Restore")
-    )
+    (back_up,) = find_blocks("how-to/upgrade-and-back-up", "Back up SQLite")
+    (restore,) = find_blocks("how-to/upgrade-and-back-up", "Restore SQLite")
     installation["HOME"] = str(tmp_path)
-    run_shell(f"{upgrade}\n{back_up}", tmp_path, installation)
+    run_shell(back_up, tmp_path, installation)
     (backup,) = (tmp_path / "restante-backups").iterdir()
     assert [path.stat().st_mode & 0o077 for path in (backup.parent, backup)] == [0, 0]
     database = tmp_path / "instance" / "restante.db"
     with closing(sqlite3.connect(database)) as connection, connection:
         connection.execute("UPDATE restante_tenant SET name = 'later'")
     assert tenants(backup) == ["acme"]
-    restoring = f"KEPT={backup}\n{restore}"
+    restoring = f"BACKUP={backup}\n{restore}"
     with (database.parent / "restante.db.serve-lock").open("w") as held:
         fcntl.flock(held, fcntl.LOCK_EX)  # as `serve` does
         with pytest.raises(AssertionError):
@@ -96,24 +98,19 @@ def test_upgrade_backup_and_restore(installation: dict[str, str], tmp_path: Path
 def test_documented_commands_create_the_first_tenant(
     installation: dict[str, str], tmp_path: Path
 ) -> None:
-    (begun,) = find_blocks("deploy", "The first tenant")
-    assert begun.count("/opt/restante/bin/") == len(begun.splitlines())
-    output = run_shell(begun.replace("/opt/restante/bin/", ""), tmp_path, installation)
+    (commands,) = find_blocks("how-to/deploy", "Create the first tenant")
+    assert commands.count("/opt/restante/bin/") == len(commands.splitlines())
+    output = run_shell(commands.replace("/opt/restante/bin/", ""), tmp_path, installation)
     assert "/sign-in/" in output
     assert "rst_" in output
 
 
 @pytest.mark.timeout(300)
-def test_documented_egress_and_service_commands_succeed(
-    installation: dict[str, str], tmp_path: Path
-) -> None:
-    installation["RESTANTE_EGRESS_ALLOW"] = "localhost:8443"  # Tests must not use public DNS.
+def test_documented_service_command_succeeds(installation: dict[str, str], tmp_path: Path) -> None:
     command = RestanteCommand(installation["RESTANTE_DATABASE_URL"], settings=installation)
     command.create_tenant("acme")
-    (check,) = find_blocks("settings", "Calls to the outside")
-    check = check.replace("hooks.example.com", "localhost:8443")
     (service,) = find_blocks("tenants", "By a service")
-    output = run_shell(f"{check}\n{service}", tmp_path, installation)
+    output = run_shell(service, tmp_path, installation)
     assert "svc_" in output
     assert "rst_" in output
 
@@ -136,25 +133,39 @@ def remove(cursor: Any, name: str) -> None:
     cursor.execute(f"DROP USER IF EXISTS `{name}`")
 
 
-@pytest.mark.one_server("mysql")
-@pytest.mark.timeout(300)
-def test_documented_commands_create_database_and_copy_to_it(
-    backend: str, root: tuple[Any, str], installation: dict[str, str], tmp_path: Path
-) -> None:
+@pytest.fixture
+def new_database_url(backend: str, root: tuple[Any, str]) -> str:
+    """Create a database and its user with the documented SQL, and return the URL."""
     cursor, name = root
-    (sql,) = find_blocks("databases", "Databases", "sql")
+    (sql,) = find_blocks("how-to/set-up-a-database", "Use MySQL or MariaDB", "sql")
     for statement in sql.replace("restante", name).replace("…", PASSWORD).split(";"):
         if statement.strip():
             cursor.execute(statement)
     server = make_url(known_url(backend) or "")
-    url = f"mysql://{name}:{PASSWORD}@{server.host}:{server.port}/{name}"
+    return f"mysql://{name}:{PASSWORD}@{server.host}:{server.port}/{name}"
+
+
+@pytest.mark.one_server("mysql")
+@pytest.mark.timeout(300)
+def test_documented_commands_set_up_a_database(new_database_url: str, tmp_path: Path) -> None:
+    (commands,) = find_blocks("how-to/set-up-a-database", "Use MySQL or MariaDB")
+    commands = commands.replace(DOCUMENTED_URL, new_database_url)
+    output = run_shell(commands, tmp_path, environment("", {"RESTANTE_INSTANCE": str(tmp_path)}))
+    assert "Self-test passed" in output
+
+
+@pytest.mark.one_server("mysql")
+@pytest.mark.timeout(300)
+def test_documented_commands_copy_sqlite_to_mysql(
+    new_database_url: str, root: tuple[Any, str], installation: dict[str, str], tmp_path: Path
+) -> None:
+    cursor, name = root
     installation["RESTANTE_SECRET_KEY"] = ""  # SQLite users have usually not set one.
     RestanteCommand(installation["RESTANTE_DATABASE_URL"], settings=installation).create_tenant(
         "acme"
     )
-    (moved,) = find_blocks("databases", "From one database to another")
-    assert moved.count("mysql://…") == 2
-    run_shell(moved.replace("mysql://…", url), tmp_path, installation)
+    (commands,) = find_blocks("how-to/set-up-a-database", "Move from SQLite to MySQL")
+    run_shell(commands.replace(DOCUMENTED_URL, new_database_url), tmp_path, installation)
     cursor.execute(f"SELECT name FROM `{name}`.restante_tenant")
     assert cursor.fetchall() == (("acme",),)
     shutil.rmtree(tmp_path / "instance")

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from restante.auth.login.oidc_settings import parse_groups
+from restante.storage.engine import check_database_url
 from restante_server.config import PREFIX, Settings
 from tests.docs.command_words import assert_parses
 from tests.docs.pages import ROOT, blocks
@@ -52,11 +52,11 @@ def unit(path: Path) -> dict[str, list[str]]:
     return found
 
 
-def on_the_page(heading: str, language: str, *, page: str = "deploy") -> list[str]:
-    """The page's blocks of a language under a heading."""
+def find_blocks(heading: str, language: str, *, page: str = "deploy") -> list[str]:
+    """Return the page's blocks of a language under a heading."""
     return [
         block.text
-        for block in blocks(ROOT / "docs" / f"{page}.md")
+        for block in blocks(ROOT / "docs/how-to" / f"{page}.md")
         if (block.heading, block.language) == (heading, language)
     ]
 
@@ -93,28 +93,25 @@ def test_systemd_analyze_accepts_unit(path: Path, tmp_path: Path) -> None:
 
 
 def test_install_instructions_match_systemd_unit() -> None:
-    made, begun = on_the_page("On a machine", "sh")
+    install, start = find_blocks("Install with systemd", "sh")
     values = unit(DEPLOY / "systemd" / "restante.service")
-    assert f"{values['Service.ExecStart'][0].split()[0]} " in begun
+    assert f"{values['Service.ExecStart'][0].split()[0]} " in start
     (settings,) = values["Service.EnvironmentFile"]
-    assert f"install -D -m 600 /dev/null {settings}\n" in f"{made}\n"
+    assert f"install -D -m 600 /dev/null {settings}\n" in f"{install}\n"
     # The commands read the same file as the unit.
-    assert f"set -a; . {settings}; set +a\n" in begun
-    for name in re.findall(r"(?:-r|cp) (\S+)", made + begun):
+    assert f"set -a; . {settings}; set +a\n" in start
+    for name in re.findall(r"(?:-r|cp) (\S+)", install + start):
         assert (ROOT / name).is_file(), name
 
 
 def test_upgrade_instructions_match_install_instructions() -> None:
-    made, begun = (text.splitlines() for text in on_the_page("On a machine", "sh"))
-    (again,) = on_the_page("Upgrade", "sh host", page="upgrades")
-    assert again.splitlines()[:4] == [*made[1:3], *begun[:2]]
-    for line in again.splitlines():
-        if line.startswith("cp "):
-            assert (ROOT / line.split()[1]).is_file()
+    install, start = (text.splitlines() for text in find_blocks("Install with systemd", "sh"))
+    (upgrade,) = find_blocks("Upgrade", "sh", page="upgrade-and-back-up")
+    assert upgrade.splitlines() == [*install[1:3], *start[:2], "systemctl restart restante"]
 
 
 def test_env_file_parses_the_same_in_shell_and_systemd(tmp_path: Path) -> None:
-    (shown,) = on_the_page("On a machine", "ini")
+    (shown,) = find_blocks("Install with systemd", "ini")
     file = tmp_path / "restante.env"
     file.write_text(f"{shown}\n")
     read = subprocess.run(
@@ -132,27 +129,27 @@ def test_env_file_parses_the_same_in_shell_and_systemd(tmp_path: Path) -> None:
         by_systemd[name] = value
     assert set(by_systemd) <= SETTINGS
     assert {name: by_shell[name] for name in by_systemd} == by_systemd
-    assert parse_groups(by_systemd["RESTANTE_OIDC_GROUPS"])
+    assert check_database_url(by_systemd["RESTANTE_DATABASE_URL"])
 
 
 def test_documented_commands_create_compose_variables(tmp_path: Path) -> None:
-    (shown,) = on_the_page("In containers", "sh")
-    *making, up, _, _, _ = shown.splitlines()
-    assert up.endswith("up -d --build --wait")
+    create, start = find_blocks("Run with Docker Compose", "sh")
+    # Compose reads compose.yaml and .env from the current directory.
+    assert start.startswith("cd deploy/docker\ndocker compose up -d --build --wait\n")
     assert ".env" in (ROOT / ".gitignore").read_text().splitlines()
     folder = tmp_path / "deploy" / "docker"
     folder.mkdir(parents=True)
-    text = "\n".join(making)
-    for _ in range(2):  # the second time it leaves what is there
-        subprocess.run(["sh", "-euc", text], cwd=tmp_path, check=True, timeout=60)
-        made = dict(
-            line.split("=", 1) for line in (folder / ".env").read_text().splitlines() if line
-        )
-    assert set(made) == set(
+    contents = []
+    for _ in range(2):
+        subprocess.run(["sh", "-euc", create], cwd=tmp_path, check=True, timeout=60)
+        contents.append((folder / ".env").read_text())
+    assert contents[0] == contents[1], "A second run must keep the secrets."
+    variables = dict(line.split("=", 1) for line in contents[0].splitlines())
+    assert set(variables) == set(
         re.findall(r"\$\{(\w+):\?", (DEPLOY / "docker" / "compose.yaml").read_text())
     )
-    assert made["DATABASE_PASSWORD"].isalnum()
-    assert len(made["RESTANTE_SECRET_KEY"]) >= 32
+    assert variables["DATABASE_PASSWORD"].isalnum()
+    assert len(variables["RESTANTE_SECRET_KEY"]) >= 32
     assert (folder / ".env").stat().st_mode & 0o077 == 0
 
 

@@ -1,4 +1,4 @@
-"""Check that every `doctor` finding is listed in docs/how-to/deploy.md and tested."""
+"""Check that every `doctor` finding is listed in docs/reference/doctor.md and tested."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ SOURCES = (
     "restante_server/cli/self_test.py",
     "restante/storage/diagnostics.py",
 )
-MAKERS = {"Finding": 1, "_fatal": 0, "_warning": 0, "_data_loss_warning": 0}
+SUBJECT_POSITIONS = {"Finding": 1, "_fatal": 0, "_warning": 0, "_data_loss_warning": 0}
 """The position of the subject argument in each call that creates a finding."""
-PAGE = (ROOT / "docs/how-to/deploy.md").read_text().partition("## What doctor finds")[2]
-TRIED = [
+PAGE = (ROOT / "docs/reference/doctor.md").read_text().partition("## Findings")[2]
+TEST_FILES = [
     "acceptance/test_commands.py",
     "acceptance/test_doctor_self_test.py",
     "restante/storage/test_diagnostics.py",
@@ -33,8 +33,8 @@ def subjects() -> set[str]:
         for node in ast.walk(ast.parse((ROOT / source).read_text())):
             if not isinstance(node, ast.Call) or not isinstance(node.func, ast.Name):
                 continue
-            place = MAKERS.get(node.func.id)
-            subject = None if place is None else node.args[place]
+            position = SUBJECT_POSITIONS.get(node.func.id)
+            subject = None if position is None else node.args[position]
             if isinstance(subject, ast.Constant):
                 found.add(str(subject.value))
     return found
@@ -49,5 +49,5 @@ def test_every_doctor_finding_is_documented() -> None:
 
 
 def test_every_doctor_finding_is_tested() -> None:
-    text = "".join((ROOT / "tests" / file).read_text() for file in TRIED)
+    text = "".join((ROOT / "tests" / file).read_text() for file in TEST_FILES)
     assert not [name for name in subjects() if f'"{name}"' not in text]

@@ -28,7 +28,7 @@ def options(lines: list[str]) -> dict[str, str]:
 
 
 def test_documented_member_options_match_chaos_cluster() -> None:
-    (shown,) = [block.text for block in blocks(PAGE) if block.language == "ini"]
+    (shown,) = [block.text for block in blocks(PAGE) if block.text.startswith("[mysqld]")]
     documented = options([line for line in shown.splitlines() if "=" in line])
     ran = options(member_options(1, (1, 2, 3), "name"))
     of_tests = options(list(OF_TESTS))

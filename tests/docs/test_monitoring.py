@@ -98,15 +98,30 @@ def test_every_alert_has_runbook_section_and_tests(alert: str) -> None:
     rule: dict[str, Any] = ALERTS[alert]
     assert rule["annotations"]["runbook"] == f"docs/how-to/respond-to-alerts.md#{alert.lower()}"
     (section,) = re.findall(rf"^## {alert}$(.*?)(?=^## |\Z)", RUNBOOK, re.MULTILINE | re.DOTALL)
-    assert re.findall(r"^\*\*(.+?)\.\*\*", section, re.MULTILINE) == ["Means", "Look at", "Do"]
+    assert re.findall(r"^\*\*(.+?)\.\*\*", section, re.MULTILINE) == ["Meaning", "Diagnosis", "Fix"]
     tests = yaml.safe_load((PROMETHEUS / "restante.tests.yml").read_text())["tests"]
     tried = [one for test in tests for one in test["alert_rule_test"] if one["alertname"] == alert]
-    assert any(one.get("exp_alerts") for one in tried), "it is never seen to fire"
-    assert any(not one.get("exp_alerts") for one in tried), "it is never seen not to"
+    assert any(one.get("exp_alerts") for one in tried), "No test expects the alert to fire."
+    assert any(not one.get("exp_alerts") for one in tried), "No test expects it not to fire."
 
 
 def test_runbook_sections_match_alerts() -> None:
     assert set(re.findall(r"^## (\w+)$", RUNBOOK, re.MULTILINE)) == ALERTS.keys()
+
+
+def test_runbook_names_existing_metrics_and_panels() -> None:
+    metrics = set(re.findall(r"/metrics \| grep (\w+)", RUNBOOK))
+    panels = set(re.findall(r"\*([^*]+)\* panel", RUNBOOK))
+    assert metrics
+    assert metrics <= known().keys()
+    assert panels
+    assert panels <= {panel["title"] for panel in DASHBOARD["panels"]}
+
+
+def test_every_metric_is_documented() -> None:
+    page = (ROOT / "docs/how-to/monitor.md").read_text()
+    exported = {re.sub(r"_(bucket|count|sum)$", "", name) for name in known()} - {"up"}
+    assert set(re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE)) == exported
 
 
 def test_dashboard_panels_do_not_overlap() -> None:

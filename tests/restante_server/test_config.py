@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import stat
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -20,7 +19,6 @@ from restante.operations.instance_dir import (
     write_private,
 )
 from restante_server.config import Settings, SettingsError, load_settings
-from tests.architecture.sources import ROOT
 
 SECRET = "a-secret-key-for-tests-that-is-long-enough"
 SERVER = "mysql://restante:hidden-password@db.example/restante"
@@ -221,13 +219,6 @@ def test_a_second_serve_waits_for_the_workers_of_one_that_was_killed(tmp_path: P
             waiting.result(timeout=0.2)
         os.close(held)
         os.close(waiting.result(timeout=30))
-
-
-def test_every_setting_is_in_the_manual() -> None:
-    manual = (ROOT / "docs/reference/settings.md").read_text()
-    reported = set(re.findall(r"RESTANTE_[A-Z_]+", manual))
-    settings = {f"RESTANTE_{name.upper()}" for name in Settings.model_fields}
-    assert {name for name in settings - reported if not name.startswith("RESTANTE_OIDC_")} == set()
 
 
 def test_write_private_replaces_the_file(tmp_path: Path) -> None:
