@@ -113,7 +113,7 @@ def check_host(settings: Settings, environ: Mapping[str, str], *, files: int) ->
         yield _warning(
             "tracing",
             "OTEL_EXPORTER_OTLP_ENDPOINT is set, but the OpenTelemetry exporter is not installed. "
-            "Run `pip install 'restante[otel]'`, or unset the variable.",
+            "Run `pip install '.[server,otel]'` in your clone, or unset the variable.",
         )
     try:
         run_folder(settings.database_url)
