@@ -275,10 +275,14 @@ def serve(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[.
     started = request.node.stash.setdefault(_served, [])
 
     def begin(
-        database_url: str, *, workers: int = 1, settings: dict[str, str] | None = None
+        database_url: str,
+        *,
+        workers: int = 1,
+        settings: dict[str, str] | None = None,
+        demo: bool = False,
     ) -> Served:
         log = tmp_path / f"serve-{len(started)}.log"
-        server = Served(database_url, log=log, workers=workers, settings=settings or {})
+        server = Served(database_url, log=log, workers=workers, settings=settings or {}, demo=demo)
         started.append(server)
         server.wait_until_ready()
         return server

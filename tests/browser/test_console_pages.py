@@ -29,7 +29,7 @@ DOCS = (
         "/docs/explanation/limitations",
         "/docs/search?q=lease",
     ),
-    *("/api/docs", "/problems", "/problems/stale-claim"),
+    *("/problems", "/problems/stale-claim"),
 )
 VIEWPORTS: dict[tuple[int, int], dict[Literal["light", "dark"], tuple[str, ...]]] = {
     (1440, 900): {"light": (), "dark": OF_COLOUR},

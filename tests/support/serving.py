@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -121,11 +122,13 @@ class Served:
         workers: int = 1,
         port: int | None = None,
         settings: Mapping[str, str] | None = None,
+        demo: bool = False,
     ) -> None:
         """Start the server. The caller must then call `wait_until_ready`."""
         self.port = port or free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.workers = workers
+        self.demo = demo
         self.settings = {"RESTANTE_PUBLIC_URL": self.url, **(settings or {})}
         self.database_url = database_url
         self.log = log
@@ -133,6 +136,7 @@ class Served:
 
     def _start(self) -> Process:
         options = ["--host", "127.0.0.1", "--port", str(self.port), "--workers", str(self.workers)]
+        options += ["--demo"] if self.demo else []
         return RestanteProcess(
             ["serve", *options], log=self.log, env=environment(self.database_url, self.settings)
         )
@@ -141,6 +145,13 @@ class Served:
     def command(self) -> RestanteCommand:
         """Return a CLI runner with the same settings."""
         return RestanteCommand(self.database_url, settings=self.settings)
+
+    def demo_credentials(self, client: str) -> tuple[str, str]:
+        """Return the client ID and secret of the demo's "agent" or "producer"."""
+        instance = Path(environment(self.database_url, self.settings)["RESTANTE_INSTANCE"])
+        words = shlex.split((instance / f"demo-{client}.env").read_text())
+        variables = dict(word.split("=", 1) for word in words if "=" in word)
+        return variables["RESTANTE_CLIENT_ID"], variables["RESTANTE_CLIENT_SECRET"]
 
     def is_ready(self) -> bool:
         """Return whether `/health/ready` returns 200. Raise if the process has exited."""

@@ -56,6 +56,7 @@ def parse_csp(answer: TestResponse) -> dict[str, str]:
 def test_wu_018_csp_allows_only_same_origin_resources(world: World) -> None:
     seen = dict(sample_responses(world))
     seen |= {path: world.client.get(path) for path in PUBLIC}
+    del seen["/api/docs"]  # tests/blueprints/public/test_reference.py checks its exact policy.
     for name, response in seen.items():
         rules = parse_csp(response)
         assert rules["default-src"] == "'none'", name

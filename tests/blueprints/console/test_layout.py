@@ -40,6 +40,8 @@ PAGES = (
 VENDORED = {
     "vendor/htmx-2.0.11.min.js": "d6fdc75f204e6bdefa99b69bf1e6d4ac69b8a364f77929f45c13476b4000f717",
     "vendor/htmx-LICENSE": "d3d2456f76414f2456104660ebd65aff1c04cd7966b942bdabd63f3cdb316a38",
+    "vendor/scalar-1.82.1.js": "68fb59b2835e3e9aaec45e7dc863ddb55ae78656365486eb96d73b98096ed7d8",
+    "vendor/scalar-LICENSE": "380cd0a6ad700e1f821f2a509f0dd9ff835041cee2d43daf5dedc1adb2bcc620",
 }
 
 
@@ -63,7 +65,9 @@ def test_wu_052_vendored_files_match_published_hashes(world: World) -> None:
     for name, digest in VENDORED.items():
         assert hashlib.sha256((STATIC / name).read_bytes()).hexdigest() == digest, name
     there = {f"vendor/{path.name}" for path in (STATIC / "vendor").iterdir()}
-    assert there == VENDORED.keys()
+    assert there == {*VENDORED, "vendor/README.md"}
+    readme = (STATIC / "vendor/README.md").read_text()
+    assert [name for name in VENDORED if f"`{name.removeprefix('vendor/')}`" not in readme] == []
 
 
 def test_every_icon_used_exists_in_the_sprite(world: World) -> None:

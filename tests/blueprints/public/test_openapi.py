@@ -260,21 +260,6 @@ def links(app: Flask, path: str) -> Links:
     return found
 
 
-def test_reference_page_lists_all_operations_and_loads_only_css(
-    app: Flask, document: dict[str, Any]
-) -> None:
-    page = links(app, "/api/docs")
-    assert page.loads == [*STYLE_SHEETS, "/static/css/reference.css"]
-    assert not page.tags & {"script", "img", "iframe", "object", "style"}
-    assert {operation["operationId"] for _, operation in operations(document)} <= page.ids
-    assert {lead[1:] for lead in page.leads if lead.startswith("#")} <= page.ids
-    for path in page.loads:
-        css = app.test_client().get(path)
-        assert css.mimetype == "text/css"
-        assert "url(" not in css.text
-        assert "@import" not in css.text
-
-
 def test_front_page_has_description_and_links(app: Flask) -> None:
     page = links(app, "/")
     assert page.loads == STYLE_SHEETS
