@@ -15,6 +15,7 @@ from collections.abc import Callable
 from tests.acceptance import github_bodies, verifiers
 from tests.chaos import clocks
 from tests.support import axe_core, chromium, debian, identity_providers, mariadb, mysql
+from tests.support.generated_clients import install as generators
 from tests.support.mcp_clients import launch
 from tests.support.unavailable import Unavailable
 
@@ -42,6 +43,8 @@ TOOLS: dict[str, Callable[[], object]] = {
     "GitHub webhook examples": github_bodies.bodies,
     "Claude Code and Codex": launch.install_coding_agents,
     "agent frameworks": launch.install_frameworks,
+    "openapi-python-client": generators.install_python_generator,
+    "openapi-typescript": generators.install_typescript_generator,
 }
 
 

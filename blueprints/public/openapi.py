@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from pathlib import Path
 from typing import Any
@@ -346,6 +346,7 @@ def _build_document(app: Flask) -> dict[str, Any]:
         paths[path][endpoint.method.lower()] = _build_operation(path, name, endpoint, by_model)
     for path, operations in _load_static_paths().items():
         paths[path].update(operations)
+    _adapt_for_generators(paths, schemas["$defs"])
     return {
         "openapi": "3.1.0",
         "info": {
@@ -379,6 +380,55 @@ def _build_document(app: Flask) -> dict[str, Any]:
             },
         },
     }
+
+
+def _adapt_for_generators(paths: dict[str, Any], schemas: dict[str, Any]) -> None:
+    """Rewrite, in place, the body schemas that client generators misread. Validation is unchanged.
+
+    openapi-typescript reads an object without properties as an empty object, and a field with a
+    `default` as required. openapi-python-client sends every `default`, even in a PATCH request.
+    """
+    roots = list(schemas.values())
+    for operations in paths.values():
+        for method, operation in operations.items():
+            request_schemas = _content_schemas(operation.get("requestBody", {}))
+            roots += request_schemas
+            for response in operation["responses"].values():
+                roots += _content_schemas(response)
+            if method == "patch":
+                # A field that a PATCH request omits stays unchanged, so it has no real default.
+                for reference in request_schemas:
+                    body = schemas[reference["$ref"].rpartition("/")[2]]
+                    for field in body.get("properties", {}).values():
+                        field.pop("default", None)
+    for root in roots:
+        for schema in _walk_schema(root):
+            if schema.get("type") == "object" and not schema.get("properties"):
+                schema.setdefault("additionalProperties", True)
+            _move_default_to_description(schema)
+
+
+def _content_schemas(body: dict[str, Any]) -> list[dict[str, Any]]:
+    return [content["schema"] for content in body.get("content", {}).values()]
+
+
+def _walk_schema(schema: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield a schema and all schemas inside it, without following references."""
+    yield schema
+    children = [schema.get("items"), schema.get("additionalProperties")]
+    children += schema.get("properties", {}).values()
+    for keyword in ("allOf", "anyOf", "oneOf", "prefixItems"):
+        children += schema.get(keyword, ())
+    for child in children:
+        if isinstance(child, dict):
+            yield from _walk_schema(child)
+
+
+def _move_default_to_description(schema: dict[str, Any]) -> None:
+    default = schema.pop("default", None)
+    description = schema.get("description", "")
+    if default is not None and "Defaults to" not in description:
+        schema["description"] = f"{description} Defaults to `{dumps(default).decode()}`.".lstrip()
 
 
 def _load_static_paths() -> dict[str, Any]:

@@ -222,6 +222,23 @@ def test_response_schemas_allow_additional_fields(document: dict[str, Any]) -> N
             ), where
 
 
+def test_free_form_objects_allow_any_field(document: dict[str, Any]) -> None:
+    schemas = document["components"]["schemas"]
+    assert schemas["AddressedPublication"]["properties"]["payload"]["additionalProperties"] is True
+    progress, _ = schemas["RenewRequest"]["properties"]["progress"]["anyOf"]
+    assert progress["additionalProperties"] is True
+    assert schemas["EmptyRequest"]["additionalProperties"] is False
+
+
+def test_body_defaults_appear_only_in_descriptions(document: dict[str, Any]) -> None:
+    """Generators treat a field with the `default` keyword as required, or always send it."""
+    schemas = document["components"]["schemas"]
+    for name, schema in schemas.items():
+        assert not any("default" in field for field in schema.get("properties", {}).values()), name
+    assert "Defaults to `10`." in schemas["ClaimRequest"]["properties"]["limit"]["description"]
+    assert "Defaults to" not in str(schemas["UpdateProjectRequest"])
+
+
 class Links(HTMLParser):
     """The assets, links, ids and tags of a page."""
 

@@ -1,0 +1,81 @@
+"""Generate Python and TypeScript clients with default options, and use them against a server."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.support import npm
+from tests.support.generated_clients import install
+from tests.support.serving import Served
+from tests.support.unavailable import had
+
+pytestmark = pytest.mark.timeout(600)
+
+
+@pytest.fixture
+def server(serve: Callable[..., Served], tmp_path: Path) -> Served:
+    """A demo server. Its OpenAPI document is saved as `openapi.json` in `tmp_path`."""
+    settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
+    served = serve(f"sqlite:///{tmp_path / 'demo.db'}", settings=settings, demo=True)
+    with urllib.request.urlopen(f"{served.url}/api/v1/openapi.json", timeout=60) as response:
+        (tmp_path / "openapi.json").write_bytes(response.read())
+    return served
+
+
+def run(folder: Path, *argv: str | Path, **variables: str) -> str:
+    """Run a command that must succeed without warnings, and return its output."""
+    result = subprocess.run(
+        argv, cwd=folder, env=os.environ | variables, capture_output=True, text=True, check=False
+    )
+    output = result.stdout + result.stderr
+    assert result.returncode == 0, output
+    assert not re.search("warn|⚠", output, re.IGNORECASE), output
+    return result.stdout
+
+
+def test_generated_python_client_is_complete_and_works(server: Served, tmp_path: Path) -> None:
+    python = had(install.install_python_generator)
+    # The generator formats its output with the ruff of its own environment.
+    path = f"{python.parent}{os.pathsep}{os.environ['PATH']}"
+    run(tmp_path, "openapi-python-client", "generate", "--path", "openapi.json", PATH=path)
+
+    project = tmp_path / "restante-client"
+    document = json.loads((tmp_path / "openapi.json").read_text())
+    operation_ids = {
+        operation["operationId"]
+        for operations in document["paths"].values()
+        for operation in operations.values()
+    }
+    assert operation_ids <= {file.stem for file in project.glob("restante_client/api/*/*.py")}
+    exported = (project / "restante_client/models/__init__.py").read_text()
+    schemas = document["components"]["schemas"]
+    objects = [name for name, schema in schemas.items() if schema.get("type") == "object"]
+    assert [name for name in objects if f'"{name}"' not in exported] == []
+
+    script = shutil.copy(install.HERE / "use_client.py", project)
+    output = run(project, python, script, server.url, *server.demo_credentials("agent"))
+    assert output == "completed\n"
+
+
+def test_generated_typescript_client_compiles_and_works(server: Served, tmp_path: Path) -> None:
+    node, modules = had(npm.node), had(install.install_typescript_generator)
+    (tmp_path / "node_modules").symlink_to(modules)
+    run(tmp_path, node, modules / ".bin/openapi-typescript", "openapi.json", "-o", "restante.d.ts")
+    types = (tmp_path / "restante.d.ts").read_text()
+    empty_objects = set(re.findall(r"(\S+)(?::| =) .*Record<string, never>", types))
+    assert empty_objects == {"EmptyRequest", "webhooks", "$defs"}
+
+    shutil.copy(install.HERE / "use_client.mts", tmp_path)
+    options = ("--strict", "--module", "nodenext", "--target", "es2022")
+    run(tmp_path, node, modules / ".bin/tsc", *options, "use_client.mts")
+    output = run(tmp_path, node, "use_client.mjs", server.url, *server.demo_credentials("agent"))
+    assert output == "completed\n"
