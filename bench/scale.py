@@ -128,9 +128,9 @@ def limits(load: Load, costs: Costs, machines: Machines) -> list[tuple[str, floa
     """Return the limits that more machines cannot raise, as (name, events per day), lowest first."""
     group = machines.cores * machines.full * 1e6 / costs.database_us
     rates = [
-        ("one inbox, batches of 1", costs.inbox_rate * MAX_INBOX_UTILIZATION),
-        ("one inbox, batches of 100", costs.batched_inbox_rate * MAX_INBOX_UTILIZATION),
-        ("one tenant (one writer)", group),
+        ("One inbox, batches of 1", costs.inbox_rate * MAX_INBOX_UTILIZATION),
+        ("One inbox, batches of 100", costs.batched_inbox_rate * MAX_INBOX_UTILIZATION),
+        ("One tenant (one primary)", group),
     ]
     return [
         (name, rate * DAY_SECONDS / load.peak) for name, rate in sorted(rates, key=itemgetter(1))
@@ -181,36 +181,36 @@ def imbalance(sizes: Sequence[float], groups: int, *, by_size: bool, months: int
 def format_report(load: Load, costs: Costs, machines: Machines) -> Iterator[str]:
     needed = plan(load, costs, machines)
     yield f"{load.agents:,} agents, {load.streams:,} streams, {load.events_a_day:,.0f} events/day"
-    yield _row("peak", f"{needed.peak_rate:,.0f}", "events/s")
-    yield _row("web", f"{needed.web_cores:,.0f}", f"cores busy, {needed.web_nodes} nodes")
-    yield _row("streams", f"{needed.stream_memory_gib:.1f}", "GiB")
-    yield _row("groups by writer", f"{needed.groups_by_writer:.1f}", f"{machines.cores} cores each")
-    yield _row("groups by disk", f"{needed.groups_by_disk:.1f}", f"{machines.disk_tb:g} TB each")
-    yield _row("groups", f"{needed.groups}", "of three members")
-    yield _row("live events", f"{needed.live_tb:.1f}", f"TB, {load.retention_days:g} days retained")
+    yield _row("Peak rate", f"{needed.peak_rate:,.0f}", "events/s")
+    yield _row("Web servers", f"{needed.web_nodes}", f"({needed.web_cores:,.0f} busy cores)")
+    yield _row("Memory for streams", f"{needed.stream_memory_gib:.1f}", "GiB")
+    yield _row("Database clusters", f"{needed.groups}", "(3 servers each)")
+    yield _row("  needed for CPU", f"{needed.groups_by_writer:.1f}", f"({machines.cores} cores)")
+    yield _row("  needed for disk", f"{needed.groups_by_disk:.1f}", f"({machines.disk_tb:g} TB)")
+    yield _row("Inbox storage", f"{needed.live_tb:.1f}", f"TB for {load.retention_days:g} days")
     yield _row(
-        "binary log", f"{needed.logged_tb_a_day:.1f}", f"TB/day, {load.log_days:g} days retained"
+        "Binary log", f"{needed.logged_tb_a_day:.1f}", f"TB/day, kept {load.log_days:g} days"
     )
-    yield _row(
-        "archive (not counted above)", f"{needed.archived_tb_a_day:.2f}", "TB/day, never deleted"
-    )
-    yield "limits in events/day, at the same peak factor"
+    yield _row("Archive", f"{needed.archived_tb_a_day:.2f}", "TB/day, never deleted")
+    yield "\nMaximum events per day"
     for name, events in limits(load, costs, machines):
         yield _row(name, f"{events:,.0f}")
-    yield f"p99 queueing delay at one inbox that handles {costs.inbox_rate:g} requests/s"
+    yield f"\nPublish delay (p99) for an inbox that can handle {costs.inbox_rate:g} requests/s"
     for busy in (0.5, 0.8, 0.9, 0.95):
-        yield _row(f"{busy:.0%} utilization", f"{p99_wait_ms(costs.inbox_rate, busy):,.0f}", "ms")
+        yield _row(f"At {busy:.0%} load", f"{p99_wait_ms(costs.inbox_rate, busy):,.0f}", "ms")
     sizes = tenant_shares(load)
-    yield f"{load.tenants:,} tenants on {needed.groups} groups: busiest group relative to the mean"
-    yield _row("the largest tenant alone", f"{sizes[0] * needed.groups:.2f}")
-    yield _row("placed by hash", f"{imbalance(sizes, needed.groups, by_size=False):.2f}")
-    yield _row("placed by size", f"{imbalance(sizes, needed.groups, by_size=True):.2f}")
-    after_a_year = imbalance(sizes, needed.groups, by_size=True, months=12)
-    yield _row("placed by size, one year later", f"{after_a_year:.2f}")
+    yield f"\nLoad relative to the average cluster, with {load.tenants:,} tenants"
+    yield _row("Largest tenant alone", f"{sizes[0] * needed.groups:.2f}")
+    for name, by_size, months in (
+        ("Busiest cluster, placed by hash", False, 0),
+        ("Busiest cluster, placed by load", True, 0),
+        ("The same, one year later", True, 12),
+    ):
+        yield _row(name, f"{imbalance(sizes, needed.groups, by_size=by_size, months=months):.2f}")
 
 
 def _row(name: str, value: str, unit: str = "") -> str:
-    return f"  {name:<42}{value:>16} {unit}".rstrip()
+    return f"  {name:<32}{value:>12} {unit}".rstrip()
 
 
 def main(argv: Sequence[str] | None = None) -> None:

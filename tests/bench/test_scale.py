@@ -60,7 +60,7 @@ def test_idle_streams_still_need_web_nodes() -> None:
 def test_lowest_limit_is_a_single_inbox() -> None:
     result = limits(LOAD, COSTS, MACHINES)
     assert [events for _, events in result] == sorted(events for _, events in result)
-    assert result[0][0] == "one inbox, batches of 1"
+    assert result[0][0] == "One inbox, batches of 1"
 
 
 @pytest.mark.parametrize(("utilization", "mean_wait"), [(0.5, 0.5), (0.8, 2.0)])

@@ -27,18 +27,19 @@ PAGE = ROOT / "docs/explanation/performance.md"
 WARMUP_REQUESTS = 6
 """Requests needed to fill the caches of keys, tokens, recipients and presence."""
 ROW = re.compile(r"^\| ([^|]+?) +\| +(\d+) \| +(\d+) \|", re.MULTILINE)
+LONG_POLL = "Long poll, after an event arrives"
 CALLS: dict[str, Callable[[Desk], Request]] = {
-    "publish": hot_requests.publish,
-    "claim": hot_requests.claim,
-    "claim, nothing there": hot_requests.empty_claim,
-    "settle": hot_requests.settle,
-    "ack": hot_requests.ack,
-    "turn: ack, memory, publish": hot_requests.turn,
-    "read": hot_requests.read,
-    "state": hot_requests.state,
-    "stream open": hot_requests.subscribe,
-    "token": hot_requests.token,
-    "claim, signed": hot_requests.signed_claim,
+    "Publish": hot_requests.publish,
+    "Claim": hot_requests.claim,
+    "Claim from an empty inbox": hot_requests.empty_claim,
+    "Acknowledge through the batch endpoint": hot_requests.settle,
+    "Acknowledge one event": hot_requests.ack,
+    "Turn (acknowledge, write memory and publish)": hot_requests.turn,
+    "Read a page of events": hot_requests.read,
+    "Get the agent's state": hot_requests.state,
+    "Open a stream": hot_requests.subscribe,
+    "Get an access token": hot_requests.token,
+    "Claim with a signature": hot_requests.signed_claim,
 }
 
 
@@ -132,7 +133,8 @@ def _send(world: World, request: Request) -> Answer:
 
 def _documented_costs() -> dict[str, tuple[int, int]]:
     """Return the documented (statements, round trips) for each request."""
-    return {name: (int(count), int(trips)) for name, count, trips in ROW.findall(PAGE.read_text())}
+    section = PAGE.read_text().partition("## Database load per request")[2]
+    return {name: (int(count), int(trips)) for name, count, trips in ROW.findall(section)}
 
 
 @pytest.mark.parametrize("name", CALLS)
@@ -174,8 +176,8 @@ def test_long_poll_cost_matches_the_documentation(
         desk.publish()
         total = poll.result(timeout=PATIENCE_SECONDS)
     extra = total.statements - before.statements, total.trips - before.trips
-    assert extra == _documented_costs()["poll, from the ring on"]
+    assert extra == _documented_costs()[LONG_POLL]
 
 
 def test_every_documented_request_is_tested() -> None:
-    assert _documented_costs().keys() == CALLS.keys() | {"poll, from the ring on"}
+    assert _documented_costs().keys() == CALLS.keys() | {LONG_POLL}

@@ -12,39 +12,39 @@ from restante.lifecycle import (
     STATUS_BY_STATE,
     TRANSITIONS,
     State,
+    Status,
     Trigger,
 )
 from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import ROOT
 
 PAGE = ROOT / "docs/reference/event-statuses.md"
 
 
-def test_diagram_matches_transition_table() -> None:
-    (diagram,) = [block.text for block in blocks(PAGE) if block.language == "mermaid"]
-    drawn = set(re.findall(r"^\s*(\w+) --> (\w+): (\w+)$", diagram, re.MULTILINE))
-    assert drawn == {
-        (before.value, after.value, verb.value)
-        for (before, verb), afters in TRANSITIONS.items()
-        for after in afters
-    }
+def documented_transitions() -> list[tuple[str, str, set[str]]]:
+    """Return the status, trigger and possible new statuses in each row of the transition table."""
+    rows = re.findall(r"^\| `(\w+)` \| `(\w+)` \| (.+?) \|", PAGE.read_text(), re.MULTILINE)
+    return [(before, trigger, set(re.findall(r"\w+", after))) for before, trigger, after in rows]
 
 
-def test_diagram_marks_final_states() -> None:
-    (diagram,) = [block.text for block in blocks(PAGE) if block.language == "mermaid"]
-    assert set(re.findall(r"(\w+) --> \[\*\]", diagram)) == {
-        status.value for status in FINAL_STATUSES
+def test_documented_transitions_match_code() -> None:
+    assert documented_transitions() == [
+        (before.value, trigger.value, {status.value for status in after})
+        for (before, trigger), after in TRANSITIONS.items()
+    ]
+
+
+def test_documented_statuses_say_which_are_final() -> None:
+    rows = re.findall(r"^\| `(\w+)` \| (Yes|No) \|", PAGE.read_text(), re.MULTILINE)
+    assert dict(rows) == {
+        status.value: "Yes" if status in FINAL_STATUSES else "No" for status in Status
     }
     assert not {before for before, _ in TRANSITIONS} & FINAL_STATUSES
 
 
 def test_every_trigger_is_documented() -> None:
-    said = set(
-        re.findall(
-            r"`(\w+)`", "".join(re.findall(r"^\| (`.*?) \|", PAGE.read_text(), re.MULTILINE))
-        )
-    )
-    assert said == {verb.value for verb in Trigger}
+    documented = {trigger for _, trigger, _ in documented_transitions()}
+    assert documented == {trigger.value for trigger in Trigger}
 
 
 def test_documented_states_match_code() -> None:
@@ -53,7 +53,7 @@ def test_documented_states_match_code() -> None:
 
 
 def checks(table: Table) -> dict[str, str]:
-    """The CHECKs of a table, by name."""
+    """Return a table's CHECK constraints by name."""
     return {
         str(one.name).removeprefix(f"ck_{table.name}_"): str(one.sqltext)
         for one in table.constraints
