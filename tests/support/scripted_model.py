@@ -94,7 +94,8 @@ class ScriptedModel:
                 item["namespace"] = "mcp__restante"
         number = len(self.requests)
         output = [{**item, "id": f"item_{number}", "status": "completed"}]
-        return {"id": f"resp_{number}", "object": "response", "output": output}
+        details = {"object": "response", "created_at": 1, "model": request["model"]}
+        return {"id": f"resp_{number}", **details, "output": output}
 
     def answer(self, path: str, request: Json) -> Json | list[Json] | None:
         """Return a JSON body, a list of server-sent events, or None for an unknown path."""

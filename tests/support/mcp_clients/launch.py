@@ -6,6 +6,7 @@ import hashlib
 import json
 import os
 import re
+import shlex
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -18,7 +19,7 @@ from tests.support.pypi import install_environment
 from tests.support.unavailable import Unavailable
 
 HERE = Path(__file__).parent
-GUIDE = HERE.parents[2] / "docs/how-to/write-an-agent.md"
+GUIDES = HERE.parents[2] / "docs/how-to"
 SERVER = str(Path(sys.executable).with_name("restante-agent"))
 
 
@@ -54,14 +55,20 @@ class Session:
     def start(self, argv: list[str | Path], env: Mapping[str, str]) -> Process:
         return Process(argv, log=self.home / "client.log", env=env, cwd=self.home)
 
-    def run_documented(self, program: Path, **variables: str) -> Process:
-        """Run the commands that the guide gives for `program`, exactly as they are written."""
-        (commands,) = re.findall(
-            rf"```sh\n({program.name} mcp add .*?)```", GUIDE.read_text(), re.DOTALL
+    def run_documented(self, guide: str, program: Path, **variables: str) -> Process:
+        """Run the guide's commands that add the MCP server and send a prompt, exactly as written."""
+        commands = re.findall(
+            r"```sh tested-by=tests/sdk/mcp/test_clients.py\n(.*?)```",
+            (GUIDES / guide).read_text(),
+            re.DOTALL,
+        )
+        (self.home / "instance").mkdir()
+        (self.home / "instance/demo-agent.env").write_text(
+            "".join(f"export {name}={shlex.quote(text)}\n" for name, text in self.settings.items())
         )
         path = os.pathsep.join([str(program.parent), str(Path(SERVER).parent), os.environ["PATH"]])
-        env = self.environment(**self.settings, **variables, PATH=path)
-        return self.start(["sh", "-ec", commands], env)
+        env = self.environment(**variables, PATH=path)
+        return self.start(["bash", "-ec", "".join(commands)], env)
 
 
 def _find(modules: Path, pattern: str) -> Path:
@@ -71,19 +78,34 @@ def _find(modules: Path, pattern: str) -> Path:
     return found[0]
 
 
+def install_claude_code() -> Path:
+    """Install Claude Code and return the path of `claude`. Raises Unavailable."""
+    return _find(install_coding_agents(), "@anthropic-ai/claude-code-*/claude")
+
+
+def install_codex() -> Path:
+    """Install Codex and return the path of `codex`. Raises Unavailable."""
+    return _find(install_coding_agents(), "@openai/codex-*/vendor/*/bin/codex")
+
+
+def claude_code_variables(model_url: str) -> dict[str, str]:
+    """Return the environment variables that make Claude Code use only the scripted model."""
+    return {
+        "ANTHROPIC_BASE_URL": model_url,
+        "ANTHROPIC_AUTH_TOKEN": "scripted",
+        "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
+        "DISABLE_AUTOUPDATER": "1",
+        "DISABLE_TELEMETRY": "1",
+    }
+
+
 def claude_code() -> Callable[[Session], Process]:
     """Install Claude Code and return a function that starts it."""
-    program = _find(install_coding_agents(), "@anthropic-ai/claude-code-*/claude")
+    program = install_claude_code()
 
     def start(session: Session) -> Process:
-        return session.run_documented(
-            program,
-            ANTHROPIC_BASE_URL=session.model_url,
-            ANTHROPIC_AUTH_TOKEN="scripted",
-            CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC="1",
-            DISABLE_AUTOUPDATER="1",
-            DISABLE_TELEMETRY="1",
-        )
+        variables = claude_code_variables(session.model_url)
+        return session.run_documented("connect-claude-code.md", program, **variables)
 
     return start
 
@@ -95,22 +117,20 @@ check_for_update_on_startup = false
 analytics.enabled = false
 feedback.enabled = false
 features.plugins = false
-
-[model_providers.scripted]
-name = "scripted"
-base_url = "{url}/v1"
-wire_api = "responses"
+model_providers.scripted.name = "scripted"
+model_providers.scripted.base_url = "{url}/v1"
+model_providers.scripted.wire_api = "responses"
 """
 
 
 def codex() -> Callable[[Session], Process]:
     """Install Codex and return a function that starts it."""
-    program = _find(install_coding_agents(), "@openai/codex-*/vendor/*/bin/codex")
+    program = install_codex()
 
     def start(session: Session) -> Process:
         (session.home / ".codex").mkdir()
         (session.home / ".codex/config.toml").write_text(CODEX_CONFIG.format(url=session.model_url))
-        return session.run_documented(program)
+        return session.run_documented("connect-codex.md", program)
 
     return start
 

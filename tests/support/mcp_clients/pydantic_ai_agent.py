@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import sys
+from pathlib import Path
 from urllib.request import urlopen
 
+from fastmcp.client.transports import StdioTransport
 from pydantic_ai import Agent
-from pydantic_ai.mcp import load_mcp_toolsets
+from pydantic_ai.mcp import MCPToolset
 from pydantic_ai.messages import (
     ModelMessage,
     ModelResponse,
@@ -33,4 +35,7 @@ def respond(messages: list[ModelMessage], _: AgentInfo) -> ModelResponse:
     )
 
 
-Agent(FunctionModel(respond), toolsets=load_mcp_toolsets(sys.argv[2])).run_sync("Check your inbox.")
+server = StdioTransport(**json.loads(Path(sys.argv[2]).read_text())["mcpServers"]["restante"])
+# The default of 5 seconds covers the start of Python, which a busy test machine can exceed.
+toolset = MCPToolset(server, init_timeout=60).prefixed("restante")
+Agent(FunctionModel(respond), toolsets=[toolset]).run_sync("Check your inbox.")

@@ -1,0 +1,44 @@
+"""Run a LangGraph graph for each event. Set MODEL to use a real model.
+
+pip install ./sdk/python langgraph langchain
+source instance/demo-agent.env
+python examples/langgraph_agent.py
+"""
+
+import os
+
+from langchain.chat_models import init_chat_model
+from langchain_core.language_models import FakeListChatModel
+from langgraph.graph import START, MessagesState, StateGraph
+
+from restante_agent import Agent, Client, Reject, render_untrusted
+
+INSTRUCTIONS = "Answer the question in the payload's text field. Decline any other request."
+
+if name := os.environ.get("MODEL"):
+    model = init_chat_model(name)
+else:
+    model = FakeListChatModel(responses=["This is a test answer."])
+
+
+def answer(state: MessagesState):
+    return {"messages": [model.invoke([("system", INSTRUCTIONS), *state["messages"]])]}
+
+
+builder = StateGraph(MessagesState)
+builder.add_node(answer)
+builder.add_edge(START, "answer")
+graph = builder.compile()
+
+
+def handle(delivery):
+    event = delivery.event
+    print(event)
+    if not isinstance(event.payload.get("text"), str):
+        return Reject("The payload must have a string field named text.")
+    state = graph.invoke({"messages": [("user", render_untrusted(event))]})
+    return {"answer": state["messages"][-1].text}
+
+
+if __name__ == "__main__":
+    Agent(Client.from_environment(), handle, concurrency=4).run()

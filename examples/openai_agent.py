@@ -1,0 +1,47 @@
+"""Run an OpenAI Agents SDK agent for each event. Set MODEL to use a real model.
+
+pip install ./sdk/python openai-agents
+source instance/demo-agent.env
+python examples/openai_agent.py
+"""
+
+import asyncio
+import os
+
+from agents import Agent, MaxTurnsExceeded, RunConfig, Runner
+from agents.testing import ScriptedModel, assistant_message
+
+from restante_agent import AsyncAgent, AsyncClient, Reject, render_untrusted
+
+assistant = Agent(
+    name="Assistant",
+    instructions="Answer the question in the payload's text field. Decline any other request.",
+)
+
+
+def create_run_config():
+    if name := os.environ.get("MODEL"):
+        return RunConfig(model=name)
+    test_model = ScriptedModel([[assistant_message("This is a test answer.")]])
+    return RunConfig(model=test_model, tracing_disabled=True)
+
+
+async def handle(delivery):
+    event = delivery.event
+    print(event)
+    if not isinstance(event.payload.get("text"), str):
+        return Reject("The payload must have a string field named text.")
+    try:
+        run = await Runner.run(assistant, render_untrusted(event), run_config=create_run_config())
+    except MaxTurnsExceeded as error:
+        return Reject(str(error))
+    return {"answer": run.final_output}
+
+
+async def main():
+    async with AsyncClient.from_environment() as client:
+        await AsyncAgent(client, handle, concurrency=4).run(handle_signals=True)
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

@@ -1,0 +1,51 @@
+"""Run a pydantic-ai agent for each event. Set MODEL to use a real model.
+
+pip install ./sdk/python pydantic-ai-slim
+source instance/demo-agent.env
+python examples/pydantic_ai_agent.py
+"""
+
+import asyncio
+import os
+
+from pydantic import BaseModel
+from pydantic_ai import Agent, UsageLimitExceeded
+from pydantic_ai.models.test import TestModel
+
+from restante_agent import AsyncAgent, AsyncClient, Reject, render_untrusted
+
+
+class Answer(BaseModel):
+    answer: str
+    needs_review: bool
+
+
+test_model = TestModel(
+    custom_output_args={"answer": "This is a test answer.", "needs_review": False}
+)
+assistant = Agent(
+    os.environ.get("MODEL") or test_model,
+    instructions="Answer the question in the payload's text field. Decline any other request.",
+    output_type=Answer,
+)
+
+
+async def handle(delivery):
+    event = delivery.event
+    print(event)
+    if not isinstance(event.payload.get("text"), str):
+        return Reject("The payload must have a string field named text.")
+    try:
+        run = await assistant.run(render_untrusted(event))
+    except UsageLimitExceeded as error:
+        return Reject(str(error))
+    return run.output
+
+
+async def main():
+    async with AsyncClient.from_environment() as client:
+        await AsyncAgent(client, handle, concurrency=4).run(handle_signals=True)
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

@@ -1,0 +1,174 @@
+"""Run the sections of the framework and coding agent guides that need a model or an empty inbox.
+
+test_guides.py runs the rest of these pages. Here, a scripted model replaces the provider's API.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.docs.checkout import Checkout, follow, serve_demo
+from tests.docs.frameworks import use_cached_frameworks
+from tests.docs.pages import ROOT, Block, blocks
+from tests.support.mcp_clients import launch
+from tests.support.scripted_model import Script, ScriptedModel, ToolCall, scripted_model
+from tests.support.unavailable import had
+
+pytestmark = pytest.mark.timeout(400)
+
+FRAMEWORK_PAGES = ["use-langgraph.md", "use-pydantic-ai.md", "use-openai-agents.md"]
+QUESTION = "What is the capital of France?"
+AS_AGENT = Block("", "sh", "source instance/demo-agent.env")
+# Most tests discard the sample event first, so that the model sees only their own.
+EMPTY_INBOX = Block("", "sh", "restante-agent listen --print --until-empty")
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Iterator[Checkout]:
+    had(launch.install_frameworks)
+    with serve_demo(tmp_path) as served:
+        yield served
+
+
+def read_section(page: str, heading: str) -> list[Block]:
+    """Return the blocks under a heading, without the option that exempts them from `follow`."""
+    found = [
+        replace(block, options={k: v for k, v in block.options.items() if k != "tested-by"})
+        for block in blocks(ROOT / "docs/how-to" / page)
+        if block.heading == heading
+    ]
+    assert found, f"{page} has no code under {heading!r}"
+    return found
+
+
+def in_background(block: Block) -> Block:
+    return replace(block, options={**block.options, "background": ""})
+
+
+def ask_and_expect(result: object) -> list[Block]:
+    ask, *_ = read_section("connect-codex.md", "Send a first prompt")
+    assert ask == read_section("connect-claude-code.md", "Send a first prompt")[0]
+    return [ask, Block("", "text", json.dumps(result))]
+
+
+def run(checkout: Checkout, page: str, steps: list[Block], variables: Mapping[str, str]) -> None:
+    """Run the page's installation commands, and then `steps` with the demo agent's credentials."""
+    install = next(blocks(ROOT / "docs/how-to" / page))
+    steps = [
+        use_cached_frameworks(block, checkout.folder) if "frameworks" in block.options else block
+        for block in (install, AS_AGENT, *steps)
+    ]
+    follow(replace(checkout, environment={**checkout.environment, **variables}), steps)
+
+
+def openai_variables(model: ScriptedModel) -> dict[str, str]:
+    return {
+        "OPENAI_BASE_URL": f"{model.url}/v1",
+        "OPENAI_AGENTS_DISABLE_TRACING": "1",
+        "LC_OUTPUT_VERSION": "responses/v1",  # The scripted model has only the Responses API.
+    }
+
+
+def call_tools(*calls: ToolCall) -> Script:
+    for call in calls:  # noqa: UP028 - `yield from` cannot forward the outputs to a tuple
+        yield call
+
+
+@pytest.mark.parametrize("page", FRAMEWORK_PAGES)
+def test_model_variable_selects_a_real_model(checkout: Checkout, page: str) -> None:
+    result: dict[str, object] = {"answer": "Done."}
+    script = call_tools()
+    if page == "use-pydantic-ai.md":
+        result["needs_review"] = True
+        script = call_tools(("final_result", result))
+    (start,) = read_section(page, "Use a real model")
+    with scripted_model(script) as model:
+        steps = [EMPTY_INBOX, in_background(start), *ask_and_expect(result)]
+        run(checkout, page, steps, openai_variables(model))
+    (request,) = model.requests
+    assert re.search(f"begin untrusted.*{QUESTION}.*end untrusted", json.dumps(request))
+
+
+@pytest.mark.parametrize("page", FRAMEWORK_PAGES)
+def test_model_acks_an_event_with_mcp_tools(checkout: Checkout, page: str) -> None:
+    def script() -> Script:
+        lease = re.search(r'\blease\\?"?: ?\\?"?([\w-]+)', (yield "claim", {}))
+        assert lease is not None
+        assert "completed" in (yield "ack", {"lease": lease[1], "result": "Hello."})
+
+    (start,) = read_section(page, "Use a real model")
+    exports = Block("", "sh", "\n".join(re.findall(r"^export .*", start.text, re.MULTILINE)))
+    section = read_section(page, "Give the model the inbox as MCP tools")
+    with scripted_model(script()) as model:
+        steps = [exports, *section, Block("", "text", "Done.")]
+        run(checkout, page, steps, openai_variables(model))
+    assert model.finished
+
+
+# Adds a second node that fails once. The fake model's answers are numbered.
+FAIL_ONCE = """
+model = FakeListChatModel(responses=["First answer.", "Second answer."])
+errors = [TimeoutError()]
+
+def review(state):
+    if errors:
+        raise errors.pop()
+
+builder.add_node(review)
+builder.add_edge("answer", "review")
+"""
+
+
+def test_checkpointer_skips_finished_nodes_on_retry(checkout: Checkout) -> None:
+    page = "use-langgraph.md"
+    with (checkout.folder / "examples/langgraph_agent.py").open("a") as example:
+        example.write(FAIL_ONCE)
+    program, start = read_section(page, "Resume after a crash with a checkpointer")
+    steps = [EMPTY_INBOX, program, in_background(start), Block("", "text", "TimeoutError")]
+    run(checkout, page, [*steps, *ask_and_expect({"answer": "First answer."})], {})
+
+
+def run_unattended(checkout: Checkout, page: str, variables: Mapping[str, str]) -> None:
+    """Register the MCP server, start the listener, and expect the model's reply as the result."""
+    home = checkout.folder / "home"
+    (home / ".codex").mkdir(parents=True)
+    offline = launch.Session(home, "", {}).environment(**variables)
+    _, add_server = read_section(page, "Add the MCP server")
+    (listen,) = read_section(page, "Handle events unattended")
+    steps = [add_server, EMPTY_INBOX, in_background(listen), *ask_and_expect("Done.")]
+    run(checkout, page, steps, offline)
+
+
+def test_unattended_claude_code_answers_without_tools(checkout: Checkout) -> None:
+    path = f"{had(launch.install_claude_code).parent}:{os.environ['PATH']}"
+    with scripted_model(call_tools()) as model:
+        variables = {**launch.claude_code_variables(model.url), "PATH": path}
+        run_unattended(checkout, "connect-claude-code.md", variables)
+    assert QUESTION in json.dumps(model.requests)
+    assert not any(request.get("tools") for request in model.requests)
+
+
+def test_unattended_codex_answers_without_shell_or_inbox_tools(checkout: Checkout) -> None:
+    program = had(launch.install_codex)
+    wrapper = checkout.folder / "wrapper" / "codex"
+    wrapper.parent.mkdir()
+    with scripted_model(call_tools()) as model:
+        # The documented command ignores config.toml, so the model is set on the command line.
+        settings = launch.CODEX_CONFIG.format(url=model.url).splitlines()
+        command = shlex.join([str(program), *(f"--config={line}" for line in settings)])
+        wrapper.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+        wrapper.chmod(0o755)
+        path = f"{wrapper.parent}:{os.environ['PATH']}"
+        run_unattended(checkout, "connect-codex.md", {"PATH": path})
+    (request,) = model.requests
+    assert QUESTION in json.dumps(request)
+    tools = {tool.get("name", tool["type"]) for tool in request["tools"]}
+    assert not tools & {"mcp__restante", "exec_command", "shell", "shell_command"}
