@@ -3,7 +3,7 @@
 CORS applies to `/api/v1/` except the admin API. Origins are compared exactly, and credentials are
 not allowed. An authenticated response is shared with the origins that the caller's tenant lists.
 For a preflight, or a request that fails before authentication, the tenant is unknown, so it is
-enough that any tenant lists the origin (decision 0020).
+enough that any tenant lists the origin (decision 0014).
 
 Log lines and spans contain only ids, never request content.
 """

@@ -4,7 +4,7 @@ Up to two requests run at a time, each in its own transaction. Further requests 
 transaction ends, the queued requests run as one group, and new requests queue until that group
 ends. If the queue is usually long, only one transaction runs at a time, which makes the groups
 larger. A request is never delayed just to form a group. If a group fails, each of its requests runs
-again alone. Decision record 0019 has the measurements.
+again alone. Decision record 0011 explains the design.
 
 The requests of a group run strictly one after another. Row locks do not separate requests inside
 one transaction, so interleaving them would let two requests read and overwrite the same row. Each

@@ -1,7 +1,7 @@
 """Hot-path statements that are compiled once and sent straight to the driver.
 
 They are written in SQLAlchemy Core like all other statements. Executing through SQLAlchemy adds 45
-to 250 µs per statement, which is half the time of a single-event request (decision record 0013). On
+to 250 µs per statement, which is half the time of a single-event request (decision record 0010). On
 SQLite that overhead does not matter, so SQLAlchemy executes them as usual.
 """
 
