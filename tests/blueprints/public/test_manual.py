@@ -152,3 +152,49 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
     assert client.get("/docs/search", query_string={"q": "(" * 5000}).status_code == 200
     marked = client.get("/docs/search", query_string={"q": "lease <b"}).text
     assert not re.search(r"<b\b(?!ody|utton)", marked)
+
+
+@pytest.mark.parametrize(
+    ("term", "page"),
+    [
+        ("DLQ", "how-to/triage-failed-events"),
+        ("dead letter", "how-to/triage-failed-events"),
+        ("poison message", "how-to/triage-failed-events"),
+        ("redrive", "how-to/triage-failed-events"),
+        ("visibility timeout", "how-to/write-an-agent"),
+        ("nack", "how-to/write-an-agent"),
+        ("retries", "how-to/write-an-agent"),
+        ("exponential backoff", "how-to/write-an-agent"),
+        ("concurrency", "how-to/write-an-agent"),
+        ("graceful shutdown", "how-to/write-an-agent"),
+        ("FIFO", "how-to/publish-events"),
+        ("message group", "how-to/publish-events"),
+        ("deduplication", "how-to/publish-events"),
+        ("delay", "how-to/publish-events"),
+        ("priority", "how-to/publish-events"),
+        ("TTL", "how-to/publish-events"),
+        ("batch", "how-to/publish-events"),
+        ("fan-out", "how-to/publish-events"),
+        ("backpressure", "how-to/publish-events"),
+        ("request reply", "how-to/publish-events"),
+        ("outbox", "how-to/publish-in-a-transaction"),
+        ("django", "how-to/publish-from-django"),
+        ("langgraph", "how-to/use-langgraph"),
+        ("monitoring", "how-to/monitor"),
+        ("consumer lag", "how-to/monitor"),
+        ("queue depth", "how-to/monitor"),
+        ("high availability", "how-to/run-a-mysql-cluster"),
+        ("rate limit", "reference/http-api"),
+        ("long polling", "reference/http-api"),
+        ("retention", "reference/settings"),
+        ("exactly once", "explanation/guarantees"),
+        ("at least once", "explanation/guarantees"),
+        ("consumer group", "explanation/comparison"),
+        ("partition", "explanation/comparison"),
+        ("result backend", "explanation/comparison"),
+        ("throughput", "explanation/performance"),
+        ("cron", "explanation/limitations"),
+    ],
+)
+def test_terms_from_other_queues_find_the_right_page(term: str, page: str) -> None:
+    assert page in [result.page.name for result in search(term)[:5]]

@@ -112,7 +112,7 @@ def test_reports_collector_without_exporter(monkeypatch: pytest.MonkeyPatch) -> 
     assert levels_and_subjects(check_host(settings(), {}, files=-1)) == []
     (finding,) = check_host(settings(), COLLECTOR, files=-1)
     assert finding.subject == "tracing"
-    assert "restante[otel]" in finding.sentence
+    assert ".[server,otel]" in finding.sentence
 
 
 def test_unsafe_run_folder_is_fatal(
