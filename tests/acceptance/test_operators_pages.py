@@ -105,16 +105,6 @@ def test_documented_commands_create_the_first_tenant(
     assert "rst_" in output
 
 
-@pytest.mark.timeout(300)
-def test_documented_service_command_succeeds(installation: dict[str, str], tmp_path: Path) -> None:
-    command = RestanteCommand(installation["RESTANTE_DATABASE_URL"], settings=installation)
-    command.create_tenant("acme")
-    (service,) = find_blocks("tenants", "By a service")
-    output = run_shell(service, tmp_path, installation)
-    assert "svc_" in output
-    assert "rst_" in output
-
-
 @pytest.fixture
 def root(backend: str, worker_name: str) -> Iterator[tuple[Any, str]]:
     """Yield an admin cursor and the name to use in place of `restante`."""

@@ -15,9 +15,14 @@ from http_message_signatures import InvalidSignature
 from standardwebhooks import WebhookVerificationError
 
 from restante.webhooks.secrets import compute_challenge_response
-from restante_agent.webhook import Receiver
+from restante_agent.webhook import Delivery, Receiver, VerificationError
 from tests.acceptance.stage import call, fetch_token
-from tests.acceptance.verifiers import Arrived, altered, in_javascript, in_python
+from tests.acceptance.verifiers import (
+    ReceivedRequest,
+    load_python_snippets,
+    run_javascript_snippets,
+    tamper_with,
+)
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.restante.egress.servers import Server, serving
 from tests.support.serving import RestanteCommand, Served
@@ -36,26 +41,30 @@ def parse_request(request: bytes) -> tuple[dict[str, str], bytes, Any]:
     return {name.lower(): value for name, value in lines}, body, json.loads(body)
 
 
-def verify_in_python(arrived: list[Arrived], jwks: dict[str, Any], secrets: list[str]) -> None:
+def verify_in_python(
+    arrived: list[ReceivedRequest], jwks: dict[str, Any], secrets: list[str]
+) -> None:
     """Assert that the documented Python snippets accept deliveries and reject altered ones."""
-    page, strange = in_python(), f"whsec_{base64.b64encode(bytes(32)).decode()}"
+    page, wrong_secret = load_python_snippets(), f"whsec_{base64.b64encode(bytes(32)).decode()}"
     for delivery in arrived:
         for secret in secrets:
             assert page["verify_by_secret"](secret, delivery.headers, delivery.body) == json.loads(
                 delivery.body
             )
         with pytest.raises(WebhookVerificationError):
-            page["verify_by_secret"](strange, delivery.headers, delivery.body)
+            page["verify_by_secret"](wrong_secret, delivery.headers, delivery.body)
         page["verify_by_key"](jwks, delivery.method, delivery.url, delivery.headers, delivery.body)
-        for what, other in altered(delivery).items():
+        for what, other in tamper_with(delivery).items():
             with pytest.raises(InvalidSignature):
                 pytest.fail(f"{what}: {page['verify_by_key'](jwks, *parts(other))}")
         receiver = Receiver(secrets, jwks=jwks)
-        assert page["answer"](receiver, *parts(delivery)) == (204, b"")
-        assert page["answer"](receiver, *parts(delivery)) == (401, b"")
+        expected = Delivery(delivery.headers["webhook-id"], json.loads(delivery.body))
+        assert receiver.receive(*parts(delivery)) == expected
+        with pytest.raises(VerificationError, match="replay"):
+            receiver.receive(*parts(delivery))
 
 
-def parts(delivery: Arrived) -> tuple[Any, ...]:
+def parts(delivery: ReceivedRequest) -> tuple[Any, ...]:
     return delivery.method, delivery.url, delivery.headers, delivery.body
 
 
@@ -106,7 +115,7 @@ def test_deliveries_verify_with_third_party_libraries(
         approve = f"{api}/admin/callbacks/{callback['callback_id']}/approve"
         assert call(approve, admin, {"reason": "ours"})[1]["status"] == "active"
 
-        def delivered(text: str) -> Arrived:
+        def delivered(text: str) -> ReceivedRequest:
             payload = {"type": "greeting", "text": text}
             event = {"recipients": [agent["agent_id"]], "project": "main", "payload": payload}
             published = call(f"{api}/events", admin, event)[1]["events"][0]["event_id"]
@@ -117,7 +126,7 @@ def test_deliveries_verify_with_third_party_libraries(
             fields, sent, parsed = parse_request(receiver.requests[-1])
             assert parsed["event_id"] == fields["webhook-id"] == published
             assert parsed["payload"] == payload
-            return Arrived(url, fields, sent)
+            return ReceivedRequest(url, fields, sent)
 
         before = delivered("ü")
         rotated = call(f"{own}/callbacks/{callback['callback_id']}/secret", token, {"secret": NEW})
@@ -132,11 +141,11 @@ def test_deliveries_verify_with_third_party_libraries(
 
 
 def verify_in_javascript(
-    folder: Path, before: Arrived, while_rotating: Arrived, jwks: dict[str, Any]
+    folder: Path, before: ReceivedRequest, while_rotating: ReceivedRequest, jwks: dict[str, Any]
 ) -> None:
     cases = [(before, SECRET), (while_rotating, SECRET), (while_rotating, NEW)]
-    wrong = [(before, NEW), *((other, SECRET) for other in altered(before).values())]
-    parsed = had(lambda: in_javascript(folder, jwks, cases + wrong))
+    wrong = [(before, NEW), *((other, SECRET) for other in tamper_with(before).values())]
+    parsed = had(lambda: run_javascript_snippets(folder, jwks, cases + wrong))
     assert parsed[: len(cases)] == [{"secret": "good", "key": "good"}] * len(cases)
     assert (parsed[len(cases)]["secret"] != "good", parsed[len(cases)]["key"]) == (True, "good")
     assert all(verdict["key"] != "good" for verdict in parsed[len(cases) + 1 :])

@@ -14,13 +14,14 @@ from tests.docs.pages import ROOT, blocks
 from tests.support.npm import installed, node
 
 PAGE = ROOT / "docs/how-to/receive-webhooks.md"
+TESTED_BY = "tests/acceptance/test_webhooks.py"
 HERE = ROOT / "tests" / "support" / "webhook_verifiers"
-NPM = "webhook-verifiers-1"  # another one when the lock changes
+NPM = "webhook-verifiers-1"  # Increase the number when the lock file changes.
 
 
 @dataclass(frozen=True, slots=True)
-class Arrived:
-    """A request as its receiver got it."""
+class ReceivedRequest:
+    """A webhook request, as the endpoint received it."""
 
     url: str
     headers: Mapping[str, str]
@@ -28,21 +29,25 @@ class Arrived:
     method: str = "POST"
 
 
-def snippets(language: str) -> list[str]:
-    """The page's programs in a language, in order."""
-    return [block.text for block in blocks(PAGE) if block.language == language]
+def find_snippets(language: str) -> list[str]:
+    """Return the page's verification snippets in one language, in order."""
+    return [
+        block.text
+        for block in blocks(PAGE)
+        if block.language == language and block.options.get("tested-by") == TESTED_BY
+    ]
 
 
-def in_python() -> dict[str, Any]:
-    """What the page's Python snippets define."""
+def load_python_snippets() -> dict[str, Any]:
+    """Run the page's Python snippets and return the names that they define."""
     names: dict[str, Any] = {}
-    for text in snippets("python"):
+    for text in find_snippets("python"):
         exec(compile(text, str(PAGE), "exec"), names)  # noqa: S102 - our own page
     return names
 
 
-def in_javascript(
-    folder: Path, jwks: Mapping[str, Any], cases: Sequence[tuple[Arrived, str]]
+def run_javascript_snippets(
+    folder: Path, jwks: Mapping[str, Any], cases: Sequence[tuple[ReceivedRequest, str]]
 ) -> list[dict[str, str]]:
     """Verify each request with the JavaScript snippets.
 
@@ -51,17 +56,17 @@ def in_javascript(
     """
     program, packages = node(), install_verifiers()
     (folder / "node_modules").symlink_to(packages / "node_modules")
-    (folder / "verifiers.mjs").write_text("\n".join(snippets("js")))
+    (folder / "verifiers.mjs").write_text("\n".join(find_snippets("js")))
     (folder / "verdicts.mjs").write_text((HERE / "verdicts.mjs").read_text())
     requests = [
         {
-            "method": one.method,
-            "url": one.url,
-            "headers": dict(one.headers),
-            "body": base64.b64encode(one.body).decode(),
+            "method": request.method,
+            "url": request.url,
+            "headers": dict(request.headers),
+            "body": base64.b64encode(request.body).decode(),
             "secret": secret,
         }
-        for one, secret in cases
+        for request, secret in cases
     ]
     done = subprocess.run(
         [program, folder / "verdicts.mjs"],
@@ -76,15 +81,15 @@ def in_javascript(
     return verdicts
 
 
-def altered(one: Arrived) -> dict[str, Arrived]:
-    """The same request with something of it changed that the key's signature covers."""
+def tamper_with(request: ReceivedRequest) -> dict[str, ReceivedRequest]:
+    """Return copies of the request, each with one signed component changed."""
     return {
-        "body": replace(one, body=one.body + b" "),
-        "path": replace(one, url=one.url.replace("/hook", "/hooks")),
-        "query": replace(one, url=one.url.replace("restante", "other")),
-        "host": replace(one, url=one.url.replace("localhost", "elsewhere.example")),
-        "method": replace(one, method="PUT"),
-        "id": replace(one, headers={**one.headers, "webhook-id": "evt_0"}),
+        "body": replace(request, body=request.body + b" "),
+        "path": replace(request, url=request.url.replace("/hook", "/hooks")),
+        "query": replace(request, url=request.url.replace("restante", "other")),
+        "host": replace(request, url=request.url.replace("localhost", "elsewhere.example")),
+        "method": replace(request, method="PUT"),
+        "id": replace(request, headers={**request.headers, "webhook-id": "evt_0"}),
     }
 
 

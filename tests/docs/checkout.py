@@ -32,7 +32,7 @@ class Checkout:
 
 
 @contextmanager
-def serve_demo(folder: Path) -> Iterator[Checkout]:
+def serve_demo(folder: Path, extra_settings: Mapping[str, str] | None = None) -> Iterator[Checkout]:
     """Make `folder` look like a clone, and start the command of the `make serve` recipe."""
     (folder / "sdk").symlink_to(ROOT / "sdk")
     (folder / ".venv").symlink_to(Path(sys.executable).parents[1])
@@ -46,6 +46,7 @@ def serve_demo(folder: Path) -> Iterator[Checkout]:
         "RESTANTE_PUBLIC_URL": url,
         "RESTANTE_STATE_DIR": str(folder / "state"),
         "PYTHONUNBUFFERED": "1",  # Output to a terminal appears line by line too.
+        **(extra_settings or {}),
     }
     variables = environment(f"sqlite:///{folder / 'instance' / 'restante.db'}", settings)
     words = recipe[1].replace("$(PORT)", str(port)).split()

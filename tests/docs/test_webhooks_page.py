@@ -1,80 +1,52 @@
-"""Run the local walkthrough in docs/how-to/receive-webhooks.md and compare its output."""
+"""Follow docs/how-to/receive-webhooks.md, which needs a server with extra settings."""
 
 from __future__ import annotations
 
-import re
 import shlex
 import subprocess
-import sys
-from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import ROOT, blocks
-from tests.docs.transcripts import SERVED_AT, compare, pattern
+from tests.docs.checkout import follow, serve_demo
+from tests.docs.pages import ROOT, Block, blocks
 from tests.support.ports import free_port
-from tests.support.processes import Process
-from tests.support.serving import RestanteCommand, Served, environment
-from tests.support.waiting import wait_until
+from tests.support.unavailable import had, run
 
-PORT = "8443"
+PAGE = ROOT / "docs/how-to/receive-webhooks.md"
+THIS_TEST = "tests/docs/test_webhooks_page.py"
 
 
-@pytest.mark.timeout(300)
-def test_webhook_walkthrough_output_matches_documentation(
-    serve: Callable[..., Served], tmp_path: Path
-) -> None:
-    shown = [
-        b
-        for b in blocks(ROOT / "docs/how-to/receive-webhooks.md")
-        if b.heading.startswith("Try it")
+def load_steps(port: int) -> list[Block]:
+    """Return the walkthrough's blocks, without their exemption and with the endpoint on `port`."""
+    return [
+        replace(
+            block,
+            text=block.text.replace("8443", str(port)),
+            options={name: value for name, value in block.options.items() if name != "tested-by"},
+        )
+        for block in blocks(PAGE)
+        if block.options.get("tested-by", THIS_TEST) == THIS_TEST
     ]
-    certificate, *steps = [block.text for block in shown if block.language == "sh"]
-    (_, entering, receiving) = [
-        line for block in shown if block.language == "console" for line in block.text.splitlines()
-    ]
-    assert entering == '$ cd "$HOOK"'
-    receiver = shlex.split(receiving)
-    settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
-    hook = tmp_path / "instance" / "hook"
-    hook.parent.mkdir()
-    database_url = f"sqlite:///{tmp_path / 'instance' / 'restante.db'}"
-    RestanteCommand(database_url, settings=settings).upgrade()
-    port = str(free_port())
-    made = environment(database_url, {"HOOK": str(hook)})
-    subprocess.run(["sh", "-eu", "-c", certificate], env=made, check=True, timeout=60)
-    assert hook.stat().st_mode & 0o077 == 0
-    allowed = {
-        **settings,
-        "RESTANTE_EGRESS_ALLOW": f"localhost:{port}",
-        "RESTANTE_EGRESS_CA_FILE": str(hook / "cert.pem"),
-    }
-    served = serve(database_url, settings=allowed)
-    path = f"{Path(sys.executable).parent}:{environment('', {})['PATH']}"
-    env = environment(database_url, {**served.settings, "PATH": path, "HOOK": str(hook)})
 
-    def here(text: str) -> str:
-        return text.replace(SERVED_AT, served.url).replace(PORT, port)
 
-    words = [here(word) for word in receiver[1:]]  # without the prompt
-    log = tmp_path / "receiver.log"
-    process = Process([*words, "--port", port], log=log, env=env, cwd=hook)
-    wait_until(lambda: "Listening" in process.tail(), "the receiver to listen")
-    script = "\necho; echo '=== the end of a block ==='\n".join(map(here, steps))
-    done = subprocess.run(
-        ["sh", "-eu", "-c", script],
-        cwd=tmp_path,
-        env=env,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=120,
+@pytest.mark.timeout(400)
+def test_documented_endpoint_receives_a_published_event(tmp_path: Path) -> None:
+    had(partial(run, ["jq", "--version"], failing="The page needs jq"))
+    port = free_port()
+    create_secrets, start_server, save_endpoint, start_endpoint, *steps, received = load_steps(port)
+
+    subprocess.run(["bash", "-ec", create_secrets.text], cwd=tmp_path, check=True, timeout=60)
+    assert (tmp_path / "instance/webhook").stat().st_mode & 0o077 == 0
+
+    assert start_server.text.endswith(" make serve")
+    assignments = shlex.split(start_server.text.replace("$PWD", str(tmp_path)))[:-2]
+    settings = dict(assignment.split("=", 1) for assignment in assignments)
+    wait_for_endpoint = Block(
+        "", "sh", f"until curl -sk https://localhost:{port}; do sleep 0.2; done"
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    printed = done.stdout.split("=== the end of a block ===\n")
-    *answers, received = [block for block in shown if block.language == "text"]
-    assert compare([b for b in shown[1:] if b is not received], ["", *printed][1:]) == len(answers)
-    assert process.popen.wait(60) == 0
-    assert re.search(pattern(here(received.text)), process.tail()), process.tail()
+    with serve_demo(tmp_path, settings) as checkout:
+        # `follow` expects a background command's output directly after the command.
+        follow(checkout, [save_endpoint, start_endpoint, received, wait_for_endpoint, *steps])
