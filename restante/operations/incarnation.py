@@ -105,10 +105,7 @@ def save_seen(folder: Path, database_url: str, present: Incarnation) -> None:
 
 
 def _load_seen(file: Path) -> Incarnation:
-    data = json.loads(file.read_text())
-    if "mark" in data:  # Older files use other key names.
-        return Incarnation(data["id"], data["begun_at"], data["mark"])
-    return Incarnation(**data)
+    return Incarnation(**json.loads(file.read_text()))
 
 
 def _seen_file(folder: Path, database_url: str) -> Path:

@@ -25,11 +25,11 @@ class Severity(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A problem with the setup. `sentence` describes the problem, its effect and the fix."""
+    """A problem with the setup. `message` describes the problem, its effect and the fix."""
 
     level: Severity
     subject: str
-    sentence: str
+    message: str
 
 
 MIN_PACKET_BYTES = 16 * 1024 * 1024
@@ -99,7 +99,7 @@ class ServerReport:
 
     def require_supported(self) -> None:
         """Raise UnsupportedDatabase, describing the fixes, if any finding is fatal."""
-        fatal = [f.sentence for f in self.findings if f.level is Severity.FATAL]
+        fatal = [f.message for f in self.findings if f.level is Severity.FATAL]
         if fatal:
             raise UnsupportedDatabase(" ".join(fatal))
 
@@ -226,5 +226,5 @@ def _check_sqlite(connection: Connection) -> Iterator[Finding]:
     )
 
 
-def _fatal(subject: str, sentence: str) -> Finding:
-    return Finding(Severity.FATAL, subject, sentence)
+def _fatal(subject: str, message: str) -> Finding:
+    return Finding(Severity.FATAL, subject, message)

@@ -176,8 +176,8 @@ def check_timer_lag(
         )
 
 
-def _warning(subject: str, sentence: str) -> Finding:
-    return Finding(Severity.WARNING, subject, sentence)
+def _warning(subject: str, message: str) -> Finding:
+    return Finding(Severity.WARNING, subject, message)
 
 
 class Doctor:
@@ -208,11 +208,11 @@ class Doctor:
             return
         self.database = settings.redacted_database_url
         if settings.embedded and not settings.database_file.exists():
-            sentence = (
+            message = (
                 f"The SQLite file {settings.database_file} does not exist. Run `restante db "
                 "upgrade` to create it."
             )
-            self.findings.append(_fatal("database", sentence))
+            self.findings.append(_fatal("database", message))
             return
         _, files = resource.getrlimit(resource.RLIMIT_NOFILE)  # `serve` raises its limit to this.
         self.findings += check_settings(settings)
@@ -221,18 +221,18 @@ class Doctor:
         try:
             self._check_database(engine, settings, migrations)
         except DBAPIError as error:
-            sentence = (
+            message = (
                 f"Cannot connect to the database {self.database}: {error.orig}. Check that it is "
                 "running, and check the host, port, user and password in RESTANTE_DATABASE_URL."
             )
             if permission_remedy(error) is not None:
-                sentence = explain_error(error)
+                message = explain_error(error)
             elif settings.embedded:
-                sentence = (
+                message = (
                     f"SQLite cannot use {settings.database_file}: {error.orig}. Check the path in "
                     "RESTANTE_DATABASE_URL, or restore a backup."
                 )
-            self.findings.append(_fatal("database", sentence))
+            self.findings.append(_fatal("database", message))
         except Overloaded as error:
             self.findings.append(_fatal("database", explain_error(error)))
         finally:
@@ -250,12 +250,12 @@ class Doctor:
             self.findings.append(_fatal("schema", error.detail))
             return
         if missing := migrate.find_missing(engine):
-            sentence = (
+            message = (
                 f"The database lacks {', '.join(missing)}, although its migrations are up to date. "
                 "Check that the database user can see all tables. If they were dropped, restore a "
                 "backup and run `restante db restored`."
             )
-            self.findings.append(_fatal("schema", sentence))
+            self.findings.append(_fatal("schema", message))
             return
         database = Database(engine)
         self.findings += check_clock(database)
@@ -372,12 +372,12 @@ def check_identity_provider(settings: Settings, database: Database) -> Iterator[
         try:
             database.run(partial(find_tenant, text=name))
         except NotFound as error:
-            sentence = (
+            message = (
                 "RESTANTE_OIDC_GROUPS assigns a role in a tenant that does not exist. "
                 f"{error.detail}"
             )
-            yield Finding(Severity.WARNING, "identity_provider", sentence)
+            yield Finding(Severity.WARNING, "identity_provider", message)
 
 
-def _fatal(subject: str, sentence: str) -> Finding:
-    return Finding(Severity.FATAL, subject, sentence)
+def _fatal(subject: str, message: str) -> Finding:
+    return Finding(Severity.FATAL, subject, message)

@@ -414,7 +414,7 @@ def doctor(context: click.Context, *, url: str | None, patient: bool, as_json: b
         "findings": [dataclasses.asdict(finding) for finding in checks.findings],
     }
     lines = [
-        f"{'ERROR' if f.level is Severity.FATAL else f.level.upper():8} {f.subject}: {f.sentence}"
+        f"{'ERROR' if f.level is Severity.FATAL else f.level.upper():8} {f.subject}: {f.message}"
         for f in checks.findings
     ]
     known = [part for part in (checks.server, checks.database) if part != "none"]

@@ -64,11 +64,11 @@ def check_proxy(
     """
     url = url.rstrip("/")
     if not _ORIGIN.fullmatch(url):  # Do not echo the URL, which may contain a password.
-        sentence = (
+        message = (
             "--url must contain only a scheme, a host and an optional port, such as "
             "https://inbox.example."
         )
-        yield Finding(Severity.FATAL, "url", sentence)
+        yield Finding(Severity.FATAL, "url", message)
         return
     proxied = environ.get("RESTANTE_TRUSTED_PROXIES", "0") != "0"
     try:
@@ -125,10 +125,10 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
             "it unchanged.",
         )
     if not send_request(f"{url}{PUBLIC_PATH}", method="PUT").is_from_restante:
-        sentence = (
+        message = (
             "PUT requests do not reach the server. Configure the proxy to forward all HTTP methods."
         )
-        yield Finding(Severity.WARNING, "methods", sentence)
+        yield Finding(Severity.WARNING, "methods", message)
     if any(send_request(f"{url}{path}").status != 404 for path in UNNORMALIZED_PATHS):
         yield Finding(
             Severity.WARNING,
@@ -171,11 +171,11 @@ def _check_private_paths(url: str) -> Iterator[Finding]:
 def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Iterator[Finding]:
     client_id, secret = environ.get("RESTANTE_CLIENT_ID"), environ.get("RESTANTE_CLIENT_SECRET")
     if not client_id or not secret:
-        sentence = (
+        message = (
             "Streams were not tested. To test them, set RESTANTE_CLIENT_ID and "
             "RESTANTE_CLIENT_SECRET to an agent's credentials."
         )
-        yield Finding(Severity.NOTE, "streams", sentence)
+        yield Finding(Severity.NOTE, "streams", message)
         return
     basic = base64.b64encode(f"{client_id}:{secret}".encode()).decode()
     response = send_request(
@@ -185,11 +185,11 @@ def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Ite
         body=b"grant_type=client_credentials",
     )
     if response.status != 200:
-        sentence = (
+        message = (
             f"Streams were not tested, because the token request returned {response.status}. "
             "Check RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET."
         )
-        yield Finding(Severity.WARNING, "streams", sentence)
+        yield Finding(Severity.WARNING, "streams", message)
         return
     headers = {
         "Authorization": f"Bearer {json.loads(response.body)['access_token']}",

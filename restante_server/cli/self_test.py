@@ -103,8 +103,8 @@ class RoundTrip:
 
     def _finding(self, error: Exception) -> Finding:
         where = "" if self.url is None else f" against {self.url}"
-        sentence = f"The self-test{where} failed at step '{self.step}'. {explain_error(error)}"
-        return Finding(Severity.FATAL, "self_test", sentence)
+        message = f"The self-test{where} failed at step '{self.step}'. {explain_error(error)}"
+        return Finding(Severity.FATAL, "self_test", message)
 
     def _exercise(self, post: Post, agent: EnrolledClient) -> None:
         self.step = "token"

@@ -119,7 +119,7 @@ def start_server(
             level = logging.WARNING if finding.level is Severity.WARNING else logging.INFO
             log.log(
                 level,
-                finding.sentence,
+                finding.message,
                 extra={"verb": "database_setting", "name_": finding.subject},
             )
         if demo and settings.embedded:

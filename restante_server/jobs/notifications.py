@@ -37,6 +37,6 @@ class NotificationPollJob(BackgroundJob):
         unseen = self._deduplicator.filter_new(self._tailer.advance(rows))
         return {
             "read": len(rows),
-            "rung": self._hub.deliver(unseen),
+            "notified": self._hub.deliver(unseen),
             "more": int(len(rows) >= MAX_ROWS),
         }

@@ -223,7 +223,7 @@ def sweep_streams(job: PeriodicJob, streams: OpenStreams[Claims]) -> JobResult:
         ]
         for notification in notifications:
             notified += stream.deliver(notification)
-    return {"swept": len(due), "rung": notified, "more": int(more)}
+    return {"swept": len(due), "notified": notified, "more": int(more)}
 
 
 def save_presence(job: PeriodicJob, presence: PresenceBuffer) -> JobResult:
@@ -279,7 +279,7 @@ def advance_checkpoint(job: PeriodicJob, folder: Path, database_url: str) -> Job
     incarnation.check_seen(folder, database_url, job.database.run(incarnation.current))
     current = job.database.run(incarnation.advance)
     incarnation.save_seen(folder, database_url, current)
-    return {"mark": current.checkpoint}
+    return {"checkpoint": current.checkpoint}
 
 
 def _add_counts_by_tenant(session: Session, counts: Mapping[bytes, ActivityCounts]) -> None:

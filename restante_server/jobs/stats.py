@@ -147,7 +147,7 @@ def _load_now_and_oldest_timer(session: Session) -> tuple[datetime, datetime | N
 class MetricsJob(BackgroundJob):
     """A job that updates the metrics every 5 seconds, and loads the last sample every third pass."""
 
-    name = "figures"
+    name = "stats"
     pause_seconds = SLOT_SECONDS / PASSES_PER_SAMPLE
 
     def __init__(

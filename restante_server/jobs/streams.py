@@ -313,4 +313,4 @@ class ConsoleFeedJob(BackgroundJob):
                 for recipient_id in sorted(recipient_ids)
             ]
             refreshed = self._console_streams.hub.deliver(notifications)
-        return {"rung": notified, "by_time": refreshed}
+        return {"notified": notified, "by_time": refreshed}

@@ -123,7 +123,7 @@ def test_doctor_reports_startup_problems_and_warnings(here: RestanteCommand) -> 
     assert not [f for f in output["findings"] if f["level"] == "refused"]
     here.environment["RESTANTE_LEASE_SECOND"] = "1"
     warned = here.json("doctor")["findings"]
-    assert any("RESTANTE_LEASE_SECONDS" in finding["sentence"] for finding in warned)
+    assert any("RESTANTE_LEASE_SECONDS" in finding["message"] for finding in warned)
     here.environment["RESTANTE_LEASE_SECONDS"] = "-1"
     assert here.run("doctor", "--json").returncode == 1
 

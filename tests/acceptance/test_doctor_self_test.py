@@ -62,7 +62,7 @@ def failure(command: RestanteCommand, *options: str) -> str:
     report = json.loads(done.stdout)
     assert (done.returncode, report["ok"]) == (1, False)
     assert report["self_test"] != "passed"
-    return " ".join(f["sentence"] for f in report["findings"] if f["level"] == "refused")
+    return " ".join(f["message"] for f in report["findings"] if f["level"] == "refused")
 
 
 def test_healthy_installation_passes_and_keeps_no_rows(
@@ -166,9 +166,9 @@ def test_server_on_another_database_fails_at_the_token(
 ) -> None:
     other = f"sqlite:///{tmp_path}/other.db"
     RestanteCommand(other).upgrade()
-    sentence = failure(command, "--url", serve(other, workers=1).url)
-    assert "step 'token'" in sentence
-    assert "the server's RESTANTE_DATABASE_URL" in sentence
+    message = failure(command, "--url", serve(other, workers=1).url)
+    assert "step 'token'" in message
+    assert "the server's RESTANTE_DATABASE_URL" in message
 
 
 def test_rate_limit_does_not_fail_a_healthy_installation(command: RestanteCommand) -> None:

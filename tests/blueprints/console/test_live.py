@@ -70,13 +70,13 @@ def test_change_notifies_only_streams_of_its_tenant(
     ours.take_topics()
     ours.consume()
     alice.publish(bob)
-    assert watching.run_once()["rung"] == 1
+    assert watching.run_once()["notified"] == 1
     assert not theirs.notified
     assert parse_frame(next(frames)) == ("changed", {"topics": ["events"]})
     browser = signed_in(world, role=Role.TENANT_ADMIN, email="b@example.com")
     browser.get(f"/inboxes/{bob.id}")
     assert browser.send(f"/inboxes/{bob.id}/pause").status_code == 303
-    assert watching.run_once()["rung"] == 1
+    assert watching.run_once()["notified"] == 1
     assert parse_frame(next(frames)) == ("changed", {"topics": ["agents"]})
 
 
@@ -94,7 +94,7 @@ def test_no_notification_is_written_without_active_sessions(
     alice.publish(bob)
     before = count_notifications(world)
     world.pass_time(IDLE_TIMEOUT.total_seconds() + 1)
-    assert watching.run_once()["rung"] == 0
+    assert watching.run_once()["notified"] == 0
     assert count_notifications(world) == before
 
 

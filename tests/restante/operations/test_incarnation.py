@@ -85,7 +85,7 @@ def test_server_advances_checkpoint_and_stops_on_older_database(
     database: TestDatabase, tmp_path: Path
 ) -> None:
     watermark = CHECKPOINT_JOB.bind(database, tmp_path, URL)
-    marks = [watermark.run_once()["mark"] for _ in range(2)]
+    marks = [watermark.run_once()["checkpoint"] for _ in range(2)]
     assert marks == [1, 2]
     (file,) = tmp_path.iterdir()
     seen = file.read_text()

@@ -55,7 +55,7 @@ def test_parse_version(spoken: str, version: tuple[int, ...]) -> None:
 def test_old_version_is_fatal_and_names_the_minimum(product: str, version: tuple[int, ...]) -> None:
     (finding,) = _check_version(product, version)
     assert finding.level is Severity.FATAL
-    assert ".".join(map(str, MIN_VERSIONS[product])) in finding.sentence
+    assert ".".join(map(str, MIN_VERSIONS[product])) in finding.message
     with pytest.raises(UnsupportedDatabase, match="too old"):
         ServerReport(product, version, (finding,)).require_supported()
 
@@ -87,7 +87,7 @@ def test_durable_settings_have_no_findings() -> None:
 def test_relaxed_durability_setting_is_reported(name: str, value: str, level: Severity) -> None:
     (finding,) = check_durability({**SAFE, name: value})
     assert (finding.level, finding.subject) == (level, name)
-    assert name in finding.sentence
+    assert name in finding.message
 
 
 def test_binlog_settings_are_ignored_without_binlog() -> None:
@@ -109,7 +109,7 @@ def test_unreadable_group_members_finding_names_the_grant() -> None:
         {"group_replication_group_name": "x"}, cast("Connection", Denying())
     )
     assert finding.level is Severity.FATAL
-    assert REQUIRED_GRANT in finding.sentence
+    assert REQUIRED_GRANT in finding.message
     assert list(_check_cluster({}, cast("Connection", Denying()))) == []
 
 

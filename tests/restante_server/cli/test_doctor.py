@@ -44,7 +44,7 @@ def test_reports_server_key_that_cannot_be_decrypted(database: TestDatabase) -> 
     other = settings(database, secret_key="another-secret-key-that-is-long-enough")
     (finding,) = doctor.check_server_keys(other, database)
     assert finding.level == "refused"
-    assert "RESTANTE_SECRET_KEY_PREVIOUS" in finding.sentence
+    assert "RESTANTE_SECRET_KEY_PREVIOUS" in finding.message
     both = settings(database, secret_key=other.secret_key, secret_key_previous=SECRET_KEY)
     assert list(doctor.check_server_keys(both, database)) == []
 
@@ -79,8 +79,8 @@ def test_reports_clock_skew(database: TestDatabase) -> None:
     database.clock_offset += timedelta(seconds=30)
     (finding,) = doctor.check_clock(database)
     assert finding.subject == "clock"
-    assert "NTP" in finding.sentence
-    assert "+30 s" in finding.sentence
+    assert "NTP" in finding.message
+    assert "+30 s" in finding.message
 
 
 def test_test_databases_have_no_fatal_findings(database: TestDatabase) -> None:
@@ -166,7 +166,7 @@ def test_restored_database_is_fatal(
 )
 def test_unknown_setting_suggests_the_closest_name(wrong: str, hint: str) -> None:
     (finding,) = doctor.check_unknown_settings({wrong: "1", "RESTANTE_LEASE_SECONDS": "1"})
-    assert finding.sentence == f"{wrong} is not a known setting and has no effect{hint}"
+    assert finding.message == f"{wrong} is not a known setting and has no effect{hint}"
 
 
 def test_unreachable_database_is_named_without_its_password(
@@ -178,7 +178,7 @@ def test_unreachable_database_is_named_without_its_password(
     monkeypatch.setenv("RESTANTE_INSTANCE", str(tmp_path))
     found = Doctor()
     found.run(MIGRATIONS, {})
-    (silent,) = (f.sentence for f in found.findings if f.subject == "database")
+    (silent,) = (f.message for f in found.findings if f.subject == "database")
     assert silent.startswith(f"Cannot connect to the database {url.replace(':hush', '')}: ")
     assert silent.endswith("host, port, user and password in RESTANTE_DATABASE_URL.")
     assert "hush" not in silent

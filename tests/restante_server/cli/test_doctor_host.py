@@ -66,13 +66,13 @@ def test_risky_setting_gets_a_warning_with_a_fix(
 ) -> None:
     (finding,) = check_settings(settings(**given))
     assert (finding.level, finding.subject) == (Severity.WARNING, subject)
-    assert remedy in finding.sentence
+    assert remedy in finding.message
 
 
 def test_notes_missing_egress_own() -> None:
     (finding,) = check_settings(settings(**{**BEHIND_PROXY, "egress_own": ""}))
     assert (finding.level, finding.subject) == (Severity.NOTE, "egress_own")
-    assert "RESTANTE_EGRESS_OWN" in finding.sentence
+    assert "RESTANTE_EGRESS_OWN" in finding.message
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_notes_missing_egress_own() -> None:
 def test_notes_database_user_with_global_privileges(grants: list[str], told: int) -> None:
     findings = list(check_database_grants(grants))
     assert levels_and_subjects(findings) == [("note", "database_user")] * told
-    assert all("GRANT ALL ON" in finding.sentence for finding in findings)
+    assert all("GRANT ALL ON" in finding.message for finding in findings)
 
 
 @pytest.mark.parametrize(
@@ -96,14 +96,14 @@ def test_notes_database_user_with_global_privileges(grants: list[str], told: int
 def test_warns_when_too_large_for_sqlite(agents: int, pending: float, told: int) -> None:
     findings = list(check_sqlite_size(agents, pending))
     assert levels_and_subjects(findings) == [("warning", "sqlite_size")] * told
-    assert all("restante db copy" in finding.sentence for finding in findings)
+    assert all("restante db copy" in finding.message for finding in findings)
 
 
 @pytest.mark.parametrize(("files", "told"), [(-1, 0), (11_000, 0), (10_999, 1), (1_024, 1)])
 def test_warns_when_open_file_limit_is_too_low(files: int, told: int) -> None:
     findings = list(check_host(settings(), {}, files=files))
     assert levels_and_subjects(findings) == [("warning", "open_files")] * told
-    assert all("LimitNOFILE" in finding.sentence for finding in findings)
+    assert all("LimitNOFILE" in finding.message for finding in findings)
 
 
 def test_reports_collector_without_exporter(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,7 +112,7 @@ def test_reports_collector_without_exporter(monkeypatch: pytest.MonkeyPatch) -> 
     assert levels_and_subjects(check_host(settings(), {}, files=-1)) == []
     (finding,) = check_host(settings(), COLLECTOR, files=-1)
     assert finding.subject == "tracing"
-    assert ".[server,otel]" in finding.sentence
+    assert ".[server,otel]" in finding.message
 
 
 def test_unsafe_run_folder_is_fatal(
@@ -129,7 +129,7 @@ def test_unsafe_run_folder_is_fatal(
 def test_warns_when_max_connections_is_too_low(most: int, told: int) -> None:
     findings = list(check_max_connections(settings(), most))
     assert levels_and_subjects(findings) == [("warning", "max_connections")] * told
-    assert all("RESTANTE_DATABASE_SLOTS" in finding.sentence for finding in findings)
+    assert all("RESTANTE_DATABASE_SLOTS" in finding.message for finding in findings)
 
 
 @pytest.mark.parametrize(("lag", "told"), [(None, 0), (30, 0), (31, 1)])
@@ -138,4 +138,4 @@ def test_warns_about_overdue_timers(lag: int | None, told: int) -> None:
     for maintenance, remedy in (("on", "Start `restante serve`"), ("off", "`restante maintain`")):
         findings = list(check_timer_lag(settings(maintenance=maintenance), due_at, NOW))
         assert levels_and_subjects(findings) == [("warning", "maintenance")] * told
-        assert all(remedy in finding.sentence for finding in findings)
+        assert all(remedy in finding.message for finding in findings)

@@ -163,7 +163,7 @@ def test_misconfigured_proxy_is_reported_with_a_fix(
 ) -> None:
     (finding,) = run_check(behaviour)
     assert finding.subject == subject
-    assert remedy in finding.sentence
+    assert remedy in finding.message
 
 
 def test_buffered_stream_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -174,7 +174,7 @@ def test_buffered_stream_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     finally:
         holds.set()
     assert finding.subject == "streams"
-    assert "proxy_buffering off" in finding.sentence
+    assert "proxy_buffering off" in finding.message
 
 
 def test_stream_check_is_skipped_without_credentials() -> None:
@@ -206,4 +206,4 @@ def test_unreachable_url_is_fatal() -> None:
 def test_invalid_url_is_reported_without_its_password(url: str) -> None:
     (finding,) = check_proxy(url, {})
     assert (finding.level, finding.subject) == (Severity.FATAL, "url")
-    assert "sesame" not in finding.sentence
+    assert "sesame" not in finding.message

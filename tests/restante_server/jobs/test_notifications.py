@@ -29,7 +29,7 @@ def test_commit_on_another_host_notifies_local_streams(
     tailing.run_once()
     mail.publish()  # sends no direct notification
     assert not stream.notified
-    assert tailing.run_once() == {"read": 1, "rung": 1, "more": 0}
+    assert tailing.run_once() == {"read": 1, "notified": 1, "more": 0}
     assert stream.consume()
     assert stream.head == 1
 
@@ -44,9 +44,9 @@ def test_commit_before_the_first_poll_is_not_missed(
     held = streams.hub.subscribe(mail.id, stream.project_ids)  # a long poll, which is never swept
     mail.publish()  # as another host would, after both have subscribed
     assert sweeper.run_once()["swept"] == 0
-    assert tailing.run_once() == {"read": 0, "rung": 0, "more": 0}
+    assert tailing.run_once() == {"read": 0, "notified": 0, "more": 0}
     assert held.consume()
-    assert sweeper.run_once() == {"swept": 2, "rung": 1, "more": 0}
+    assert sweeper.run_once() == {"swept": 2, "notified": 1, "more": 0}
     assert stream.consume()
     assert not idle.notified
     assert sweeper.run_once()["swept"] == 0
@@ -63,11 +63,11 @@ def test_commit_before_a_table_reset_is_not_missed(
     stream = subscribe(mail)
     tailing.passes = POSITION_CHECK_PASSES
     mail.publish()
-    assert tailing.run_once()["rung"] == 0
+    assert tailing.run_once()["notified"] == 0
     sweeper.run_once()
     assert stream.consume()
     mail.publish()
-    assert tailing.run_once()["rung"] == 1
+    assert tailing.run_once()["notified"] == 1
 
 
 def test_recheck_requested_during_a_sweep_is_not_lost(
@@ -88,10 +88,10 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
 
     clock.now += 2
     monkeypatch.setattr(schedule, "sweep_inboxes", interrupted)
-    assert SWEEPER_JOB.bind(database, streams).run_once() == {"swept": 1, "rung": 0, "more": 0}
+    assert SWEEPER_JOB.bind(database, streams).run_once() == {"swept": 1, "notified": 0, "more": 0}
     monkeypatch.setattr(schedule, "sweep_inboxes", looked)
     mail.publish()
-    assert SWEEPER_JOB.bind(database, streams).run_once() == {"swept": 1, "rung": 1, "more": 0}
+    assert SWEEPER_JOB.bind(database, streams).run_once() == {"swept": 1, "notified": 1, "more": 0}
     assert stream.consume()
 
 
@@ -106,7 +106,7 @@ def test_direct_notification_is_not_repeated(
     tailing.run_once()
     mail.publish()
     assert stream.consume()
-    assert tailing.run_once() == {"read": 1, "rung": 0, "more": 0}
+    assert tailing.run_once() == {"read": 1, "notified": 0, "more": 0}
     assert not stream.notified
 
 
