@@ -81,7 +81,7 @@ demo: venv ## Deliver GitHub webhook payloads to offline agents while killing pr
 
 .PHONY: acceptance
 acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL, in about 30 minutes
-	@for backend in mariadb mysql; do for name in fire demo webhooks; do \
+	@for backend in mariadb mysql; do for name in crash demo webhooks; do \
 		$(BIN)/python -m tests.acceptance.full $$name $$backend || exit 1; done; done
 	@exec $(BIN)/python -m pytest --full tests/browser
 

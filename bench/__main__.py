@@ -67,13 +67,13 @@ def main() -> None:
             results[name] = outcome.results
             targets += outcome.targets
             _save(results, args.out)
-    print(f"\ntargets (the run took {time.monotonic() - start:.0f} s)")
+    print(f"\nTargets (the run took {time.monotonic() - start:.0f} s):")
     for target in targets:
         print(target)
     results["promises"] = [target.to_dict() for target in targets]
-    print(f"\n{_save(results, args.out)}")
+    print(f"\nSaved the results in {_save(results, args.out)}")
     if args.keep_history:
-        print(history.save(args.keep_history, results))
+        print(f"Saved the summary in {history.save(args.keep_history, results)}")
     if args.strict and not all(target.met for target in targets):
         sys.exit(1)
 
@@ -82,17 +82,62 @@ def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
     add = parser.add_argument
     add("--short", action="store_true", help="use smaller sizes (about 15 minutes)")
-    add("--scenarios", default=",".join(DEFAULT_SCENARIOS), help=f"any of {', '.join(SCENARIOS)}")
-    add("--kinds", default="mariadb,mysql", help="database servers to run on")
-    add("--batches", default="1,10,100", help="throughput, peers: batch sizes")
-    add("--rounds", type=int, help="throughput, peers: number of rounds (5; short: 1)")
-    add("--seconds", type=float, help="throughput, peers: length of a phase (1.5; short: 1)")
-    add("--peers", default=",".join(PEERS), help="peers: queues to compare with")
-    add("--rows", default="100000,1000000", help="growth: completed events per large inbox")
-    add("--console-events", type=int, default=1_000_000, help="console: events in the tenant")
-    add("--console-agents", type=int, default=console_data.AGENTS, help="console: agents in it")
-    add("--quiet-seconds", type=float, default=2.0, help="longest wait for an idle machine")
-    add("--pool-gib", type=int, default=2, help="buffer pool size of each database server")
+    add(
+        "--scenarios",
+        default=",".join(DEFAULT_SCENARIOS),
+        help=f"comma-separated scenarios to run, from: {', '.join(SCENARIOS)}",
+    )
+    add(
+        "--kinds", default="mariadb,mysql", help="database servers to run on (default: %(default)s)"
+    )
+    add(
+        "--batches",
+        default="1,10,100",
+        help="batch sizes for the throughput and peers scenarios (default: %(default)s)",
+    )
+    add(
+        "--rounds",
+        type=int,
+        help="rounds for the throughput and peers scenarios (default: 5, or 1 with --short)",
+    )
+    add(
+        "--seconds",
+        type=float,
+        help=(
+            "length of each phase in the throughput and peers scenarios (default: 1.5, or 1 with "
+            "--short)"
+        ),
+    )
+    add("--peers", default=",".join(PEERS), help="other queues to measure in the peers scenario")
+    add(
+        "--rows",
+        default="100000,1000000",
+        help="completed events in each large inbox of the growth scenario (default: %(default)s)",
+    )
+    add(
+        "--console-events",
+        type=int,
+        default=1_000_000,
+        help="number of events in the console scenario (default: %(default)s)",
+    )
+    add(
+        "--console-agents",
+        type=int,
+        default=console_data.AGENTS,
+        help="number of agents in the console scenario (default: %(default)s)",
+    )
+    add(
+        "--quiet-seconds",
+        type=float,
+        default=2.0,
+        help="maximum time to wait for an idle CPU before each measurement (default: %(default)s)",
+    )
+    add(
+        "--pool-gib",
+        type=int,
+        default=2,
+        help="buffer pool size of each database server, in GiB (default: %(default)s)",
+    )
     add("--folder", help="parent folder for the servers' data (use a real disk)")
     add("--out", type=Path, help="result file (default: bench/results/DATE.json)")
     add("--keep-history", metavar="VERSION", help="also write bench/history/VERSION.json")

@@ -80,11 +80,11 @@ def main() -> None:
     saved = {release["version"]: release for release in load_releases()}
     chosen = args.versions or list(saved)[-2:]
     if len(chosen) != 2 or not set(chosen) <= saved.keys():
-        parser.error(f"two releases are needed; available: {', '.join(saved) or 'none'}")
+        parser.error(f"two saved releases are required (available: {', '.join(saved) or 'none'})")
     older, newer = (saved[version] for version in chosen)
     print(f"{older['version']} -> {newer['version']}")
     if older["short"] or newer["short"] or older["servers"] != newer["servers"]:
-        print("  warning: one run was short, or the database versions differ")
+        print("  Warning: one run used --short, or the database versions differ.")
     lines = list(find_regressions(older, newer))
     for line in lines or ["no regressions"]:
         print(f"  {line}")

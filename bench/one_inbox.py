@@ -31,7 +31,12 @@ def main() -> None:
     add("--batches", default="1,10,100", help="batch sizes")
     add("--seconds", type=float, default=3.0, help="length of each phase")
     add("--folder", help="parent folder for the server's data (use a real disk)")
-    add("--server-option", action="append", default=[], help="as in --server-option=--name=value")
+    add(
+        "--server-option",
+        action="append",
+        default=[],
+        help="an option for the database server, as in --server-option=--name=value",
+    )
     args = parser.parse_args()
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=args.folder)))

@@ -68,7 +68,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="`fast` is `make test` and `rest` is `make test-all` (default: %(default)s)",
     )
     parser.addoption(
-        "--full", action="store_true", help="the console at full size, as `make acceptance` has it"
+        "--full",
+        action="store_true",
+        help="run the console's browser tests with the full data set, as `make acceptance` does",
     )
 
 
@@ -140,7 +142,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def left_out_lines(config: pytest.Config) -> list[str]:
     servers = config.stash.get(_servers, None)
     return (
-        [f"left out: {kind} - {why}" for kind, why in servers.left_out.items()] if servers else []
+        [f"Skipped the tests on {kind}. {why}" for kind, why in servers.left_out.items()]
+        if servers
+        else []
     )
 
 

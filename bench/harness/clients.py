@@ -210,7 +210,7 @@ class RawClient:
     def ack(self, claimed: Sequence[Any]) -> None:
         leases = [(event_id, generation) for event_id, _, generation, _ in claimed]
         if sql.ack(self._connection, self._recipient, leases) != len(leases):
-            raise RuntimeError("An ack was rejected because its lease had ended.")
+            raise RuntimeError("An ack was rejected because its lease had expired.")
 
     def payloads(self, claimed: Sequence[Any]) -> list[Any]:
         return [body for _, _, _, body in claimed]

@@ -24,7 +24,9 @@ def raise_open_file_limit(sockets: int) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = sockets + 1_000
     if hard != resource.RLIM_INFINITY and hard < needed:
-        raise RuntimeError(f"This needs {needed} open files, but `ulimit -Hn` is {hard}.")
+        raise RuntimeError(
+            f"This run needs {needed} open files, but `ulimit -Hn` is {hard}. Raise the limit."
+        )
     if soft < needed:
         resource.setrlimit(resource.RLIMIT_NOFILE, (needed, hard))
 

@@ -59,9 +59,12 @@ def install_libraries() -> Path:
     with alone("peers"):
         if not installed.exists() or installed.read_text() != REQUIREMENTS.read_text():
             shutil.rmtree(folder, ignore_errors=True)
-            run([sys.executable, "-m", "venv", folder], failing="creating the peers' environment")
+            run(
+                [sys.executable, "-m", "venv", folder],
+                failing="creating the virtual environment for the other queues",
+            )
             pip = [python, "-m", "pip", "install", "--quiet", "--requirement", REQUIREMENTS]
-            run(pip, failing="installing the peers' libraries")
+            run(pip, failing="installing the client libraries of the other queues")
             shutil.copy(REQUIREMENTS, installed)  # Last, so an interrupted install is repeated.
     # Append, so that the project's own version of a shared library takes precedence.
     sys.path.append(sysconfig.get_path("purelib", "venv", {"base": str(folder)}))

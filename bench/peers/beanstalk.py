@@ -25,7 +25,7 @@ class Beanstalkd(Peer):
         self.port = free_port()
         program, folder = shutil.which("beanstalkd"), workspace.subfolder("beanstalkd")
         if not program:
-            raise Unavailable("beanstalkd is not installed (apt-get install beanstalkd)")
+            raise Unavailable("beanstalkd is not installed. Run `apt-get install beanstalkd`.")
         command = [program, "-l", "127.0.0.1", "-p", str(self.port), "-b", folder, "-f", "0"]
         self.process = workspace.start("beanstalkd", command, self.port)
         with _connect(self.port, "bench") as server:

@@ -127,7 +127,7 @@ def _connect(port: int) -> amqp.Connection:
 
 def _start_rabbitmq(workspace: Workspace, port: int) -> Process:
     if not SCRIPT.exists():
-        raise Unavailable("RabbitMQ is not installed (apt-get install rabbitmq-server)")
+        raise Unavailable("RabbitMQ is not installed. Run `apt-get install rabbitmq-server`.")
     folder, epmd_port = workspace.subfolder("rabbitmq"), free_port()
     workspace.start("epmd", ["epmd", "-address", "127.0.0.1", "-port", str(epmd_port)], epmd_port)
     (folder / "rabbitmq.conf").write_text(

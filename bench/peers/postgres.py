@@ -71,7 +71,7 @@ def _start_postgres(workspace: Workspace) -> tuple[Process, str]:
     installed = Path("/usr/lib/postgresql").glob("*/bin/initdb")
     initdb = max(installed, key=lambda path: float(path.parts[-3]), default=None)
     if initdb is None:
-        raise Unavailable("PostgreSQL is not installed (apt-get install postgresql)")
+        raise Unavailable("PostgreSQL is not installed. Run `apt-get install postgresql`.")
     folder, port = workspace.subfolder("postgres"), free_port()
     data, as_user = folder / "data", []
     if not os.geteuid():  # PostgreSQL does not run as root.

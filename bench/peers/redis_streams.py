@@ -27,7 +27,7 @@ class RedisStreams(Peer):
         self.port = free_port()
         program, folder = shutil.which("redis-server"), workspace.subfolder("redis")
         if not program:
-            raise Unavailable("Redis is not installed (apt-get install redis-server)")
+            raise Unavailable("Redis is not installed. Run `apt-get install redis-server`.")
         options = ("--bind", "127.0.0.1", "--port", str(self.port), "--dir", str(folder))
         durability = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
         self.process = workspace.start("redis", [program, *options, *durability], self.port)

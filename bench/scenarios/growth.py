@@ -221,4 +221,7 @@ def _check_disk_space(server: Server, sizes: Sequence[Amounts]) -> None:
     needed = 2 * ROW_BYTES * sum(size.completed + BACKLOG_EVENTS for size in sizes)
     free = shutil.disk_usage(server.folder).free
     if free < needed:
-        raise RuntimeError(f"This needs {needed / 1e9:.0f} GB, but {free / 1e9:.0f} GB are free.")
+        raise RuntimeError(
+            f"The growth scenario needs {needed / 1e9:.0f} GB of disk space, but only "
+            f"{free / 1e9:.0f} GB are free."
+        )

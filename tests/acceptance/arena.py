@@ -34,20 +34,20 @@ class Arena:
         """SIGKILL to one of the web workers; gunicorn starts another."""
         pids = self.served.worker_pids()
         if not pids:
-            return "web worker: none was up"
+            return "no web worker, because none was running"
         pid = self.randomly.choice(pids)
         self.served.kill_worker(pid)
-        return f"web worker {pid}"
+        return f"web worker (pid {pid})"
 
     def kill_database(self) -> str:
         """SIGKILL to the database, then its restart; SQLite dies with the process that serves it."""
         if self.server is None:
             self.served.restart()
-            return "restante serve, and SQLite with it"
+            return "restante serve, including its SQLite database"
         pid = self.server.pid
         self.server.kill()
         self.server.launch()
-        return f"{self.backend} {pid}"
+        return f"{self.backend} (pid {pid})"
 
     def rows(self, statement: str, **values: Any) -> list[Any]:
         """Query the database directly, bypassing the server under test."""

@@ -92,7 +92,7 @@ class OfflineAgent:
         for event in self.record():
             self.finished_by.setdefault(event, self.hits[-1])
         self.come_back()
-        return f"agent {pid}"
+        return f"agent (pid {pid})"
 
     def record(self) -> set[str]:
         """Return the events recorded as finished. Call this only while the agent is stopped."""

@@ -75,7 +75,7 @@ class Fire:
         pid = self.consumers[slot].pid
         self.consumers[slot].kill()
         self.consumers[slot] = self._consumer(slot)
-        return f"consumer {slot} ({pid})"
+        return f"consumer {slot} (pid {pid})"
 
     def is_done(self, strikes: KillSchedule) -> bool:
         """Perform any kill that is due, and return whether all events are settled."""
@@ -83,7 +83,9 @@ class Fire:
         strikes.due(completed / self.load.events)
         for process in (*self.publishers, *self.consumers):
             if not process.is_running() and process.popen.returncode:
-                raise AssertionError(f"{process.log.name} ended:\n{process.tail()}")
+                raise AssertionError(
+                    f"The process that writes {process.log.name} crashed:\n{process.tail()}"
+                )
         if strikes.plan or any(p.is_running() for p in self.publishers):
             return False
         return completed == len(self.lines("p"))
@@ -160,9 +162,13 @@ def burn(arena: Arena, load: Load, *, seed: int, say: Callable[[str], None]) -> 
     began = time.monotonic()
     try:
         fire.begin()
-        wait_until(lambda: fire.is_done(strikes), "all is settled", timeout_seconds=LIMIT_SECONDS)
-        wait_until(fire.is_answered, "the last answers are read", timeout_seconds=30)
+        wait_until(
+            lambda: fire.is_done(strikes), "all events to be settled", timeout_seconds=LIMIT_SECONDS
+        )
+        wait_until(
+            fire.is_answered, "the consumers to read their last responses", timeout_seconds=30
+        )
     finally:
         fire.end()
-    say(f"{load.events} events published and settled in {time.monotonic() - began:.0f} s")
+    say(f"Published and settled {load.events} events in {time.monotonic() - began:.0f} s.")
     return fire

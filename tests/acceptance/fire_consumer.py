@@ -21,7 +21,7 @@ from restante_agent.protocol.messages import RetryPolicy
 
 PATIENT = RetryPolicy(attempts=10_000, budget_seconds=180.0, cap_seconds=1.0)
 LEASE_SECONDS = 4
-FAILURE = Failure("tried", "It did not work this time.")
+FAILURE = Failure("tried", "The consumer failed on purpose.")
 
 
 def line_writer(path: str) -> Callable[..., None]:

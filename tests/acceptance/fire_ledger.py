@@ -26,23 +26,29 @@ def audit(fire: Fire) -> str:
     keys = _in_order(rows, published, steps)
     again = sum(row.claim_generation > 1 for row in rows.values())
     return (
-        f"{len(rows)} events = {len(published)} acknowledged publications, each settled once; "
-        f"{len(steps['released'])} given back, {again} claimed again, "
-        f"{len(steps['refused'])} stale settles refused, {unread} acks "
-        f"whose answer a killed consumer did not read, {keys} ordering keys in order"
+        f"Passed: all {len(published)} published events were settled exactly once.\n"
+        f"  Events released: {len(steps['released'])}\n"
+        f"  Events claimed more than once: {again}\n"
+        f"  Stale acks and releases rejected: {len(steps['refused'])}\n"
+        f"  Acks whose consumer was killed before it read the response: {unread}\n"
+        f"  Ordering keys, all processed in order: {keys}"
     )
 
 
 def _nothing_lost_nothing_added(fire: Fire, rows: dict[str, Any], published: list[Line]) -> None:
     twice = [event for event, n in Counter(p["event"] for p in published).items() if n > 1]
-    assert not twice, f"acknowledged twice as one event: {twice[:5]}"
+    assert not twice, f"These event IDs were returned for more than one publish: {twice[:5]}"
     acknowledged = {p["event"] for p in published}
-    assert not acknowledged - rows.keys(), f"lost: {sorted(acknowledged - rows.keys())[:5]}"
-    assert not rows.keys() - acknowledged, f"nobody's: {sorted(rows.keys() - acknowledged)[:5]}"
+    assert not acknowledged - rows.keys(), (
+        f"These events were lost: {sorted(acknowledged - rows.keys())[:5]}"
+    )
+    assert not rows.keys() - acknowledged, (
+        f"No publisher created these events: {sorted(rows.keys() - acknowledged)[:5]}"
+    )
     for table in ("restante_scheduled_event", "restante_archived_event"):
         assert fire.arena.number(f"SELECT COUNT(*) FROM {table}") == 0
     open_ones = [event for event, row in rows.items() if row.state != COMPLETED]
-    assert not open_ones, f"not settled: {open_ones[:5]}"
+    assert not open_ones, f"These events were not completed: {open_ones[:5]}"
 
 
 def _dense(fire: Fire, rows: dict[str, Any], published: list[Line]) -> None:
@@ -51,7 +57,9 @@ def _dense(fire: Fire, rows: dict[str, Any], published: list[Line]) -> None:
         inboxes[row.recipient_id].append(row.sequence_number)
     heads = {row.recipient_id: row.head for row in fire.arena.rows(_HEADS)}
     for recipient, numbers in inboxes.items():
-        assert sorted(numbers) == list(range(1, len(numbers) + 1)), f"holes in {recipient.hex()}"
+        assert sorted(numbers) == list(range(1, len(numbers) + 1)), (
+            f"Inbox {recipient.hex()} has gaps in its sequence numbers."
+        )
         assert heads[recipient] == len(numbers)
     for line in published:
         if line["sequence"] is not None:  # The event was not delayed.
@@ -67,9 +75,12 @@ def _settled_once(rows: dict[str, Any], steps: dict[str, list[Line]]) -> int:
     unread = 0
     for event, row in rows.items():
         assert accepted[event] in ([row.claim_generation], []), (
-            f"{event} was completed by claim {row.claim_generation}, accepted were {accepted[event]}"
+            f"{event} was completed by claim {row.claim_generation}, but the server accepted acks "
+            f"from claims {accepted[event]}."
         )
-        assert (event, row.claim_generation) in sent, f"{event} was completed by nobody"
+        assert (event, row.claim_generation) in sent, (
+            f"{event} is completed, but no consumer acknowledged it."
+        )
         unread += not accepted[event]
     return unread
 
@@ -77,11 +88,11 @@ def _settled_once(rows: dict[str, Any], steps: dict[str, list[Line]]) -> int:
 def _fenced(rows: dict[str, Any], steps: dict[str, list[Line]]) -> None:
     for line in steps["refused"]:
         assert line["generation"] != rows[line["event"]].claim_generation, (
-            f"refused its holder: {line}"
+            f"The server rejected a request from the current lease holder: {line}"
         )
     holders = Counter((line["event"], line["generation"]) for line in steps["got"])
     shared = [claim for claim, n in holders.items() if n > 1]
-    assert not shared, f"one claim, two holders: {shared[:5]}"
+    assert not shared, f"These claims were given to more than one consumer: {shared[:5]}"
 
 
 def _in_order(rows: dict[str, Any], published: list[Line], steps: dict[str, list[Line]]) -> int:
@@ -100,10 +111,14 @@ def _in_order(rows: dict[str, Any], published: list[Line], steps: dict[str, list
         assert [number[e] for e in events] == sorted(number[e] for e in events), events
         for before, after in pairwise(events):
             settled = sent[before, rows[before].claim_generation]
-            assert all(line["at"] >= settled for line in got[after]), f"{after} overtook {before}"
+            assert all(line["at"] >= settled for line in got[after]), (
+                f"{after} was claimed before the earlier event {before} was acknowledged."
+            )
         claims = [sorted((line["generation"], line["fence"]) for line in got[e]) for e in events]
         fences = [fence for claim in claims for _, fence in claim]
-        assert all(a < b for a, b in pairwise(fences)), f"a fence went back: {fences}"
+        assert all(a < b for a, b in pairwise(fences)), (
+            f"The fencing tokens of an ordering key did not increase: {fences}"
+        )
     return len(keys)
 
 

@@ -1,4 +1,4 @@
-"""Run a full-size acceptance scenario: `python -m tests.acceptance.full fire mariadb`."""
+"""Run a full-size acceptance scenario: `python -m tests.acceptance.full crash mariadb`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.serving import RestanteCommand
 from tests.support.unavailable import Unavailable
 
 
-def fire(backend: str, *, seed: int, folder: Path) -> None:
+def crash(backend: str, *, seed: int, folder: Path) -> None:
     """Run 10,000 events through 8 publishers and 8 consumers while killing processes."""
     with arena(backend, folder, seed=seed) as one:
         say(fire_ledger.audit(burn(one, FULL, seed=seed, say=say)))
@@ -55,20 +55,34 @@ def webhooks(backend: str, *, seed: int, folder: Path) -> None:
         server.kill()
 
 
-ACCEPTANCES: dict[str, Callable[..., None]] = {"fire": fire, "demo": demo, "webhooks": webhooks}
+ACCEPTANCES: dict[str, Callable[..., None]] = {"crash": crash, "demo": demo, "webhooks": webhooks}
 
 
 def run(name: str, backend: str) -> None:
     """Run one scenario in a temporary directory. May raise Unavailable."""
-    say(f"{name} on {backend}")
+    say(f"Running the {name} scenario on {backend}.")
     with tempfile.TemporaryDirectory(prefix=f"restante-{name}-") as folder:
         ACCEPTANCES[name](backend, seed=new_seed(), folder=Path(folder))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.acceptance.full", description=__doc__)
-    parser.add_argument("name", choices=sorted(ACCEPTANCES))
-    parser.add_argument("backend", nargs="?", choices=["mariadb", "mysql", "sqlite"])
+    parser.add_argument(
+        "name",
+        choices=sorted(ACCEPTANCES),
+        help=(
+            "crash: publish and settle 10,000 events. "
+            "demo: deliver GitHub payloads to offline agents. "
+            "webhooks: deliver 5,000 events to webhooks. "
+            "Each scenario kills processes while it runs."
+        ),
+    )
+    parser.add_argument(
+        "backend",
+        nargs="?",
+        choices=["mariadb", "mysql", "sqlite"],
+        help="database to test on (default: mariadb)",
+    )
     args = parser.parse_args()
     try:
         try:
@@ -76,10 +90,10 @@ def main() -> None:
         except Unavailable as error:
             if args.backend or args.name != "demo" or isinstance(error, BodiesUnavailable):
                 raise
-            say(f"no MariaDB can be had here ({error}), so it is SQLite")
+            say(f"Using SQLite, because MariaDB is unavailable. {error}")
             run(args.name, "sqlite")
     except Unavailable as error:
-        sys.exit(f"{args.name} cannot be run here: {error}")
+        sys.exit(f"Cannot run the {args.name} scenario. {error}")
 
 
 if __name__ == "__main__":

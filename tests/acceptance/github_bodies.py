@@ -79,7 +79,7 @@ def _package() -> Path:
             _fetch(fetched)
             if not _is_whole(fetched.read_bytes()):
                 raise BodiesUnavailable(
-                    f"{PACKAGE}@{VERSION} arrived with another hash than {INTEGRITY}"
+                    f"The download of {PACKAGE}@{VERSION} does not match the checksum {INTEGRITY}."
                 )
             kept.parent.mkdir(parents=True, exist_ok=True)
             draft = kept.with_suffix(f".{os.getpid()}")
@@ -94,7 +94,7 @@ def _fetch(target: Path) -> None:
         options = ["--pack-destination", str(target.parent), "--loglevel", "error"]
         command = ["npm", "pack", f"{PACKAGE}@{VERSION}", *options]
         try:
-            run(command, failing=f"fetching {PACKAGE} by npm")
+            run(command, failing=f"downloading {PACKAGE} with npm")
         except Unavailable as error:
             raise BodiesUnavailable(str(error)) from error
         return
@@ -104,7 +104,7 @@ def _fetch(target: Path) -> None:
         with urllib.request.urlopen(url, timeout=60) as answer:
             target.write_bytes(answer.read())
     except OSError as error:
-        raise BodiesUnavailable(f"{PACKAGE} cannot be fetched from {url}: {error}") from error
+        raise BodiesUnavailable(f"Cannot download {PACKAGE} from {url}: {error}") from error
 
 
 def _is_whole(data: bytes) -> bool:

@@ -66,7 +66,7 @@ class RealInput:
                 body.text for event, body in self.sent.items() if self.recipients[event] is agent
             ]
             missing = [text[:80] for text in texts if b'"payload":' + text not in page]
-            assert not missing, f"not kept as they were sent: {missing[:3]}"
+            assert not missing, f"These payloads were not stored byte for byte: {missing[:3]}"
 
     def is_done(self, strikes: KillSchedule) -> bool:
         """Perform due kills and stale acks, and return whether all events are completed."""
@@ -75,7 +75,9 @@ class RealInput:
         self.haunt()
         for agent in self.agents:
             if agent.process is not None and not agent.process.is_running():
-                raise AssertionError(f"{agent.id} ended:\n{agent.process.tail()}")
+                raise AssertionError(
+                    f"Agent {agent.id} exited unexpectedly:\n{agent.process.tail()}"
+                )
         return completed == len(self.sent) and not strikes.plan
 
     def haunt(self) -> None:
@@ -92,9 +94,11 @@ class RealInput:
                 except StaleClaim:
                     self.stale.add(claim)
                 except RestanteError as error:
-                    self.say(f"a ghost was not heard: {error}")
+                    self.say(f"A test ack with a stale claim failed and will be retried: {error}")
                 else:
-                    raise AssertionError(f"a stale settle was accepted: {claim}")
+                    raise AssertionError(
+                        f"The server accepted an ack with the stale claim {claim}."
+                    )
 
     def kill_agent(self) -> str:
         return self.arena.randomly.choice(self.agents).kill()
@@ -108,9 +112,11 @@ class RealInput:
         """Stop the agents gracefully with SIGTERM."""
         for agent in self.agents:
             assert agent.process is not None
-            wait_until(agent.is_back, "the last one killed is back", timeout_seconds=60)
+            wait_until(agent.is_back, "the restarted agent to reconnect", timeout_seconds=60)
             code = agent.process.stop(timeout_seconds=60)
-            assert code == 0, f"listen ended with {code}:\n{agent.process.tail()}"
+            assert code == 0, (
+                f"`restante-agent listen` exited with code {code}:\n{agent.process.tail()}"
+            )
 
     def end(self) -> None:
         for agent in self.agents:
@@ -168,11 +174,15 @@ def deliver(
     strikes = KillSchedule.draw(kills or KILLS, carry_out, seed=seed, say=say)
     try:
         run.publish()
-        say(f"{len(run.sent)} bodies wait for {AGENTS} agents that are away")
+        say(f"Published {len(run.sent)} GitHub webhook payloads to {AGENTS} offline agents.")
         run.check_stored()
         for agent in run.agents:
             agent.come_back()
-        wait_until(lambda: run.is_done(strikes), "all is completed", timeout_seconds=LIMIT_SECONDS)
+        wait_until(
+            lambda: run.is_done(strikes),
+            "all events to be completed",
+            timeout_seconds=LIMIT_SECONDS,
+        )
         run.leave()
         run.haunt()
         return run

@@ -30,9 +30,10 @@ def audit(run: RealInput) -> str:
         assert json.loads(row.result)["sha256"] == hashlib.sha256(body.text).hexdigest()
     repositories = len({(b.edition, b.repository) for b in run.sent.values() if b.repository})
     return (
-        f"{len(rows)} bodies arrived equal to the byte, {len(rows)} effects, each once; {repeated} runs "
-        f"began again after a kill, {len(run.stale)} settles of ghosts refused, {repositories} "
-        "repositories in order"
+        f"Passed: all {len(rows)} payloads arrived unchanged, and each was saved exactly once.\n"
+        f"  Handler runs repeated after a kill: {repeated}\n"
+        f"  Acks with a stale claim rejected: {len(run.stale)}\n"
+        f"  Repositories, all processed in order: {repositories}"
     )
 
 
@@ -44,16 +45,20 @@ def _check_runs(agent: OfflineAgent, mine: dict[str, Body], struck: list[int]) -
         begun.setdefault(one["event"], []).append(one["at"])
     for event, times in begun.items():
         assert times[-1] < agent.finished_by.get(event, times[-1] + 1), (
-            f"{event}: the record had it"
+            f"The handler ran again for {event}, which the agent had recorded as finished."
         )
         for before, after in pairwise(times):
-            assert any(before < hit < after for hit in struck), f"{event} was worked twice"
+            assert any(before < hit < after for hit in struck), (
+                f"The handler ran twice for {event} without a kill in between."
+            )
     keys: dict[tuple[str, str], list[int]] = {}
     for event, body in mine.items():  # in the order of publication
         if body.repository is not None:
             keys.setdefault((body.edition, body.repository), []).append(begun[event][0])
     for key, times in keys.items():
-        assert times == sorted(times), f"{key} is out of order"
+        assert times == sorted(times), (
+            f"The events of repository {key} were processed out of order."
+        )
     return sum(len(times) - 1 for times in begun.values())
 
 

@@ -15,7 +15,7 @@ def drawn_seed() -> int:
 def new_seed() -> int:
     """The seed of this run, printed; pytest shows it when the test fails."""
     seed = drawn_seed()
-    say(f"seed {seed}")
+    say(f"Using seed {seed}. Set RESTANTE_TEST_SEED={seed} to use it again.")
     return seed
 
 

@@ -35,4 +35,4 @@ class KillSchedule:
         if self.plan and self.plan[0][0] <= progress:
             _, kind = self.plan.pop(0)
             self.done.append(self.carry_out[kind]())
-            self.say(f"killed at {progress:4.0%}: {self.done[-1]}")
+            self.say(f"{progress:4.0%} done: killed {self.done[-1]}")

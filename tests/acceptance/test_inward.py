@@ -32,7 +32,7 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> Any:
     try:
         command = inside(program)
     except Unavailable as error:  # a container may forbid them, CI's too
-        pytest.skip(f"left out: {error}")
+        pytest.skip(str(error))
     done = subprocess.run(
         command,
         cwd=ROOT,

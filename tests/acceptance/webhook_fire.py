@@ -129,14 +129,14 @@ class WebhookFire:
         box, one = self.mail[-1]  # so that there is a next one
         event = self._patiently(lambda: box.publish(max_attempts=100))
         self.published[encode_id(Prefix.EVENT, event.event_id)] = one
-        return "relay, at its next delivery"
+        return "a relay (during its next delivery)"
 
     def kill_receiver(self) -> str:
         receiver = self._randomly.choice(self.receivers)
         receiver.kill()
         time.sleep(RECEIVER_DOWN_SECONDS)
         receiver.start()
-        return f"receiver at {receiver.port}"
+        return f"the receiver on port {receiver.port}"
 
     def end_callbacks(self) -> str:
         """Remove one, reject the next, and so on; events for their agents still come."""
@@ -144,7 +144,7 @@ class WebhookFire:
             box, one = self.mail[number]
             step = CallbackTransition.REMOVE if number % 2 else CallbackTransition.REJECT
             self.ends.append(self._patiently(lambda b=box, o=one, s=step: self._end(b, o, s)))  # type: ignore[misc]  # bound now
-        return f"{self.load.ended} callbacks ended"
+        return f"{self.load.ended} webhooks (deleted or rejected)"
 
     def is_done(self, strikes: KillSchedule) -> bool:
         """Perform due kills, resume callbacks, and return whether all is delivered."""
@@ -234,7 +234,7 @@ def burn(
         publisher.start()
         wait_until(
             lambda: fire.is_done(strikes) and not publisher.is_alive(),
-            "all is delivered",
+            "all events to be delivered",
             timeout_seconds=limit_seconds,
         )
     finally:

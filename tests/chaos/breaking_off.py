@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.acceptance.seeds import say
 from tests.support.unavailable import Unavailable
 
-BROKE_OFF = 3
+ABORTED = 3
 """The exit code of an aborted run. 1 means a violation and 2 a usage error."""
 
 
@@ -24,20 +24,23 @@ def folder_of_run(keep: Path | None) -> Iterator[Path]:
         try:
             yield keep or Path(temporary)
         except Unavailable as error:
-            say(f"chaos cannot be run here: {error}")
-            sys.exit(BROKE_OFF)
+            say(f"Cannot run this test. {error}")
+            sys.exit(ABORTED)
         except Exception as error:  # noqa: BLE001 - whatever it was, it is no verdict
-            say(f"The run broke off, and no promise was checked: {type(error).__name__}: {error}")
+            say(
+                f"The run was aborted before the guarantees were checked. {type(error).__name__}: "
+                f"{error}"
+            )
             for note in getattr(error, "__notes__", ()):
                 say(note)
             kept = keep or _logs_of(Path(temporary))
             (kept / "traceback.txt").write_text(traceback.format_exc())
-            say(f"Logs, history and traceback are kept in {kept}")
-            sys.exit(BROKE_OFF)
+            say(f"The logs, request history and traceback are in {kept}")
+            sys.exit(ABORTED)
 
 
 def _logs_of(folder: Path) -> Path:
     """Copy the logs to a lasting directory, without the large database files."""
-    kept = Path(tempfile.mkdtemp(prefix="restante-chaos-broke-off-"))
+    kept = Path(tempfile.mkdtemp(prefix="restante-chaos-aborted-"))
     shutil.copytree(folder, kept, ignore=shutil.ignore_patterns("data*"), dirs_exist_ok=True)
     return kept

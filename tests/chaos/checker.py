@@ -48,7 +48,7 @@ class Run:
 
     def possible(self, *verbs: str) -> list[Call]:
         """Return the calls of these verbs that took effect or may have."""
-        return [call for call in self.of(*verbs) if call.outcome is not Outcome.REFUSED]
+        return [call for call in self.of(*verbs) if call.outcome is not Outcome.REJECTED]
 
     def option(self, row: Row, field: str) -> Any:
         """Return a field of the publication that created this event, or None."""
@@ -69,25 +69,31 @@ def nothing_lost(run: Run) -> Iterator[str]:
         for wanted, event in zip(_wanted(call), call.told["events"], strict=True):
             row = run.rows.get(event["event_id"])
             if row is None or (row.name, row.recipient_id) != wanted:
-                yield f"{event['event_id']} of {wanted[0]} was acknowledged and is not there"
+                yield (
+                    f"The server accepted {event['event_id']} ({wanted[0]}), but the database has "
+                    "no matching event."
+                )
 
 
-def nothing_torn(run: Run) -> Iterator[str]:
+def publish_atomic(run: Run) -> Iterator[str]:
     """A publish creates all of its events or none, and no other events exist."""
     there = {(row.name, row.recipient_id) for row in run.published}
     asked = set()
     for call in run.of("publish"):
-        if call.outcome is not Outcome.REFUSED:
+        if call.outcome is not Outcome.REJECTED:
             asked.update(_wanted(call))
         # Another request may have sent a publication that has its own idempotency key.
         wanted = {one for one in _wanted(call) if "idempotency_key" not in run.items[one[0]]}
         if 0 < len(wanted & there) < len(wanted):
-            yield f"of {call.asked['key']} only {sorted(wanted & there)} is there"
+            yield (
+                f"Publish request {call.asked['key']} created only some of its events: "
+                f"{sorted(wanted & there)}"
+            )
     for name, recipient in there - asked:
-        yield f"nobody published {name or 'an event without a name'} for {recipient}"
+        yield f"Inbox {recipient} contains {name or 'an unnamed event'}, which no client published."
 
 
-def keys_answered_once(run: Run) -> Iterator[str]:
+def publish_idempotent(run: Run) -> Iterator[str]:
     """One Idempotency-Key makes one set of events, whoever repeats it and when."""
     answers: dict[str, list[str]] = {}
     for call in run.of("publish"):
@@ -95,15 +101,15 @@ def keys_answered_once(run: Run) -> Iterator[str]:
             made = [event["event_id"] for event in call.told["events"]]
             first = answers.setdefault(call.asked["key"], made)
             if first != made:
-                yield f"{call.asked['key']} was answered with {first} and with {made}"
+                yield f"Idempotency key {call.asked['key']} returned {first} and later {made}."
     seen: dict[tuple[str, str], str] = {}
     for row in run.published:
         other = seen.setdefault((row.name, row.recipient_id), row.event_id)
         if other != row.event_id:
-            yield f"{row.name} is there twice: {other}, {row.event_id}"
+            yield f"{row.name} was stored twice, as {other} and {row.event_id}."
 
 
-def dense(run: Run) -> Iterator[str]:
+def no_sequence_gaps(run: Run) -> Iterator[str]:
     """An inbox's sequence numbers run from 1 to its head and match the responses."""
     numbers: dict[str, list[int]] = defaultdict(list)
     for row in run.books.rows:
@@ -113,12 +119,18 @@ def dense(run: Run) -> Iterator[str]:
         there = sorted(numbers[recipient])
         if there != list(range(1, head + 1)):
             missing = sorted(set(range(1, head + 1)) - set(there))[:5]
-            yield f"{recipient} has {len(there)} numbers up to {head}, missing are {missing}"
+            yield (
+                f"Inbox {recipient} has {len(there)} events, but its head is {head}. Missing "
+                f"sequence numbers: {missing}"
+            )
     for call in run.of("publish"):
         for event in call.told.get("events", ()):
             told, known = event.get("sequence_number"), run.rows.get(event["event_id"])
             if known is not None and told not in (None, known.sequence):
-                yield f"{event['event_id']} was answered as {told} and is {known.sequence}"
+                yield (
+                    f"{event['event_id']} has sequence number {known.sequence}, but the response "
+                    f"said {told}."
+                )
 
 
 def commit_order(run: Run) -> Iterator[str]:
@@ -147,7 +159,10 @@ def commit_order(run: Run) -> Iterator[str]:
             place += 1
         for recipient, number in acknowledged[key][1].items():
             if number < highest.get(recipient, 0):
-                yield f"{key} got {number} in {recipient} after {highest[recipient]} was known"
+                yield (
+                    f"Request {key} got sequence number {number} in inbox {recipient}, but an "
+                    f"earlier request already had {highest[recipient]}."
+                )
 
 
 def nothing_skipped(run: Run) -> Iterator[str]:
@@ -157,7 +172,10 @@ def nothing_skipped(run: Run) -> Iterator[str]:
             after, up_to = call.asked["after"], call.told["next_cursor"]
             if call.told["numbers"] != list(range(after + 1, up_to + 1)):
                 seen = call.told["numbers"]
-                yield f"{call.client} read after {after} up to {up_to}, and saw {seen}"
+                yield (
+                    f"{call.client} read from cursor {after} to {up_to}, but got sequence numbers "
+                    f"{seen}."
+                )
 
 
 def no_stale_settle(run: Run) -> Iterator[str]:
@@ -173,9 +191,15 @@ def no_stale_settle(run: Run) -> Iterator[str]:
         claim = run.claims.get((event, generation))
         since = tried[event, generation] if call.verb == "ack" else call.sent_at
         if claim is None or since > claim.over_at:
-            yield f"{call.verb} of {event} by claim {generation} was taken without a live lease"
+            yield (
+                f"The server accepted a request to {call.verb} {event} from claim {generation}, "
+                "which had no active lease."
+            )
         if call.verb == "ack" and (row.status, row.generation) != ("completed", generation):
-            yield f"{event} was acked by claim {generation}, is {row.status} of {row.generation}"
+            yield (
+                f"{event} was acknowledged by claim {generation}, but it is {row.status} at "
+                f"generation {row.generation}."
+            )
     committed: dict[str, int] = defaultdict(int)
     for call in run.possible("commit"):
         agent = call.asked["agent_id"]
@@ -187,10 +211,10 @@ def no_stale_settle(run: Run) -> Iterator[str]:
             and (row.event_id, row.generation) not in tried
             and not by_commit
         ):
-            yield f"{row.event_id} was completed by claim {row.generation}, which never acked"
+            yield f"{row.event_id} was completed by claim {row.generation}, which never sent an ack."
 
 
-def one_holder(run: Run) -> Iterator[str]:
+def one_lease_holder(run: Run) -> Iterator[str]:
     """An event or an ordering key has at most one lease holder at a time."""
     hands: dict[tuple[str, ...], list[claims.Claim]] = defaultdict(list)
     for claim in run.claims.values():
@@ -202,7 +226,10 @@ def one_holder(run: Run) -> Iterator[str]:
         held = sorted((c for c in of_it if c.got_at < c.surely_until), key=lambda c: c.got_at)
         for before, after in pairwise(held):
             if after.got_at < before.surely_until:
-                yield f"{what}: {after.name} was handed out while {before.name} was held"
+                yield (
+                    f"{what}: claim {after.name} was issued while claim {before.name} still held "
+                    "the lease."
+                )
 
 
 def generations_unique(run: Run) -> Iterator[str]:
@@ -212,7 +239,10 @@ def generations_unique(run: Run) -> Iterator[str]:
         for event in call.told.get("events", ()):
             name = event["event_id"], event["generation"]
             if claim_ids.setdefault(name, call.asked["claim_id"]) != call.asked["claim_id"]:
-                yield f"{name} was handed out to {claim_ids[name]} and {call.asked['claim_id']}"
+                yield (
+                    f"Claim {name} was issued to two requests: {claim_ids[name]} and "
+                    f"{call.asked['claim_id']}."
+                )
 
 
 def keys_in_order(run: Run) -> Iterator[str]:
@@ -227,7 +257,10 @@ def keys_in_order(run: Run) -> Iterator[str]:
     for key, rows in keys.items():
         rows.sort(key=lambda row: row.sequence or 0)
         if [row.ordering_sequence for row in rows] != list(range(1, len(rows) + 1)):
-            yield f"{key} is numbered {[row.ordering_sequence for row in rows]}"
+            yield (
+                f"Ordering key {key} is not numbered consecutively from 1: "
+                f"{[row.ordering_sequence for row in rows]}"
+            )
         yield from _fences_that_fell(key, [c for row in rows for c in by_event[row.event_id]])
         yield from _overtaken(run, key, rows, by_event)
 
@@ -235,11 +268,14 @@ def keys_in_order(run: Run) -> Iterator[str]:
 def _fences_that_fell(key: tuple[str, str], taken: list[claims.Claim]) -> Iterator[str]:
     for fence, times in Counter(claim.fence for claim in taken).items():
         if times > 1:
-            yield f"{key}: fence {fence} was handed out {times} times"
+            yield f"Ordering key {key}: fencing token {fence} was issued {times} times."
     taken.sort(key=lambda claim: claim.got_at)
     for before, after in pairwise(taken):
         if after.sent_at > before.got_at and (after.fence or 0) <= (before.fence or 0):
-            yield f"{key}: fence {after.fence} of {after.name} after {before.fence}"
+            yield (
+                f"Ordering key {key}: claim {after.name} got fencing token {after.fence}, but an "
+                f"earlier claim already had {before.fence}."
+            )
 
 
 def _overtaken(
@@ -249,7 +285,10 @@ def _overtaken(
     acked_at, ahead = 0, ""
     for row in rows:
         if any(claim.got_at < acked_at for claim in by_event[row.event_id]):
-            yield f"{key}: {row.event_id} was handed out before {ahead} was acked"
+            yield (
+                f"Ordering key {key}: {row.event_id} was claimed before the earlier event {ahead} "
+                "was acknowledged."
+            )
         holder = run.claims.get((row.event_id, row.generation))
         # A redriven event has let the later ones pass while it was in quarantine.
         if row.status == "completed" and not row.redriven and holder and holder.acked_at:
@@ -266,10 +305,16 @@ def one_head_per_key(run: Run) -> Iterator[str]:
         if row.status in ("pending", "claimed"):
             heads[row.recipient_id, row.key] = heads.get((row.recipient_id, row.key), 0) + is_head
         elif is_head:
-            yield f"{row.event_id} is {row.status} and still the head of {row.key}"
+            yield (
+                f"{row.event_id} is {row.status}, but it is still the head of ordering key "
+                f"{row.key}."
+            )
     for key, number in heads.items():
         if number != 1:
-            yield f"{key} has open events and {number} heads"
+            yield (
+                f"Ordering key {key} has unsettled events and {number} heads. It must have "
+                "exactly one head."
+            )
 
 
 def superseded_not_started(run: Run) -> Iterator[str]:
@@ -292,7 +337,10 @@ def superseded_not_started(run: Run) -> Iterator[str]:
             claim = run.claims.get((event_id, 1))
             known = bisect_left(ordered, (claim.sent_at,)) - 1 if claim else -1
             if known >= 0 and (last_sent[known] > own.at or highest[known] > own.sequence > 0):
-                yield f"{key}: {event_id} was started after it had been superseded"
+                yield (
+                    f"Supersede key {key}: {event_id} was first claimed after a newer event had "
+                    "superseded it."
+                )
 
 
 class _Accepted(NamedTuple):
@@ -302,7 +350,7 @@ class _Accepted(NamedTuple):
     """0 for an event that was scheduled."""
 
 
-def ends_have_causes(run: Run) -> Iterator[str]:
+def no_unrequested_changes(run: Run) -> Iterator[str]:
     """Only a request or an option of the event cancels, expires or redrives it, and a cancel holds."""
     cancelled = {call.asked["event_id"] for call in run.possible("cancel")}
     cancelled.update(one for call in run.possible("discard") for one in call.asked["event_ids"])
@@ -310,21 +358,21 @@ def ends_have_causes(run: Run) -> Iterator[str]:
     for row in run.books.rows:
         may_be_cancelled = row.event_id in cancelled or run.option(row, "supersedes_key")
         if row.status == "cancelled" and not may_be_cancelled:
-            yield f"{row.event_id} is cancelled, and no request asked for that"
+            yield f"{row.event_id} is cancelled, but no client cancelled it."
         if row.status == "expired" and not run.option(row, "expires_in_seconds"):
-            yield f"{row.event_id} has expired without an expiry time"
+            yield f"{row.event_id} expired, but it has no expiration time."
         if row.redriven and row.event_id not in redriven:
-            yield f"{row.event_id} was redriven, and no request asked for that"
+            yield f"{row.event_id} was redriven, but no client requested a redrive."
     for call in run.of("cancel"):
         known = run.rows.get(call.asked["event_id"])
         if known and call.status == 200 and known.status != "cancelled":
-            yield f"{known.event_id} is {known.status} after it was cancelled"
+            yield f"{known.event_id} is {known.status} after it was cancelled."
         if (
             known
             and call.status == 202
             and known.status not in ("cancelled", "completed", "claimed")
         ):
-            yield f"{known.event_id} is {known.status} after its holder was asked to stop"
+            yield f"{known.event_id} is {known.status} after its consumer was asked to stop."
 
 
 def reported_once(run: Run) -> Iterator[str]:
@@ -332,7 +380,10 @@ def reported_once(run: Run) -> Iterator[str]:
     reports = Counter(row.report_of for row in run.books.rows)
     for row in run.published:
         if reports[row.event_id] != int(row.status in (run.option(row, "report") or ())):
-            yield f"{row.event_id} is {row.status} and has {reports[row.event_id]} reports"
+            yield (
+                f"{row.event_id} is {row.status} and has the wrong number of delivery reports: "
+                f"{reports[row.event_id]}."
+            )
 
 
 def turns_atomic(run: Run) -> Iterator[str]:
@@ -346,31 +397,42 @@ def turns_atomic(run: Run) -> Iterator[str]:
         row = run.rows.get(ack[0])
         acked = row is not None and (row.status, row.generation) == ("completed", ack[1])
         if name in names and not acked:
-            yield f"{name} was published without the ack of its turn"
+            yield f"A turn published the reply {name}, but its ack did not take effect."
         if name not in names and acked and acks[ack] == in_turns[ack]:
-            yield f"{ack} was acknowledged without the reply of its turn"
+            yield f"A turn acknowledged {ack}, but its reply was not published."
         for entry in call.told.get("memory", ()):
             other = revisions.setdefault((call.asked["agent_id"], entry["memory_revision"]), name)
             if other != name:
-                yield f"{name} and {other} both got memory revision {entry['memory_revision']}"
+                yield (
+                    f"Turns {name} and {other} both got memory revision {entry['memory_revision']}."
+                )
 
 
 def within_attempts(run: Run) -> Iterator[str]:
     """No event is pending or claimed after it has used up its attempts."""
     for claim in run.claims.values():
         if claim.attempts > claim.max_attempts:
-            yield f"{claim.name} was attempt {claim.attempts} of {claim.max_attempts}"
+            yield (
+                f"Claim {claim.name} was attempt {claim.attempts}, but the limit is "
+                f"{claim.max_attempts}."
+            )
     for row in run.books.rows:
         open_again = row.status == "pending" and row.attempts >= row.max_attempts
         if row.attempts > row.max_attempts or open_again:
-            yield f"{row.event_id} is {row.status} after {row.attempts} of {row.max_attempts}"
+            yield (
+                f"{row.event_id} is {row.status} after {row.attempts} attempts, but the limit is "
+                f"{row.max_attempts}."
+            )
 
 
-def no_fault(run: Run) -> Iterator[str]:
+def no_server_errors(run: Run) -> Iterator[str]:
     """The server never returns 500."""
     for call in run.calls:
         if call.status == 500:
-            yield f"{call.client} got 500 to {call.verb}: {call.told.get('request_id')}"
+            yield (
+                f"{call.client} got status 500 for its {call.verb} request (request ID "
+                f"{call.told.get('request_id')})."
+            )
 
 
 def requests_valid(run: Run) -> Iterator[str]:
@@ -378,7 +440,7 @@ def requests_valid(run: Run) -> Iterator[str]:
     for call in run.calls:
         # An event can leave quarantine between the operator's listing and the request.
         if call.status in (400, 403, 413, 422) and call.verb not in ("redrive", "discard"):
-            yield f"{call.client} got {call.status} to {call.verb}: {call.told}"
+            yield f"{call.client} got status {call.status} for its {call.verb} request: {call.told}"
 
 
 def _wanted(call: Call) -> list[tuple[str, str]]:
@@ -387,21 +449,21 @@ def _wanted(call: Call) -> list[tuple[str, str]]:
 
 RULES: dict[str, Callable[[Run], Iterator[str]]] = {
     "nothing_lost": nothing_lost,
-    "nothing_torn": nothing_torn,
-    "keys_answered_once": keys_answered_once,
-    "dense": dense,
+    "publish_atomic": publish_atomic,
+    "publish_idempotent": publish_idempotent,
+    "no_sequence_gaps": no_sequence_gaps,
     "commit_order": commit_order,
     "nothing_skipped": nothing_skipped,
     "no_stale_settle": no_stale_settle,
-    "one_holder": one_holder,
+    "one_lease_holder": one_lease_holder,
     "generations_unique": generations_unique,
     "keys_in_order": keys_in_order,
     "one_head_per_key": one_head_per_key,
     "superseded_not_started": superseded_not_started,
-    "ends_have_causes": ends_have_causes,
+    "no_unrequested_changes": no_unrequested_changes,
     "reported_once": reported_once,
     "turns_atomic": turns_atomic,
     "within_attempts": within_attempts,
-    "no_fault": no_fault,
+    "no_server_errors": no_server_errors,
     "requests_valid": requests_valid,
 }

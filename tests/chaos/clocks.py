@@ -38,9 +38,13 @@ def install_faketime() -> Path:
     told = Path("/etc/os-release").read_text() if Path("/etc/os-release").exists() else ""
     release = re.search(r'^VERSION_CODENAME="?(\w+)', told, re.MULTILINE)
     if release is None:
-        raise Unavailable("clocks that are off: libfaketime is taken from Debian's packages")
+        raise Unavailable(
+            "Cannot install libfaketime, because this machine does not run a Debian release."
+        )
     root = debian.unpacked("faketime", "libfaketime", suite=release[1])
     found = next(root.glob("usr/lib/*/faketime/libfaketimeMT.so.1"), None)
     if found is None:
-        raise Unavailable(f"{root} is damaged: remove it, and it is fetched again")
+        raise Unavailable(
+            f"The download in {root} is incomplete. Delete that folder and try again."
+        )
     return found

@@ -24,7 +24,7 @@ def begin_again_with_mounts() -> None:
     if os.environ.get(MARK):
         return
     unshare = ["unshare", "--mount", *(["--map-root-user"] if os.geteuid() else [])]
-    run([*unshare, "mount", "-t", "tmpfs", "tmpfs", "/mnt"], failing="a file system of its own")
+    run([*unshare, "mount", "-t", "tmpfs", "tmpfs", "/mnt"], failing="creating a mount namespace")
     sys.stdout.flush()
     # -P and -m, as it was begun
     argv = [*unshare, sys.executable, *sys.orig_argv[1:]]
@@ -36,11 +36,11 @@ def small(folder: Path) -> Iterator[None]:
     """An empty file system of SMALL_MIB at this folder."""
     folder.mkdir(parents=True)
     options = f"size={SMALL_MIB}m,mode=700"
-    run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", folder], failing="a small disk")
+    run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", folder], failing="mounting a small tmpfs")
     try:
         yield
     finally:
-        run(["umount", "--lazy", folder], failing="a small disk")
+        run(["umount", "--lazy", folder], failing="unmounting the tmpfs")
 
 
 @contextmanager

@@ -69,14 +69,14 @@ def web_killed(house: House, draw: random.Random) -> Iterator[None]:
     node.restart()
 
 
-def maintainer_killed(house: House, draw: random.Random) -> Iterator[None]:
+def maintenance_killed(house: House, draw: random.Random) -> Iterator[None]:
     """SIGKILL to the maintenance: scavenger, retention, relay."""
     house.maintainer.kill()
     yield
     house.start_maintainer()
 
 
-def maintainer_stopped(house: House, draw: random.Random) -> Iterator[None]:
+def maintenance_stopped(house: House, draw: random.Random) -> Iterator[None]:
     """SIGSTOP to it, transactions and all."""
     house.maintainer.signal(signal.SIGSTOP)
     yield
@@ -91,7 +91,7 @@ def client_killed(house: House, draw: random.Random) -> Iterator[None]:
     house.start_hand(name)
 
 
-def client_ended(house: House, draw: random.Random) -> Iterator[None]:
+def client_terminated(house: House, draw: random.Random) -> Iterator[None]:
     """SIGTERM to one."""
     name = draw.choice(sorted(house.hands))
     house.hands[name].stop()
@@ -152,7 +152,7 @@ def database_read_only(house: House, draw: random.Random) -> Iterator[None]:
     server.execute("SET GLOBAL read_only = 0")
 
 
-def connections_used_up(house: House, draw: random.Random) -> Iterator[None]:
+def connections_exhausted(house: House, draw: random.Random) -> Iterator[None]:
     """All connections are broken, and others take what the database still accepts."""
     server = _server(house)
     with ExitStack() as stack:
@@ -245,7 +245,7 @@ def _below(house: House, _draw: random.Random) -> list[Proxy]:
     return house.cellar.wires
 
 
-OF_WIRES = [trouble for trouble in NetworkFault if trouble is not NetworkFault.APART]
+OF_WIRES = [trouble for trouble in NetworkFault if trouble is not NetworkFault.PARTITION]
 """Client and database network faults. Partitions apply only between cluster members."""
 ANYWHERE: dict[str, Fault] = {
     "web worker killed": web_worker_killed,
@@ -253,7 +253,7 @@ ANYWHERE: dict[str, Fault] = {
     "web restarted": web_restarted,
     "web killed": web_killed,
     "client killed": client_killed,
-    "client ended": client_ended,
+    "client terminated": client_terminated,
     "client stopped": client_stopped,
     "locks held": locks_held,
     "snapshot held": snapshot_held,
@@ -261,8 +261,8 @@ ANYWHERE: dict[str, Fault] = {
     **{f"clients {trouble}": _wire(_street, trouble) for trouble in OF_WIRES},
 }
 BELOW: dict[str, Fault] = {
-    "maintainer killed": maintainer_killed,
-    "maintainer stopped": maintainer_stopped,
+    "maintenance killed": maintenance_killed,
+    "maintenance stopped": maintenance_stopped,
     "database cut off": _cut(_below),
     **{f"database {trouble}": _wire(_below, trouble) for trouble in OF_WIRES},
 }
@@ -270,7 +270,7 @@ ON_SERVERS: dict[str, Fault] = {
     "database killed": database_killed,
     "database restarted": database_restarted,
     "database read-only": database_read_only,
-    "connections used up": connections_used_up,
+    "connections exhausted": connections_exhausted,
 }
 ON_SMALL_DISKS: dict[str, Fault] = {"disk full": disk_full}
 OF_BACKENDS: dict[str, dict[str, Fault]] = {

@@ -34,7 +34,7 @@ def primary_killed(house: House, draw: random.Random) -> Iterator[None]:
     group.bring_back(member)
 
 
-def primary_ended(house: House, draw: random.Random) -> Iterator[None]:
+def primary_terminated(house: House, draw: random.Random) -> Iterator[None]:
     """Stop the primary gracefully, as for an upgrade."""
     group = _group(house)
     member = group.primary()
@@ -79,10 +79,10 @@ def primary_cut_off(house: House, draw: random.Random) -> Iterator[None]:
     member = group.primary()
     with _apart(house, member):
         yield
-        _until(lambda: group.has_primary_besides(member), "the others have a primary")
+        _until(lambda: group.has_primary_besides(member), "the other members to elect a primary")
 
 
-def primary_unheard(house: House, draw: random.Random) -> Iterator[None]:
+def primary_briefly_cut_off(house: House, draw: random.Random) -> Iterator[None]:
     """Partition the primary for less than the failure detection timeout."""
     with _apart(house, _group(house).primary()):
         yield
@@ -94,7 +94,10 @@ def secondary_cut_off(house: House, draw: random.Random) -> Iterator[None]:
     member = group.secondary()
     with _apart(house, member):
         yield
-        _until(lambda: len(group.primary().execute(MEMBERS)) < len(group.members), "it is left out")
+        _until(
+            lambda: len(group.primary().execute(MEMBERS)) < len(group.members),
+            "the cluster to expel the secondary",
+        )
 
 
 @contextmanager
@@ -104,9 +107,9 @@ def _apart(house: House, member: Server) -> Iterator[None]:
     from_it = opened_by(member.process.pid)
     for other, wire in zip(group.members, house.cellar.between, strict=True):
         if other is member:
-            wire.trouble(NetworkFault.APART)
+            wire.trouble(NetworkFault.PARTITION)
         else:
-            wire.trouble(NetworkFault.APART, from_it)
+            wire.trouble(NetworkFault.PARTITION, from_it)
     yield
     for wire in house.cellar.between:
         wire.heal()
@@ -119,11 +122,11 @@ def _until(is_so: Callable[[], bool], what: str) -> None:
 
 IN_A_GROUP: dict[str, Fault] = {
     "primary killed": primary_killed,
-    "primary ended": primary_ended,
+    "primary terminated": primary_terminated,
     "primary changed": primary_changed,
     "primary stopped": primary_stopped,
     "secondary killed": secondary_killed,
     "primary cut off": primary_cut_off,
-    "primary unheard": primary_unheard,
+    "primary briefly cut off": primary_briefly_cut_off,
     "secondary cut off": secondary_cut_off,
 }

@@ -115,7 +115,10 @@ class Herd:
         end = time.monotonic() + BACK_SECONDS
         while left := sum(agent.readies < readies for agent in self.agents):
             if time.monotonic() > end:
-                raise TimeoutError(f"{left} of {len(self.agents)} are not back")
+                raise TimeoutError(
+                    f"{left} of {len(self.agents)} agents did not connect within "
+                    f"{BACK_SECONDS:.0f} s."
+                )
             await asyncio.sleep(0.25)
 
 
@@ -176,18 +179,23 @@ async def stampede(herd: Herd, served: Served) -> list[str]:
         began = time.monotonic()
         await herd.until(1)
         say(
-            f"{len(herd.agents)} streams open in {time.monotonic() - began:.0f} s, {memory_mib(served)} MiB"
+            f"Opened {len(herd.agents)} streams in {time.monotonic() - began:.0f} s. The web "
+            f"workers use {memory_mib(served)} MiB."
         )
         began = time.monotonic()
         await asyncio.to_thread(served.stop)
         stopped = time.monotonic()
         await asyncio.to_thread(served.restart)
         say(
-            f"stopped in {stopped - began:.0f} s, served again {time.monotonic() - stopped:.0f} s later"
+            f"The server stopped in {stopped - began:.0f} s and was ready again "
+            f"{time.monotonic() - stopped:.0f} s later."
         )
         await herd.until(2)
         last = max(agent.back_at for agent in herd.agents)
-        say(f"all are back {last - began:.0f} s after the SIGTERM, {memory_mib(served)} MiB")
+        say(
+            f"All agents reconnected within {last - began:.0f} s of the SIGTERM. The web workers "
+            f"use {memory_mib(served)} MiB."
+        )
     except TimeoutError as error:
         return [str(error)]
     finally:
@@ -200,27 +208,29 @@ async def stampede(herd: Herd, served: Served) -> list[str]:
 def find_violations(herd: Herd) -> list[str]:
     """Return the violations that the subscribers observed."""
     found = [
-        f"{n} answers were {status}"
+        f"{n} responses had status {status}."
         for status, n in herd.statuses.items()
         if status in (500, 502, 504)
     ]
     delays = [agent.told_ms for agent in herd.agents if agent.told_ms]
     if len(delays) < 0.9 * len(herd.agents):
-        found.append(f"{len(delays)} of {len(herd.agents)} were told when to come back")
+        found.append(f"Only {len(delays)} of {len(herd.agents)} agents received a reconnect delay.")
     peak = max(Counter(ms // 100 for ms in delays).values(), default=0)
     if peak > 0.1 * len(delays) + 10:
-        found.append(f"{peak} of {len(delays)} were told the same tenth of a second")
+        found.append(f"{peak} of {len(delays)} agents were told to reconnect in the same 100 ms.")
     return found
 
 
 def main(argv: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.herd", description=__doc__)
-    parser.add_argument("backend", choices=["mariadb", "mysql"])
-    parser.add_argument("--agents", type=int, default=10_000)
-    parser.add_argument("--seed", type=int)
+    parser.add_argument("backend", choices=["mariadb", "mysql"], help="database to test on")
+    parser.add_argument(
+        "--agents", type=int, default=10_000, help="number of connected agents (default: 10000)"
+    )
+    parser.add_argument("--seed", type=int, help="random seed, to repeat an earlier run")
     args = parser.parse_args(argv)
     seed = drawn_seed() if args.seed is None else args.seed
-    say(f"{args.agents} agents on {args.backend}, seed {seed}")
+    say(f"Testing a restart with {args.agents} connected agents on {args.backend} (seed {seed}).")
     raise_open_file_limit(args.agents)
     try:
         with tempfile.TemporaryDirectory(prefix="restante-herd-") as folder, ExitStack() as stack:
@@ -237,9 +247,12 @@ def main(argv: Sequence[str] | None = None) -> None:
             herd = Herd(served.port, agents, random.Random(seed))
             found = asyncio.run(stampede(herd, served))
     except Unavailable as error:
-        sys.exit(f"the herd cannot be run here: {error}")
-    say(f"answers {dict(sorted(herd.statuses.items()))}, told to come back {herd.goodbyes.total()}")
-    say(f"violations {len(found)}")
+        sys.exit(f"Cannot run the reconnection test. {error}")
+    say(
+        f"Responses by status (0 is a failed connection): {dict(sorted(herd.statuses.items()))}\n"
+        f"Reconnect messages received: {herd.goodbyes.total()}"
+    )
+    say(f"Violations: {len(found)}")
     for one in found:
         say(f"  {one}")
     sys.exit(1 if found else 0)

@@ -20,7 +20,7 @@ class Outcome(StrEnum):
     """What its caller knows of a call."""
 
     OK = "ok"
-    REFUSED = "refused"
+    REJECTED = "rejected"
     AMBIGUOUS = "ambiguous"
 
 
@@ -49,7 +49,7 @@ def outcome_of(status: int, body: dict[str, Any]) -> Outcome:
     unknown = status in (0, 500, 502, 504)
     if unknown or (status == 503 and body.get("type") != "/problems/overloaded"):
         return Outcome.AMBIGUOUS
-    return Outcome.REFUSED
+    return Outcome.REJECTED
 
 
 def single_steps(history: Iterable[Call]) -> Iterator[Call]:

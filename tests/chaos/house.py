@@ -121,7 +121,7 @@ class House:
     def assert_clients_running(self) -> None:
         """Fail if a client has exited by itself."""
         for name, hand in self.hands.items():
-            assert hand.is_running(), f"{name} ended by itself:\n{hand.tail()}"
+            assert hand.is_running(), f"Client {name} exited unexpectedly:\n{hand.tail()}"
 
     def start_hand(self, name: str) -> None:
         """Start or restart a client process."""

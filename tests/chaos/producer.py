@@ -137,7 +137,7 @@ class Sender:
             if status == 201:
                 return list(body["events"])
             if 400 <= status < 500 and status not in (401, 409, 429):
-                raise AssertionError(f"{request.name} was answered with {answer}")
+                raise AssertionError(f"Request {request.name} got an unexpected response: {answer}")
             if not request.has_header and outcome_of(status, body) is Outcome.AMBIGUOUS:
                 return []
             self._caller.pause(answer)

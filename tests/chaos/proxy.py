@@ -24,17 +24,17 @@ SLOW_SECONDS = 0.1
 class NetworkFault(StrEnum):
     """A network fault.
 
-    `STALL_UP` and `STALL_DOWN` hold bytes to or from the server until healed. `APART` holds both
+    `STALL_UP` and `STALL_DOWN` hold bytes to or from the server until healed. `PARTITION` holds both
     directions. `SLOW` adds SLOW_SECONDS each way. `HALF_OPEN` closes the server's end and leaves
-    the client's open and silent. `DEAF` delivers requests and drops responses.
+    the client's open and silent. `DROP_RESPONSES` delivers requests and drops responses.
     """
 
     STALL_UP = "stall_up"
     STALL_DOWN = "stall_down"
     HALF_OPEN = "half_open"
     SLOW = "slow"
-    DEAF = "deaf"
-    APART = "apart"
+    DROP_RESPONSES = "drop_responses"
+    PARTITION = "partition"
 
 
 def _reset(end: asyncio.StreamWriter) -> None:
@@ -62,7 +62,7 @@ class _Wire:
 
     def holds(self, stall: NetworkFault) -> bool:
         """Tell whether bytes wait in the direction that `stall` stalls."""
-        return self.trouble in (stall, NetworkFault.HALF_OPEN, NetworkFault.APART)
+        return self.trouble in (stall, NetworkFault.HALF_OPEN, NetworkFault.PARTITION)
 
     def cut(self) -> None:
         """Reset both ends: a close without lingering sends RST and not FIN."""
@@ -185,7 +185,7 @@ class Proxy:
                     await self._changed.wait()
                 if wire.trouble is NetworkFault.SLOW:
                     await asyncio.sleep(SLOW_SECONDS)
-                if wire.trouble is NetworkFault.DEAF and stall is NetworkFault.STALL_DOWN:
+                if wire.trouble is NetworkFault.DROP_RESPONSES and stall is NetworkFault.STALL_DOWN:
                     wire.is_broken = True
                     continue
                 sink.write(data)

@@ -1,4 +1,4 @@
-"""Restore a backup and run `restante db restored` with readers that never send an epoch.
+"""Restore a backup, run `restante db restored`, and check that clients notice the restore.
 
 Run `python -m tests.chaos.restoring mariadb`. It fails if a reader silently continues past the
 restore, or if a claim from before the restore can still be settled.
@@ -150,7 +150,9 @@ def _go_on(stage: Stage, readers: list[Reader]) -> None:
     """Check that each reader gets exactly one 410. Missed events remain claimable."""
     for reader in readers:
         before = reader.cursor
-        assert reader.read() == [], f"a page after {before} without a word"
+        assert reader.read() == [], (
+            f"A reader at cursor {before} received events from after the restore instead of a 410."
+        )
         assert reader.gone == 1, before
 
 
@@ -167,15 +169,20 @@ def _settle_nothing_of_then(stage: Stage, *claims: dict[str, Any]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.restoring", description=__doc__)
-    parser.add_argument("backend", choices=["sqlite", "mariadb", "mysql"])
+    parser.add_argument(
+        "backend", choices=["sqlite", "mariadb", "mysql"], help="database to test on"
+    )
     args = parser.parse_args()
-    say(f"a restore on {args.backend}")
+    say(f"Testing a restore from backup on {args.backend}.")
     try:
         with tempfile.TemporaryDirectory(prefix="restante-restore-") as folder:
             drill(args.backend, Path(folder))
     except Unavailable as error:
-        sys.exit(f"the drill cannot be run here: {error}")
-    say("every reader was told, nothing of the lost time was taken, no number came again")
+        sys.exit(f"Cannot run the restore drill. {error}")
+    say(
+        "Passed: every reader got a 410, old claims were rejected, and no sequence number was "
+        "reused."
+    )
 
 
 if __name__ == "__main__":

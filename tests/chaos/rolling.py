@@ -29,29 +29,31 @@ def roll(deployment: House, seconds: float) -> Report:
         say(stage)
         time.sleep(seconds)
 
-    run_load("running on this release's schema")
+    run_load("Running on the current schema.")
     engine = make_engine(deployment.cellar.url)
     revision = migrate.upgrade(engine, write_next_release(deployment.folder))
     engine.dispose()
-    run_load(f"running on revision {revision}")
+    run_load(f"Upgraded the schema to revision {revision}.")
     for number, node in enumerate(deployment.nodes):
         code = node.stop()
         node.restart()
-        run_load(f"node {number} exited with {code} and was restarted")
+        run_load(f"Restarted web node {number} (exit code {code}).")
     deployment.maintainer.stop()
     deployment.start_maintainer()
-    run_load("maintenance was restarted")
+    run_load("Restarted the maintenance process.")
     return run_faults(deployment, ())
 
 
 def main(argv: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.rolling", description=__doc__)
-    parser.add_argument("backend", choices=["mariadb", "mysql"])
-    parser.add_argument("--seconds", type=float, default=8, help="seconds of load in each stage")
-    parser.add_argument("--seed", type=int)
+    parser.add_argument("backend", choices=["mariadb", "mysql"], help="database to test on")
+    parser.add_argument(
+        "--seconds", type=float, default=8, help="seconds of load in each stage (default: 8)"
+    )
+    parser.add_argument("--seed", type=int, help="random seed, to repeat an earlier run")
     args = parser.parse_args(argv)
     seed = drawn_seed() if args.seed is None else args.seed
-    say(f"a rolling restart on {args.backend}, seed {seed}")
+    say(f"Testing a schema upgrade and a rolling restart on {args.backend} (seed {seed}).")
     try:
         with (
             tempfile.TemporaryDirectory(prefix="restante-rolling-") as folder,
@@ -59,7 +61,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         ):
             report = roll(deployment, args.seconds)
     except Unavailable as error:
-        sys.exit(f"the drill cannot be run here: {error}")
+        sys.exit(f"Cannot run the upgrade drill. {error}")
     for line in report.lines():
         say(line)
     sys.exit(1 if report.found else 0)

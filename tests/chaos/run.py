@@ -1,4 +1,4 @@
-"""Inject faults under load, let the clients finish, and run the checker.
+"""Inject faults under load, let the clients finish, and check the guarantees.
 
 Run `python -m tests.chaos.run mariadb --seconds 60 --seed 7`. It exits with 1 after a violation,
 and with 3 if the run could not finish.
@@ -62,11 +62,15 @@ class Report:
         outcomes = Counter(call.outcome.value for call in self.calls)
         verbs = Counter(call.verb for call in self.calls)
         return [
-            f"calls {len(self.calls)} ({_format_counts(outcomes)}): {_format_counts(verbs)}",
-            f"faults {len(self.faults)}: {_format_counts(Counter(f.name for f in self.faults))}",
+            (
+                f"Requests: {len(self.calls)}\n"
+                f"  By outcome: {_format_counts(outcomes)}\n"
+                f"  By operation: {_format_counts(verbs)}"
+            ),
+            f"Faults injected: {_format_counts(Counter(f.name for f in self.faults))}",
             *self._outages(),
-            f"events {self.events}",
-            f"violations {len(self.found)}: {_format_counts(Counter(v.rule for v in self.found))}",
+            f"Events: {self.events}",
+            f"Violations: {_format_counts(Counter(v.rule for v in self.found))}",
             *(f"  {v.rule}: {v.detail}" for v in self.found[:SHOWN]),
         ]
 
@@ -77,7 +81,7 @@ class Report:
         for fault in self.faults:
             seconds[fault.name].append(seconds_without(served, fault.began_at, fault.ended_at))
         for name, found in sorted(seconds.items()):
-            yield f"  seconds without service, {name}: {format_downtime(found)}"
+            yield f"  Downtime in seconds ({name}): {format_downtime(found)}"
 
 
 def _format_counts(numbers: Counter[str]) -> str:
@@ -103,7 +107,9 @@ def check_run(deployment: House, *, faults: list[InjectedFault]) -> Report:
     calls, (books, *others) = deployment.calls(), deployment.books()
     found = [*violations(calls, books), *unsettled]
     if any(set(other.rows) != set(books.rows) or other.heads != books.heads for other in others):
-        found.append(Violation("members_agree", "the members of the group have different events"))
+        found.append(
+            Violation("members_agree", "The members of the cluster have different events.")
+        )
     return Report(calls, faults, len(books.rows), found)
 
 
@@ -142,11 +148,16 @@ def _drain(deployment: House) -> list[Violation]:
     while open_ones and not found:
         before = open_ones
         with suppress(AssertionError):
-            wait_until(lambda: left() == 0, "all is settled", timeout_seconds=QUIET_SECONDS)
+            wait_until(
+                lambda: left() == 0, "all events to be settled", timeout_seconds=QUIET_SECONDS
+            )
         open_ones = left()
         if open_ones >= before:
-            detail = f"{open_ones} producers and events, no fewer after {QUIET_SECONDS:.0f} s"
-            found.append(Violation("settled_in_the_end", detail))
+            detail = (
+                f"No progress in {QUIET_SECONDS:.0f} s. Running producers plus unsettled events: "
+                f"{open_ones}"
+            )
+            found.append(Violation("all_settled", detail))
     deployment.end()
     return found
 
@@ -154,19 +165,29 @@ def _drain(deployment: House) -> list[Violation]:
 def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.run", description=__doc__)
-    parser.add_argument("backend", choices=sorted(OF_BACKENDS))
-    parser.add_argument("--seconds", type=float, default=60)
-    parser.add_argument("--seed", type=int)
-    parser.add_argument("--broken", help="a build to be caught: a name of broken/sitecustomize.py")
-    parser.add_argument("--fault", action="append", default=[], help="only this one, repeatable")
-    parser.add_argument("--times", type=int, help="so many faults, however long that takes")
+    parser.add_argument("backend", choices=sorted(OF_BACKENDS), help="database to test on")
+    parser.add_argument("--seconds", type=float, default=60, help="length of the run (default: 60)")
+    parser.add_argument("--seed", type=int, help="random seed, to repeat an earlier run")
+    parser.add_argument(
+        "--broken",
+        help="add a deliberate bug from tests/chaos/broken/sitecustomize.py, such as no_fence",
+    )
+    parser.add_argument(
+        "--fault",
+        action="append",
+        default=[],
+        help="inject only this fault, such as 'database killed' (repeatable)",
+    )
+    parser.add_argument("--times", type=int, help="inject this many faults, and ignore --seconds")
     parser.add_argument(
         "--server-option",
         action="append",
         default=[],
-        help="of the database, --option=--name=value",
+        help="an option for the database server, as in --server-option=--name=value (repeatable)",
     )
-    parser.add_argument("--keep", type=Path, help="a folder for logs and history, kept")
+    parser.add_argument(
+        "--keep", type=Path, help="keep the logs and request history in this folder"
+    )
     return parser.parse_args(argv)
 
 
@@ -181,13 +202,13 @@ def special(backend: str, seed: int) -> dict[str, Any]:
             begin_again_with_mounts()
             found["small_disk"] = True
     except Unavailable as error:
-        say(f"left out: disk full - {error}")
+        say(f"Skipping the 'disk full' fault. {error}")
     try:
         clocks.off_by(0)
         found["hours_off"] = clocks.drawn(seed)
-        say(f"hours by which the clocks of hosts are off: {found['hours_off']}")
+        say(f"Clock skew of the hosts, in hours: {found['hours_off']}")
     except Unavailable as error:
-        say(f"left out: clocks that are off - {error}")
+        say(f"Running without clock skew. {error}")
     return found
 
 
@@ -196,7 +217,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     seed = drawn_seed() if args.seed is None else args.seed
     more = special(args.backend, seed)
     length = f"{args.times} faults" if args.times else f"{args.seconds:.0f} s"
-    say(f"chaos on {args.backend}, seed {seed}, {length}")
+    say(f"Running the chaos test on {args.backend} for {length} (seed {seed}).")
     with (
         folder_of_run(args.keep) as folder,
         house(

@@ -1,7 +1,7 @@
-"""Drive a real server with concurrent random mixes of every write, then check all invariants.
+"""Send many concurrent random writes to a real server, then check the guarantees.
 
-`python -m tests.chaos.stress mariadb --seconds 60 --seed 7` uses the clients and the checker of the
-chaos run, with many more requests at once and no faults. It exits with 1 after a violation, and
+Run `python -m tests.chaos.stress mariadb --seconds 60 --seed 7`. The test uses the same clients and
+checks as `make chaos`, with more load and no faults. It exits with 1 after a violation, and
 with 3 if the run could not finish.
 """
 
@@ -23,20 +23,27 @@ CREW = Crew(connections=8, gap_seconds=0.05, agents=3, consumers=6, slow_share=0
 
 def main(argv: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.stress", description=__doc__)
-    parser.add_argument("backend", choices=("mariadb", "mysql", "sqlite"))
-    parser.add_argument("--seconds", type=float, default=60)
-    parser.add_argument("--seed", type=int)
-    parser.add_argument("--broken", help="a fault from broken/sitecustomize.py to build in")
+    parser.add_argument(
+        "backend", choices=("mariadb", "mysql", "sqlite"), help="database to test on"
+    )
+    parser.add_argument("--seconds", type=float, default=60, help="length of the run (default: 60)")
+    parser.add_argument("--seed", type=int, help="random seed, to repeat an earlier run")
+    parser.add_argument(
+        "--broken",
+        help="add a deliberate bug from tests/chaos/broken/sitecustomize.py, such as no_fence",
+    )
     parser.add_argument(
         "--server-option",
         action="append",
         default=[],
-        help="an option for the database server, as --server-option=--name=value",
+        help="an option for the database server, as in --server-option=--name=value (repeatable)",
     )
-    parser.add_argument("--keep", type=Path, help="a folder in which to keep logs and history")
+    parser.add_argument(
+        "--keep", type=Path, help="keep the logs and request history in this folder"
+    )
     args = parser.parse_args(argv)
     seed = drawn_seed() if args.seed is None else args.seed
-    say(f"stress on {args.backend}, seed {seed}, {args.seconds:.0f} s")
+    say(f"Running the stress test on {args.backend} for {args.seconds:.0f} s (seed {seed}).")
     with (
         folder_of_run(args.keep) as folder,
         house(

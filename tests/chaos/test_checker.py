@@ -136,15 +136,15 @@ def test_ambiguous_call_may_or_may_not_have_taken_effect() -> None:
 
 WRONG: dict[str, Callable[[], set[str]]] = {
     "nothing_lost": lambda: broken({}, {2: None}, 1),
-    "nothing_torn": lambda: broken({"p2": None}, {}),
-    "keys_answered_once": lambda: broken({}, {3: row(3, name="n1", key=None, status="pending")}, 3),
-    "dense": lambda: broken({}, {}, 3),
+    "publish_atomic": lambda: broken({"p2": None}, {}),
+    "publish_idempotent": lambda: broken({}, {3: row(3, name="n1", key=None, status="pending")}, 3),
+    "no_sequence_gaps": lambda: broken({}, {}, 3),
     "commit_order": lambda: broken(
         {"p1": publish(2, 1), "p1 again": None, "p2": publish(0, 2)}, {}
     ),
     "nothing_skipped": lambda: broken({"r": read(5, 0, 2, [2])}, {}),
     "no_stale_settle": lambda: broken({"a2 stale": ack(3.2, 2, 7)}, {}),
-    "one_holder": lambda: broken({"c2 twice": claim(3.1, 2, 2, fence=3)}, {}),
+    "one_lease_holder": lambda: broken({"c2 twice": claim(3.1, 2, 2, fence=3)}, {}),
     "keys_in_order": lambda: broken({}, {1: row(1, ordering_sequence=2)}),
     "generations_unique": lambda: broken(
         {"c2 again": replace(HISTORY["c2"], asked={"claim_id": "other", "lease_seconds": 1})}, {}
@@ -158,12 +158,12 @@ WRONG: dict[str, Callable[[], set[str]]] = {
         },
         {},
     ),
-    "ends_have_causes": lambda: broken({"a2": None}, {2: row(2, status="cancelled")}),
+    "no_unrequested_changes": lambda: broken({"a2": None}, {2: row(2, status="cancelled")}),
     "reported_once": lambda: broken({}, {3: row(3, key=None, report_of="e1")}, 3),
     "turns_atomic": lambda: broken({"a2": turn(3.5, 2, status=0)}, {}),
     "requests_valid": lambda: broken({"p3": publish(6, 3, status=422)}, {}),
     "within_attempts": lambda: broken({}, {2: row(2, status="pending", attempts=2)}),
-    "no_fault": lambda: broken({"r": call("read", 5, 500, {"after": 0}, {})}, {}),
+    "no_server_errors": lambda: broken({"r": call("read", 5, 500, {"after": 0}, {})}, {}),
 }
 
 
@@ -179,7 +179,7 @@ def test_invalid_history_violates_its_rule(rule: str) -> None:
 def test_rules_detect_additional_violations() -> None:
     other = publish(0.5, 1)
     other.told["events"][0]["event_id"] = "e9"
-    assert {"keys_answered_once", "nothing_lost"} <= broken({"p1 again": other}, {})
+    assert {"publish_idempotent", "nothing_lost"} <= broken({"p1 again": other}, {})
     assert "no_stale_settle" in broken({"a2": ack(4.9, 2)}, {})  # its lease was over
     assert "no_stale_settle" in broken({"a2": None}, {})  # completed, and nobody acked
     assert "no_stale_settle" in broken({}, {2: row(2, status="pending", generation=2)})
@@ -209,7 +209,7 @@ def test_turns_are_checked_as_an_ack_and_a_publish() -> None:
     assert broken(turns, replies, 4) == set()
     assert broken(turns | {"a2": turn(3.5, 2, status=200)}, replies, 4) == {"turns_atomic"}
     assert "nothing_lost" in broken(turns, {3: replies[3]}, 3)
-    assert "nothing_torn" in broken(turns | {"a2": turn(3.5, 2, status=409)}, replies, 4)
+    assert "publish_atomic" in broken(turns | {"a2": turn(3.5, 2, status=409)}, replies, 4)
 
 
 def test_acks_of_a_batch_are_checked_one_by_one() -> None:
@@ -222,7 +222,7 @@ def test_acks_of_a_batch_are_checked_one_by_one() -> None:
 
 def test_ineffective_cancel_is_a_violation() -> None:
     cancel = call("cancel", 1.5, 200, {"event_id": "e2"}, {})
-    assert broken({"cancel": cancel}, {}) == {"ends_have_causes"}
+    assert broken({"cancel": cancel}, {}) == {"no_unrequested_changes"}
 
 
 def test_truncated_journal_is_readable(tmp_path: Path) -> None:
@@ -233,7 +233,7 @@ def test_truncated_journal_is_readable(tmp_path: Path) -> None:
     with (tmp_path / "c.jsonl").open("a") as file:
         file.write('{"call":"2","status":200,"to')
     one, two = calls(read_lines(tmp_path / "c.jsonl"))
-    assert (one.outcome, one.told["reason"]) == (Outcome.REFUSED, "reclaimed")
+    assert (one.outcome, one.told["reason"]) == (Outcome.REJECTED, "reclaimed")
     assert (two.outcome, two.answered_at) == (Outcome.AMBIGUOUS, None)
 
 

@@ -20,16 +20,18 @@ def test_spread_out_reconnects_pass() -> None:
 
 def test_simultaneous_reconnects_fail() -> None:
     assert find_violations(herd([1_000] * 500)) == [
-        "500 of 500 were told the same tenth of a second"
+        "500 of 500 agents were told to reconnect in the same 100 ms."
     ]
 
 
 def test_missing_retry_delays_fail() -> None:
     spread = list(range(1_000, 9_000, 10))
-    assert find_violations(herd([0] * 200 + spread)) == ["800 of 1000 were told when to come back"]
+    assert find_violations(herd([0] * 200 + spread)) == [
+        "Only 800 of 1000 agents received a reconnect delay."
+    ]
 
 
 def test_server_errors_fail() -> None:
     result = herd(list(range(1_000, 11_000, 10)))
     result.statuses[500] += 3
-    assert find_violations(result) == ["3 answers were 500"]
+    assert find_violations(result) == ["3 responses had status 500."]

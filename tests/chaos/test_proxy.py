@@ -126,7 +126,7 @@ def test_slow_connection_delays_data_without_changing_it(
 
 def test_dropped_response_never_arrives_but_request_does(proxy: Proxy, echo: Echo) -> None:
     with dial(proxy) as wire:
-        proxy.trouble(NetworkFault.DEAF)
+        proxy.trouble(NetworkFault.DROP_RESPONSES)
         wire.sendall(b"1\n")
         wait_until(lambda: b"1\n" in echo.heard, "the request has arrived")
         assert is_silent(wire)
@@ -149,7 +149,7 @@ def test_half_open_closes_only_the_server_side(proxy: Proxy, echo: Echo) -> None
 
 def test_partition_blocks_both_directions_until_healed(proxy: Proxy, echo: Echo) -> None:
     with dial(proxy) as wire:
-        proxy.trouble(NetworkFault.APART)
+        proxy.trouble(NetworkFault.PARTITION)
         wire.sendall(b"1\n")
         assert is_silent(wire)
         with socket.create_connection(("127.0.0.1", proxy.port), timeout=0.1) as later:
@@ -176,12 +176,12 @@ def test_partition_can_target_one_process(proxy: Proxy) -> None:
         assert other.stdout
         other.stdin.write(b"1\n")
         assert other.stdout.readline() == b"b'1\\n'\n"
-        proxy.trouble(NetworkFault.APART, opened_by(os.getpid()))
+        proxy.trouble(NetworkFault.PARTITION, opened_by(os.getpid()))
         other.stdin.write(b"2\n")
         assert other.stdout.readline() == b"b'2\\n'\n"
         mine.sendall(b"3\n")
         assert is_silent(mine)
-        proxy.trouble(NetworkFault.APART, opened_by(other.pid))
+        proxy.trouble(NetworkFault.PARTITION, opened_by(other.pid))
         assert mine.recv(10) == b"3\n"
         other.stdin.close()
 

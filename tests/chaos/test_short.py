@@ -24,17 +24,17 @@ PACE = 0.35
 # Other tests share the database server, so these faults do not stop it.
 FAULTS = (
     "client killed",
-    "clients deaf",
+    "clients drop_responses",
     "web worker killed",
     "database cut off",
-    "database deaf",
+    "database drop_responses",
 )
 
 
 @pytest.mark.timeout(300)
 def test_guarantees_hold_under_faults(tmp_path: Path, migrated_on: Callable[[str], str]) -> None:
     if known_url("mariadb") is None:
-        pytest.skip("one server is enough, and MariaDB is not among those of this run")
+        pytest.skip("This test runs only on MariaDB, which is not selected or not available.")
     url = make_url(migrated_on("mariadb"))
     server = Server("mariadb", tmp_path, url.port or 0, (), tied=True)
     crew = Crew(producers=1, agents=1, consumers=2, readers=1)
@@ -45,4 +45,4 @@ def test_guarantees_hold_under_faults(tmp_path: Path, migrated_on: Callable[[str
     assert report.found == []
     assert [one.name for one in report.faults] == list(FAULTS)
     settled = [c for c in report.calls if c.verb == "ack" and c.outcome is Outcome.OK]
-    assert settled, "nobody was at work"
+    assert settled, "No ack succeeded."

@@ -63,6 +63,6 @@ def _check_json(text: str, media_type: str, status: int) -> Iterator[str]:
         return
     if media_type == "application/problem+json":
         if body.get("status") != status:
-            yield f"problem status {body.get('status')} differs from HTTP status {status}"
+            yield f"the error body has status {body.get('status')}, but the HTTP status is {status}"
         if missing := PROBLEM_FIELDS - body.keys():
-            yield f"problem lacks {sorted(missing)}"
+            yield f"the error response lacks the fields {sorted(missing)}"

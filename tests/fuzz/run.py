@@ -32,10 +32,10 @@ MAX_GROWTH_KIB = 96 * 1024
 MAX_PRINTED_FINDINGS = 20
 HOST = "127.0.0.1"
 ALLOWED_FAILURES = {
-    0: "the connection closed without a response; allowed for input that is not valid HTTP",
-    501: "unknown transfer coding; allowed only for raw requests",
-    503: "overloaded; allowed with Retry-After",
-    505: "unknown HTTP version; allowed only for raw requests",
+    0: "The connection closed without a response. This is allowed for invalid HTTP.",
+    501: "Unknown transfer encoding. This is allowed only for malformed HTTP.",
+    503: "The server was overloaded. This is allowed with a Retry-After header.",
+    505: "Unknown HTTP version. This is allowed only for malformed HTTP.",
 }
 
 
@@ -141,13 +141,20 @@ def open_slow_requests(fuzz: FuzzRun, stack: ExitStack) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz.run", description=__doc__)
-    parser.add_argument("backend", choices=["sqlite", "mariadb", "mysql"])
-    parser.add_argument("--seconds", type=float, default=60)
-    parser.add_argument("--seed", type=int)
-    parser.add_argument("--variants", type=int, default=3, help="mutations per place and round")
+    parser.add_argument(
+        "backend", choices=["sqlite", "mariadb", "mysql"], help="database to test on"
+    )
+    parser.add_argument("--seconds", type=float, default=60, help="length of the run (default: 60)")
+    parser.add_argument("--seed", type=int, help="random seed, to repeat an earlier run")
+    parser.add_argument(
+        "--variants",
+        type=int,
+        default=3,
+        help="values to try for each field in each round (default: 3)",
+    )
     args = parser.parse_args()
     seed = drawn_seed() if args.seed is None else args.seed
-    say(f"fuzz on {args.backend}, seed {seed}, {args.seconds:.0f} s")
+    say(f"Fuzzing the server on {args.backend} for {args.seconds:.0f} s (seed {seed}).")
     try:
         with (
             tempfile.TemporaryDirectory(prefix="restante-fuzz-") as folder,
@@ -156,7 +163,7 @@ def main() -> None:
         ):
             sys.exit(_run(fuzz, args.seconds, args.variants, stack))
     except Unavailable as error:
-        sys.exit(f"the fuzzer cannot run here: {error}")
+        sys.exit(f"Cannot run the fuzzer. {error}")
 
 
 def _run(fuzz: FuzzRun, seconds: float, variants: int, stack: ExitStack) -> int:
@@ -171,17 +178,17 @@ def _run(fuzz: FuzzRun, seconds: float, variants: int, stack: ExitStack) -> int:
         fuzz.run_round(number, variants)
     growth = fuzz.memory_kib() - before
     if growth > MAX_GROWTH_KIB:
-        fuzz.findings.append(f"the web workers grew by {growth} KiB")
+        fuzz.findings.append(f"the memory use of the web workers grew by {growth} KiB")
     if fuzz.served.worker_pids() != pids:
         fuzz.findings.append(f"a web worker exited: {fuzz.served.process.tail()}")
     log = fuzz.served.log.read_text(errors="replace")
     if "Traceback" in log:
         fuzz.findings.append(f"the log has a traceback: {log[log.index('Traceback') :][:2000]}")
-    say(f"{fuzz.statuses.total()} responses: {dict(sorted(fuzz.statuses.items()))}")
+    say(f"Responses: {fuzz.statuses.total()}. By status: {dict(sorted(fuzz.statuses.items()))}")
     for status in sorted(ALLOWED_FAILURES.keys() & fuzz.statuses.keys()):
         say(f"  {status}: {ALLOWED_FAILURES[status]}")
-    say(f"memory of the web workers: {before} KiB after the first round, {growth:+} KiB since")
-    say(f"{len(fuzz.findings)} findings")
+    say(f"Web worker memory: {before} KiB after the first round, {growth:+} KiB since then")
+    say(f"Problems found: {len(fuzz.findings)}")
     for item in fuzz.findings[:MAX_PRINTED_FINDINGS]:
         say(f"  {item}")
     return int(bool(fuzz.findings))

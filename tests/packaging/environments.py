@@ -38,7 +38,7 @@ def install_from_index(requirements: list[str], folder: Path) -> Path:
     """
     python = create_environment(folder / "env")
     probe = ["download", "--no-deps", "--no-cache-dir", "-d", str(folder), "markupsafe"]
-    unavailable.run(pip_command(python, *probe), failing="no package index responds")
+    unavailable.run(pip_command(python, *probe), failing="contacting the package index")
     for arguments in (["install", "--no-compile", *requirements], ["check"]):
         command = pip_command(python, *arguments)
         result = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -58,7 +58,7 @@ def npm() -> str:
     """Return the path of npm. Raises Unavailable if it is not installed."""
     found = shutil.which("npm")
     if found is None:
-        raise Unavailable("npm is not installed")
+        raise Unavailable("npm is not installed.")
     return found
 
 

@@ -37,7 +37,7 @@ class Page:
         """Wait for the first value reported under the name and return it."""
         wait_until(
             lambda: self.of(name),
-            f"the page to tell of {name}, beside {self.told}",
+            f"the page to report {name} (reported so far: {self.told})",
             timeout_seconds=timeout_seconds,
         )
         return self.of(name)[0]

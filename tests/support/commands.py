@@ -17,28 +17,33 @@ def main() -> None:
     parser.add_argument("verb", choices=["start", "stop", "kill"])
     parser.add_argument("kind", choices=sorted(servers.KINDS))
     parser.add_argument(
-        "--folder", type=Path, help="where its data lies (default: by kind, in the cache)"
+        "--folder", type=Path, help="data folder (default: a folder in the test cache)"
     )
-    parser.add_argument("--port", type=int, help="default: a free one")
+    parser.add_argument("--port", type=int, help="port to listen on (default: any free port)")
     parser.add_argument("--relaxed", action="store_true", help="do not flush at every commit")
     parser.add_argument(
-        "--database", default="restante", help="made if absent (default: %(default)s)"
+        "--database",
+        default="restante",
+        help="database to create if it does not exist (default: %(default)s)",
     )
     parser.add_argument(
         "--option",
         action="append",
         default=[],
-        help="one of the server's own, --option=--name=value",
+        help="an option for the database server, as in --option=--name=value (repeatable)",
     )
     args = parser.parse_args()
     folder: Path = args.folder or cache() / f"{args.kind}-by-hand"
     if args.verb != "start":
         number = signal.SIGTERM if args.verb == "stop" else signal.SIGKILL
         if not servers.stop_folder(folder, number):
-            sys.exit(f"no {args.kind} of {folder} runs")
+            sys.exit(f"No {args.kind} server is running in {folder}.")
         return
     if servers.running_pid(folder):
-        sys.exit(f"the {args.kind} of {folder} runs already, as pid {servers.running_pid(folder)}")
+        sys.exit(
+            f"A {args.kind} server is already running in {folder} (pid "
+            f"{servers.running_pid(folder)})."
+        )
     try:
         server = servers.start(
             args.kind,

@@ -43,7 +43,7 @@ def create_empty(kind: str, name: str, folder: Path) -> str:
         return f"sqlite:///{path}"
     url = known_url(kind)
     if url is None:
-        raise LookupError(f"this run has no {kind} server")
+        raise LookupError(f"No {kind} server was started for this test run.")
     parts = make_url(url)
     with pymysql.connect(
         host=parts.host,

@@ -64,7 +64,10 @@ def install(*packages: str) -> None:
     """Install packages with apt. Raises Unavailable without root access or apt."""
     names = " ".join(packages)
     if os.geteuid() or not shutil.which("apt-get"):
-        raise Unavailable(f"not installed (on Debian, as root: apt-get install {names})")
+        raise Unavailable(
+            f"A required package is not installed. On Debian, run `apt-get install {names}` as "
+            "root."
+        )
     quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
     apt = ["apt-get", "-q", "-y", "--no-install-recommends"]
     with alone("installing"):
@@ -97,7 +100,7 @@ def mirror() -> str:
     # other vendors have suites of these names too: Debian's own path comes first
     found.sort(key=lambda uri: not urlsplit(uri).path.rstrip("/").endswith("/debian"))
     if not found:
-        raise Unavailable("no Debian archive among this machine's apt sources")
+        raise Unavailable("This machine's apt sources do not include a Debian archive.")
     return found[0]
 
 
@@ -127,7 +130,7 @@ def unpacked(name: str, package: str, *, suite: str) -> Path:
         for tool in ("apt-get", "dpkg"):
             if not shutil.which(tool):
                 raise Unavailable(
-                    f"{package} comes from Debian's packages, and {tool} is not on this machine"
+                    f"Cannot install the Debian package {package}, because {tool} is not installed."
                 )
         scratch, draft = cache() / "apt", cache() / f"{name}.new"
         for folder in (scratch, draft):
@@ -144,7 +147,9 @@ def command(root: Path, program: str) -> list[str]:
     loader = next(root.glob("usr/lib/*/ld-linux*.so.*"), None)
     found = next(root.glob(f"usr/*bin/{program}"), None)
     if not loader or not found:
-        raise Unavailable(f"{root} is damaged: remove it, and it is fetched again")
+        raise Unavailable(
+            f"The download in {root} is incomplete. Delete that folder and try again."
+        )
     return [str(loader), "--library-path", str(loader.parent), str(found)]
 
 

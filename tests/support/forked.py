@@ -48,7 +48,7 @@ class Forked:
         finally:
             os.close(status_pipe)
         self.pid = int.from_bytes(os.read(self._told, 4), "little")
-        assert self.pid, "the template has ended"
+        assert self.pid, "The template process that forks test commands has exited."
 
     def poll(self) -> int | None:
         self._has_ended(0)

@@ -75,7 +75,9 @@ class Group:
 
     def primary(self) -> Server:
         """Wait for a primary and return it."""
-        wait_until(self.found_primary, "a primary", timeout_seconds=START_SECONDS)
+        wait_until(
+            self.found_primary, "the cluster to elect a primary", timeout_seconds=START_SECONDS
+        )
         found = self.found_primary()
         return found if found is not None else self.primary()
 
@@ -91,22 +93,34 @@ class Group:
         """Restart a member and wait until it has rejoined and caught up."""
         if not member.process.is_running():
             self._threads.submit(member.launch).result()
-        wait_until(lambda: _joined(member), f"port {member.port} joins", timeout_seconds=120)
+        wait_until(
+            lambda: _joined(member),
+            f"the member on port {member.port} to join",
+            timeout_seconds=120,
+        )
         wait_until(
             lambda: _state(member) == "ONLINE",
-            f"port {member.port} is online",
+            f"the member on port {member.port} to be online",
             timeout_seconds=300,
         )
 
     def wait_until_whole(self, *, mending: Server) -> None:
         """Wait until every member sees all others. Expelled members are rejoined."""
         try:
-            wait_until(self._is_whole, "the group is whole", timeout_seconds=REJOINING_SECONDS)
+            wait_until(
+                self._is_whole,
+                "all cluster members to be online",
+                timeout_seconds=REJOINING_SECONDS,
+            )
         except WaitTimeout:
             with suppress(pymysql.MySQLError):
                 mending.execute("STOP GROUP_REPLICATION")
             self.bring_back(mending)
-            wait_until(self._is_whole, "the group is whole", timeout_seconds=REJOINING_SECONDS)
+            wait_until(
+                self._is_whole,
+                "all cluster members to be online",
+                timeout_seconds=REJOINING_SECONDS,
+            )
 
     def _is_whole(self) -> bool:
         try:
@@ -121,7 +135,7 @@ class Group:
         def are_alike() -> bool:
             return len({m.execute("SELECT @@GLOBAL.gtid_executed") for m in self.members}) == 1
 
-        wait_until(are_alike, "all members have the same", timeout_seconds=seconds)
+        wait_until(are_alike, "all cluster members to have the same data", timeout_seconds=seconds)
 
     @contextmanager
     def watched(self) -> Iterator[None]:
@@ -177,7 +191,9 @@ def start_group(
         for member in group.members:
             group.bring_back(member)
             member.options = [option for option in member.options if option != NOT_YET]
-        wait_until(group._is_whole, "the group is whole", timeout_seconds=REJOINING_SECONDS)
+        wait_until(
+            group._is_whole, "all cluster members to be online", timeout_seconds=REJOINING_SECONDS
+        )
     return group
 
 
@@ -220,7 +236,7 @@ def _leads(member: Server) -> bool:
 def _condition(member: Server) -> str:
     """Describe the member's state and view, without waiting for a hung member."""
     if not member.process.is_running():
-        return "has ended"
+        return "has exited"
     try:
         with (
             pymysql.connect(
@@ -230,9 +246,12 @@ def _condition(member: Server) -> str:
         ):
             cursor.execute(SEEN)
             seen = ", ".join(" ".join(map(str, row)).strip() for row in cursor.fetchall())
-            return f"{check_primary(connection) or 'is the primary'}, and sees {seen or 'nobody'}"
+            return (
+                f"{check_primary(connection) or 'is the primary'}; visible members: "
+                f"{seen or 'none'}"
+            )
     except pymysql.MySQLError as error:
-        return f"does not answer {error}"
+        return f"does not respond: {error}"
 
 
 def _state(member: Server) -> str:

@@ -77,7 +77,9 @@ def _started(
 
     def answers() -> bool:
         if not process.is_running():
-            raise AssertionError(f"the provider ended; its log closes on:\n{process.tail()}")
+            raise AssertionError(
+                f"The identity provider exited. Its log ends with:\n{process.tail()}"
+            )
         try:
             with urllib.request.urlopen(
                 f"{issuer}/.well-known/openid-configuration", timeout=5
@@ -86,5 +88,5 @@ def _started(
         except OSError:
             return False
 
-    wait_until(answers, f"{issuer} to answer", timeout_seconds=START_SECONDS)
+    wait_until(answers, f"{issuer} to respond", timeout_seconds=START_SECONDS)
     return RunningProvider(issuer, process)

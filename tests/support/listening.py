@@ -72,7 +72,7 @@ class Listener:
     @property
     def status(self) -> int:
         """Wait for the response and return its status."""
-        wait_until(lambda: self.head, "the head of the answer")
+        wait_until(lambda: self.head, "the response headers")
         return int(self.head.split()[1])
 
     def of(self, event: str) -> list[Frame]:
@@ -94,7 +94,7 @@ class Listener:
         """Wait for a doorbell notification with this hint."""
         wait_until(
             lambda: any(f.data == {"cursor_hint": cursor_hint} for f in self.of("inbox_updated")),
-            f"a ring with the hint {cursor_hint}",
+            f"a notification with cursor_hint {cursor_hint}",
         )
 
     def close(self) -> None:

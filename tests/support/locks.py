@@ -30,4 +30,4 @@ def wait_until_blocked(engine: Engine, number: int | Callable[[], int | None]) -
         found = number() if callable(number) else number
         return found is not None and is_waiting(engine, found)
 
-    wait_until(blocked, "the other connection waits for a lock")
+    wait_until(blocked, "the other connection to block on a lock")

@@ -43,7 +43,7 @@ def initialise(data: Path) -> None:
             "--skip-test-db",
             *([] if os.geteuid() else ["--user=root"]),
         ],
-        failing="making MariaDB's data folder",
+        failing="initializing MariaDB's data folder",
     )
 
 

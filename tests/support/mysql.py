@@ -29,7 +29,9 @@ def server_command() -> list[str]:
     loader = next(root().glob("usr/lib/*/ld-linux*.so.*"), None)
     server = next(root().glob("usr/*bin/mysqld"), None)
     if not loader or not server:
-        raise Unavailable(f"{root()} is damaged: remove it, and it is fetched again")
+        raise Unavailable(
+            f"The download in {root()} is incomplete. Delete that folder and try again."
+        )
     libraries = f"{loader.parent}:{root()}/usr/lib/mysql/private"
     return [
         *(str(loader), "--library-path", libraries, str(server), "--no-defaults"),
@@ -55,7 +57,7 @@ def initialise(data: Path) -> None:
             user = [] if os.geteuid() else ["--user=root"]
             run(
                 [*server_command(), "--initialize-insecure", *user, f"--datadir={fresh}"],
-                failing="making MySQL's data",
+                failing="initializing MySQL's data folder",
             )
             (fresh / "auto.cnf").unlink(
                 missing_ok=True

@@ -19,14 +19,14 @@ def installed(here: Path, name: str) -> Path:
     if kept.exists():
         return kept
     if shutil.which("npm") is None:
-        raise Unavailable(f"{name} is fetched by npm, which is not on this machine")
+        raise Unavailable(f"Cannot download {name}, because npm is not installed.")
     kept.parent.mkdir(parents=True, exist_ok=True)
     draft = Path(tempfile.mkdtemp(prefix=f"{name}-", dir=kept.parent))
     try:
         for file in ("package.json", "package-lock.json"):
             shutil.copy(here / file, draft)
         options = ["--ignore-scripts", "--no-audit", "--no-fund", "--loglevel", "error"]
-        run(["npm", "ci", "--prefix", draft, *options], failing=f"installing {name} by npm")
+        run(["npm", "ci", "--prefix", draft, *options], failing=f"installing {name} with npm")
         if not kept.exists():  # another process may have been faster
             draft.rename(kept)
     finally:
@@ -38,5 +38,5 @@ def node() -> str:
     """Return the path of node. Raises Unavailable."""
     found = shutil.which("node")
     if found is None:
-        raise Unavailable("node is not on this machine")
+        raise Unavailable("Node.js is not installed.")
     return found

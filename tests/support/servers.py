@@ -99,7 +99,7 @@ class Server:
         """Return whether the server accepts statements. Raise if it has exited."""
         if not self.process.is_running():
             raise RuntimeError(
-                f"{self.kind} ended at once; its log closes on:\n{self.process.tail()}"
+                f"{self.kind} exited during startup. Its log ends with:\n{self.process.tail()}"
             )
         try:
             self.execute("SELECT 1")
@@ -174,7 +174,7 @@ def stop_folder(folder: Path, number: signal.Signals = signal.SIGTERM) -> bool:
     if pid is None:
         return False
     os.kill(pid, number)
-    wait_until(lambda: running_pid(folder) is None, f"the end of pid {pid}", timeout_seconds=60)
+    wait_until(lambda: running_pid(folder) is None, f"process {pid} to exit", timeout_seconds=60)
     return True
 
 

@@ -156,7 +156,9 @@ class Served:
     def is_ready(self) -> bool:
         """Return whether `/health/ready` returns 200. Raise if the process has exited."""
         if not self.process.is_running():
-            raise AssertionError(f"restante serve ended; its log closes on:\n{self.process.tail()}")
+            raise AssertionError(
+                f"`restante serve` exited. Its log ends with:\n{self.process.tail()}"
+            )
         try:
             with urllib.request.urlopen(f"{self.url}/health/ready", timeout=5) as answer:
                 return bool(answer.status == 200)
@@ -166,7 +168,7 @@ class Served:
     def wait_until_ready(self) -> None:
         """Wait until the server is ready. A timeout error includes its log."""
         try:
-            wait_until(self.is_ready, f"{self.url} ready", timeout_seconds=READY_SECONDS)
+            wait_until(self.is_ready, f"{self.url} to be ready", timeout_seconds=READY_SECONDS)
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self.process.tail()}") from error
 
@@ -178,7 +180,7 @@ class Served:
     def kill_worker(self, pid: int) -> None:
         """SIGKILL one web worker; its master starts another."""
         if pid not in self.worker_pids():
-            raise ValueError(f"{pid} is no worker of {self.url}")
+            raise ValueError(f"Process {pid} is not a worker of {self.url}.")
         os.kill(pid, signal.SIGKILL)
 
     def stop(self, *, timeout_seconds: float = 60.0) -> int:

@@ -20,7 +20,7 @@ SLOW_FOLDERS = tuple(
 )
 
 LEFT_OUT = (
-    "Left out, for `make test-all`: the same tests on every database, tests marked `slow`, and "
+    "Run `make test-all` for the remaining tests: the other databases, tests marked `slow`, and "
     + ", ".join(f"tests/{folder.name}" for folder in SLOW_FOLDERS)
     + "."
 )

@@ -31,10 +31,10 @@ def run(argv: Sequence[str | Path], *, failing: str, env: Mapping[str, str] | No
             env=None if env is None else dict(env),
         )
     except FileNotFoundError as error:
-        raise Unavailable(f"{failing}: {argv[0]} is not on this machine") from error
+        raise Unavailable(f"Error while {failing}: {argv[0]} is not installed.") from error
     if done.returncode:
         words = " / ".join(done.stdout.strip().splitlines()[-4:])
-        raise Unavailable(f"{failing} (exit {done.returncode}): {words}")
+        raise Unavailable(f"Error while {failing} (exit code {done.returncode}): {words}")
     return done.stdout
 
 
@@ -45,4 +45,4 @@ def had(make: Callable[[], T]) -> T:
     except Unavailable as error:
         if os.environ.get("CI"):
             raise
-        pytest.skip(f"left out: {error}")
+        pytest.skip(str(error))

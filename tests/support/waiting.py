@@ -33,6 +33,9 @@ def wait_until(
             return answer
         left = end - time.monotonic()
         if left <= 0:
-            raise WaitTimeout(f"{what}: not within {timeout_seconds:g} s (last answer: {answer!r})")
+            raise WaitTimeout(
+                f"Timed out after {timeout_seconds:g} s. Waiting for: {what}. Last result: "
+                f"{answer!r}"
+            )
         time.sleep(min(interval_seconds, left))
         interval_seconds = min(interval_seconds * 2, 0.25)

@@ -74,7 +74,7 @@ def _inode(server_port: int, client_port: int) -> str:
         fields = line.split()
         if fields[1].endswith(f":{server_port:04X}") and fields[2].endswith(f":{client_port:04X}"):
             return fields[9]
-    raise LookupError("the connection is not there")
+    raise LookupError("The connection was not found.")
 
 
 def _files(pid: int) -> set[str]:

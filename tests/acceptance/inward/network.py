@@ -28,7 +28,7 @@ FILES = {
 def inside(words: Sequence[str | Path]) -> list[str]:
     """Return the command that runs a program in the namespace, or raise Unavailable."""
     script = " && ".join(" ".join(one) for one in ALL_LOCAL)
-    run([*ENTERING, "sh", "-c", script], failing="a network namespace of our own")
+    run([*ENTERING, "sh", "-c", script], failing="creating a network namespace")
     return [*ENTERING, *map(str, words)]
 
 

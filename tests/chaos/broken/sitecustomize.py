@@ -48,7 +48,7 @@ def commit_before_event(publish: Any) -> None:
     publish.write_events = write_afterwards
 
 
-def blind_scavenger(timers: Any) -> None:
+def expire_without_recheck(timers: Any) -> None:
     """Expire events that were due earlier, without checking them again."""
     lock_due = timers._lock_due
 
@@ -67,7 +67,7 @@ def blind_scavenger(timers: Any) -> None:
     timers._lock_due = blind
 
 
-def late_floor(retention: Any) -> None:
+def late_oldest_cursor(retention: Any) -> None:
     """Archive rows first and advance the oldest cursor afterwards."""
 
     def eat(self: Any, recipient_id: bytes) -> int:
@@ -123,8 +123,8 @@ BROKEN = {
     "interleaved_requests": ("restante.storage.mysql.group_commit", interleaved_requests),
     "no_fence": ("restante.lifecycle", no_fence),
     "commit_before_event": ("restante.inbox.publishing.publish", commit_before_event),
-    "blind_scavenger": ("restante.inbox.timers", blind_scavenger),
-    "late_floor": ("restante_server.jobs.retention", late_floor),
+    "expire_without_recheck": ("restante.inbox.timers", expire_without_recheck),
+    "late_oldest_cursor": ("restante_server.jobs.retention", late_oldest_cursor),
 }
 
 

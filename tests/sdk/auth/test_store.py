@@ -24,7 +24,9 @@ TOKENS = StoredTokens(
     "rstr_refresh", AGENT, "aaa.bbb.ccc", "agent:demo:read", 600.0, 1_900_000_000.0
 )
 ENVIRONMENT = {"RESTANTE_AGENT_KEY": "k" * 40}
-needs_posix = pytest.mark.skipif(os.name != "posix", reason="needs POSIX modes and links")
+needs_posix = pytest.mark.skipif(
+    os.name != "posix", reason="This test needs POSIX file permissions and links."
+)
 
 
 class MemoryKeyring:

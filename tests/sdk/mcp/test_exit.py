@@ -178,7 +178,9 @@ def find_watchdog(state: Path) -> int:
     return 0
 
 
-needs_proc = pytest.mark.skipif(not Path("/proc/self").exists(), reason="needs Linux's /proc")
+needs_proc = pytest.mark.skipif(
+    not Path("/proc/self").exists(), reason="This test needs the Linux /proc file system."
+)
 
 
 @needs_proc

@@ -74,7 +74,7 @@ class Session:
 def _find(modules: Path, pattern: str) -> Path:
     found = sorted(modules.glob(pattern), key=lambda path: len(str(path)))
     if not found:
-        raise Unavailable(f"npm has no {pattern} for this platform")
+        raise Unavailable(f"The npm package has no {pattern} for this platform.")
     return found[0]
 
 

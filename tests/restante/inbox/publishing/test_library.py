@@ -37,7 +37,7 @@ def engine(database: TestDatabase, request: pytest.FixtureRequest) -> Iterator[E
     """A plain SQLAlchemy engine without Restante's configuration."""
     if database.kind == "sqlite":
         if request.param == "REPEATABLE READ":
-            pytest.skip("SQLite has one isolation")
+            pytest.skip("SQLite does not support the REPEATABLE READ isolation level.")
         app_engine = create_engine(database.url)
     else:
         url = make_url(database.url).set(drivername="mysql+pymysql")
@@ -77,7 +77,9 @@ def test_application_changes_and_events_are_atomic(engine: Engine, mail: Mailbox
 def test_publish_sees_commits_made_after_its_snapshot(engine: Engine, mail: Mailbox) -> None:
     """Sequence numbers, ordering keys and superseding use the state at commit time."""
     if mail.database.kind == "sqlite":
-        pytest.skip("it has one writer: nobody commits in between")
+        pytest.skip(
+            "SQLite allows only one writer at a time, so a concurrent commit is impossible."
+        )
     old = mail.publish(supersedes_key="s", ordering_key="k")
     with Session(engine) as session:
         mine = put(session, mail, supersedes_key="s", ordering_key="k")
