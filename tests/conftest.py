@@ -183,7 +183,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if marker := metafunc.definition.get_closest_marker("one_server"):
         servers = [kind for kind in kinds if kind != "sqlite"]
         kinds = [kind for kind in servers if kind in marker.args] or servers[:1]
-    metafunc.parametrize("backend", kinds, scope="session")
+    skip = pytest.mark.skip(reason="This test needs a database that is not selected or available.")
+    metafunc.parametrize("backend", kinds or [pytest.param("none", marks=skip)], scope="session")
 
 
 @pytest.hookimpl(wrapper=True)

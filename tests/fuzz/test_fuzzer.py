@@ -45,11 +45,11 @@ def response(
         (response(200, "<zq7x>", "text/html; charset=utf-8"), "unescaped HTML"),
         (
             response(404, {**PROBLEM, "status": 400}, "application/problem+json"),
-            "problem status 400 differs from HTTP status 404",
+            "the error body has status 400, but the HTTP status is 404",
         ),
         (
             response(404, {"status": 404}, "application/problem+json"),
-            "problem lacks ['detail', 'instance', 'request_id', 'title', 'type']",
+            "the error response lacks the fields ['detail', 'instance', 'request_id', 'title', 'type']",
         ),
         (response(404, '"' + "x" * 5_000_000 + '"'), "error response of 5000002 bytes"),
     ],
