@@ -1,0 +1,39 @@
+"""Check docs/reference/cli.md against the commands of `restante` and `restante-agent`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import click
+
+from tests.docs.command_words import PROGRAMS
+from tests.docs.pages import ROOT
+
+
+def walk(name: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
+    """Yield each runnable command with its full name, such as `restante db upgrade`."""
+    if isinstance(command, click.Group):
+        for word, subcommand in command.commands.items():
+            yield from walk(f"{name} {word}", subcommand)
+    else:
+        yield name, command
+
+
+COMMANDS = dict(pair for name, program in PROGRAMS.items() for pair in walk(name, program))
+
+
+def read_rows() -> list[tuple[str, str]]:
+    """Return the command name and the options cell of each row in the page's command tables."""
+    page = (ROOT / "docs/reference/cli.md").read_text()
+    return re.findall(r"^\| `(restante[a-z -]*?)(?: [A-Z_]+)*` \|.*\|(.*)\|$", page, re.MULTILINE)
+
+
+def test_cli_page_lists_each_command_once() -> None:
+    assert sorted(name for name, _ in read_rows()) == sorted(COMMANDS)
+
+
+def test_options_on_the_cli_page_exist() -> None:
+    for name, cell in read_rows():
+        options = {option for parameter in COMMANDS[name].params for option in parameter.opts}
+        assert set(re.findall(r"`(--[a-z-]+)`", cell)) <= options, name
