@@ -13,7 +13,7 @@ export type Received = { kind: "delivery"; id: string; body: JsonObject } | { ki
 
 export class Receiver {
   /**
-   * @param secrets The callback's secrets, newest first. Pass both during a rotation.
+   * @param secrets The webhook's secrets, newest first. Pass both during a rotation.
    * @param options.jwks The server's key set (/oauth/jwks.json), or a function that fetches it. Without it, only the
    *   Standard Webhooks signature is checked, and not the RFC 9421 signature.
    * @param options.clock Returns the current Unix time in seconds.
@@ -22,7 +22,7 @@ export class Receiver {
   constructor(secrets: string[], options?: { jwks?: Jwks | (() => Jwks | Promise<Jwks>) | null; clock?: () => number });
   /**
    * Verify a request. Each signed delivery is accepted once.
-   * @param url The full URL that the server called, including the query.
+   * @param url The full URL that the server requested, including the query.
    * @param body The raw bytes of the request body.
    * @throws {VerificationError} If verification fails. Errors from the `jwks` function also propagate; respond to those with
    *   5xx.

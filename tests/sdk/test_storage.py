@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from restante_agent import ConfigurationError
-from restante_agent.storage import CompletedEvent, Journal, Position, consumer_name
+from restante_agent.storage import CompletedEvent, Journal, Position, consumer_name, state_root
 
 WRITER = """
 import sys
@@ -98,3 +98,11 @@ def test_explicit_consumer_name_is_rejected_while_in_use(tmp_path: Path) -> None
             pass
     with consumer_name(tmp_path, "laptop-a"):
         pass
+
+
+def test_state_root_defaults_to_the_environment_variable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RESTANTE_STATE_DIR", str(tmp_path))
+    assert state_root() == tmp_path
+    assert state_root(tmp_path / "other") == tmp_path / "other"

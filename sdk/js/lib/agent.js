@@ -162,12 +162,12 @@ export class Worker {
     const delivery = new Delivery(event, this.clock);
     this.leases.add(delivery, claimedAt, event.lease_remaining_ms / 1000);
     this.#summary.claimed += 1;
-    this.log.info(`claim event_id=${event.event_id} generation=${event.claim_generation}`);
+    this.log.info(`Claimed event_id=${event.event_id} generation=${event.claim_generation}`);
     let result = "unsettled";
     try {
       result = await this.#handle(delivery);
     } finally {
-      this.log.info(`${result} event_id=${event.event_id}`);
+      this.log.info(`Finished event_id=${event.event_id} outcome=${result}`);
       this.leases.remove(delivery);
       this.#summary[result] += 1;
       if (delivery.stopReason === "lease_expired" && ["stopped", "unsettled"].includes(result)) {
@@ -220,7 +220,7 @@ export class Worker {
       await this.client.with({ retry: SHUTDOWN_RETRY, readSeconds: 5 }).releaseAll({ consumer: this.consumer });
     } catch (error) {
       if (!(error instanceof errors.RestanteError)) throw error;
-      this.log.warn(`release-all-failed error=${error.message} The remaining leases will expire.`);
+      this.log.warn(`Could not release the leases, so they will expire: ${error.message}`);
     }
   }
 
@@ -241,7 +241,7 @@ export class Worker {
 
   /** Stop because of an error that retrying cannot fix. run() throws the first such error. */
   fail(error) {
-    if (this.#fatalError === null) this.log.error(`stop error=${error.message}`);
+    if (this.#fatalError === null) this.log.error(`Stopping because of an error: ${error.message}`);
     this.#fatalError ??= error;
     this.stop();
   }
@@ -278,11 +278,11 @@ export class Worker {
     const reason = describeDenial(error);
     if (this.#denials.get(activity) === reason) return;
     this.#denials.set(activity, reason);
-    this.log.warn(`access-lost: ${activity} is denied (${reason}). The worker retries until access is restored.`);
+    this.log.warn(`Access denied for ${activity} (${reason}). Retrying until access is restored.`);
   }
 
   logAccessRestored(activity) {
-    if (this.#denials.delete(activity)) this.log.warn(`access-back: ${activity} is allowed again.`);
+    if (this.#denials.delete(activity)) this.log.warn(`Access restored for ${activity}`);
   }
 }
 
@@ -294,7 +294,7 @@ function createNotifier() {
 
 /** Describe an access error without its request ID, so that repeated errors compare equal. */
 function describeDenial(error) {
-  if (error instanceof errors.InsufficientScope && error.requiredScope) return `no grant for ${error.requiredScope}`;
+  if (error instanceof errors.InsufficientScope && error.requiredScope) return `missing scope ${error.requiredScope}`;
   if (error instanceof errors.OAuthError) return `no token: ${error.message}`;
   return error instanceof errors.ApiError ? error.problem.detail || error.slug : error.message;
 }
@@ -380,14 +380,14 @@ class Fetcher {
   #handleError(error) {
     const { log, schedule, clock } = this.#worker;
     if (error instanceof errors.CursorGone) {
-      log.warn(`cursor-gone reason=${error.reason} lost=${error.lost?.count}`);
+      log.warn(`The cursor is no longer valid reason=${error.reason} lost=${error.lost?.count}`);
       this.#cursorGone = error;
       this.#position = this.#pendingClaimId = null;
       this.#cursorGoneCount += 1;
       if (this.#cursorGoneCount === 1) schedule.pollNow();
       else this.#backOff(error); // The cursor from the last recovery is gone too.
     } else if (errors.isTransientError(error)) {
-      log.warn(`claim-failed error=${error.message}`);
+      log.warn(`Claim failed: ${error.message}`);
       this.#backOff(error);
     } else if (this.#worker.shouldWaitForAccess(error)) {
       this.#worker.logAccessDenied("claiming", error);
@@ -403,7 +403,7 @@ class Fetcher {
     const { schedule, clock, leases, log, options } = this.#worker;
     schedule.claimFailed(error, clock.now());
     if (options.giveUpSeconds === null || leases.size || !schedule.outageExceeds(options.giveUpSeconds)) return;
-    log.error(`give-up seconds=${options.giveUpSeconds}`);
+    log.error(`Giving up because the server has been unavailable for ${options.giveUpSeconds} seconds`);
     throw error;
   }
 
@@ -441,7 +441,7 @@ class Fetcher {
       } catch (error) {
         if (errors.isTransientError(error) || !(error instanceof errors.RestanteError)) throw error;
         // This is usually a 409, because the lease has expired on the server too.
-        this.#worker.log.info(`late-release-rejected event_id=${event.event_id} error=${error.message}`);
+        this.#worker.log.info(`Could not release an expired lease event_id=${event.event_id} error=${error.message}`);
       }
       this.#locallyExpired.shift();
     }

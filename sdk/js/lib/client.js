@@ -18,7 +18,11 @@ export class Client {
     const env = platform.environment();
     const names = ["RESTANTE_URL", "RESTANTE_CLIENT_ID", "RESTANTE_CLIENT_SECRET"];
     const missing = names.filter((name) => !env[name]);
-    if (missing.length) throw new ConfigurationError(`Set ${missing.join(", ")} in the environment.`);
+    if (missing.length) {
+      throw new ConfigurationError(
+        `Set ${missing.join(", ")} in the environment. For the demo server, run \`source instance/demo-agent.env\`.`,
+      );
+    }
     const [url, clientId, clientSecret] = names.map((name) => env[name]);
     return new Client({ url, clientId, clientSecret, ...options });
   }
@@ -214,7 +218,7 @@ export class Client {
 }
 
 /** Return the token scope that a turn needs, or null if the default scope is enough. */
-export function turnScope({ memory = [], publish = [] }, projects) {
+function turnScope({ memory = [], publish = [] }, projects) {
   if (!memory.length && !publish.length) return null;
   return joinScopes([
     ...projects.map((project) => `agent:${project}:claim`),
@@ -255,14 +259,14 @@ async function fetchDefaultProject(core) {
   const { projects } = await core.json("GET", "/api/v1/publishable-projects").catch((error) => {
     if (!(error instanceof InvalidScope)) throw error;
     throw new ConfigurationError(
-      `The event names no project, and an agent without the read or claim scope cannot look one up. ${remedy}`,
+      `The event has no project, and an agent needs the read or claim scope to look up its default project. ${remedy}`,
     );
   });
   if (projects.length === 1) return projects[0];
   const clientId = core.credentials.principalId;
   throw new ConfigurationError(
     projects.length
-      ? `The event names no project, and ${clientId} may publish in several: ${projects.slice(0, 10).join(", ")}. ${remedy}`
+      ? `The event has no project, and ${clientId} may publish in several: ${projects.slice(0, 10).join(", ")}. ${remedy}`
       : `${clientId} may not publish in any project. Ask an administrator for the publish scope.`,
   );
 }

@@ -70,7 +70,7 @@ export class ClientCore {
   get agentPath() {
     if (this.agentId) return `/api/v1/agents/${this.agentId}`;
     throw new errors.ConfigurationError(
-      `This method needs an inbox, but ${this.credentials.principalId} has none. ` +
+      `${this.credentials.principalId} has no inbox. ` +
         "Use an agent's credentials, or pass the agentId option.",
     );
   }
@@ -235,7 +235,7 @@ function parseBaseUrl(text) {
   // Some resolvers send names under localhost to DNS, which may return any address.
   const isLocal = isLoopback(url.hostname) && !url.hostname.includes(".localhost");
   if (url.protocol === "http:" && !isLocal) {
-    throw new errors.ConfigurationError(`${url.href} would send secrets unencrypted. Use https, or http on loopback.`);
+    throw new errors.ConfigurationError(`${url.href} must use https. Plain http is allowed only for localhost.`);
   }
   return url.origin;
 }

@@ -33,12 +33,21 @@ export class TimedOut extends Unreachable {}
 
 export class OAuthError extends RestanteError {
   constructor(error, description = "", status = 400) {
-    super(description ? `${error}: ${description}` : error);
+    super(description ? `${description} [${error}]` : error);
     Object.assign(this, { error, description, status });
   }
 }
 export class InvalidClient extends OAuthError {}
 export class InvalidScope extends OAuthError {}
+
+/** Return a sentence for each invalid field, and for each failed part of a turn. */
+function describeCauses({ errors, failures } = {}) {
+  const objects = (list) => (Array.isArray(list) ? list.filter(Boolean) : []);
+  return [
+    ...objects(errors).map(({ pointer = "", detail = "" }) => `${pointer} ${detail}`.trim().replace(/\.?$/, ".")),
+    ...objects(failures).map(({ part, index, problem }) => `${part}[${index}]: ${problem?.detail ?? ""}`),
+  ];
+}
 
 export class ApiError extends RestanteError {
   retried = false;
@@ -46,7 +55,7 @@ export class ApiError extends RestanteError {
   constructor(problem) {
     const summary = problem.detail || problem.title || `HTTP ${problem.status}`;
     const request = problem.request_id ? `, request ${problem.request_id}` : "";
-    super(`${summary} [${problem.slug}${request}]`);
+    super([summary, ...describeCauses(problem.fields), `[${problem.slug}${request}]`].join(" "));
     this.problem = problem;
   }
 

@@ -112,7 +112,9 @@ export async function withTimeout(clock, seconds, controller, operation) {
 export function toNetworkError(error, signal) {
   if (signal.aborted && signal.reason instanceof errors.Unreachable) return signal.reason;
   const code = error?.cause?.code ?? error?.code;
-  const message = [error?.message, code].filter(Boolean).join(": ") || "The server did not respond.";
+  const text = error?.message ?? "";
+  const cause = [text, text.includes(code) ? null : code].filter(Boolean).join(": ") || "unknown error";
+  const message = `No response from the server (${cause}). Check that it is running and that the URL is correct.`;
   return new errors.Unreachable(message, { mayHaveHappened: !NOT_CONNECTED_CODES.has(code), cause: error });
 }
 
@@ -131,7 +133,8 @@ export function parseBody(response) {
   );
 }
 
-const describe = ({ status, headers }) => `HTTP ${status} (${headers.get("content-type") ?? "no content type"})`;
+const describe = ({ status, headers }) =>
+  `The response (HTTP ${status}, ${headers.get("content-type") ?? "no content type"})`;
 
 /** Return the error for an unsuccessful response. Anything but Restante's own problem document is a temporary failure. */
 export function errorFromResponse(response) {
@@ -139,9 +142,8 @@ export function errorFromResponse(response) {
   let problem = headers.get("content-type")?.includes("json") ? parseObject(text) : null;
   if (status < 400 || typeof problem?.type !== "string" || !PROBLEM_TYPE.test(problem.type)) {
     const detail =
-      `${describe(response)} did not come from Restante: something between the agent and the server, such as a proxy, ` +
-      `${status >= 400 ? "refused" : "answered"} the request. ` +
-      "If this continues, check the network, the proxy's limits and that the URL is a Restante server.";
+      `${describe(response)} did not come from Restante. It may be from a proxy or a captive portal. ` +
+    "If this continues, check the URL, the network and the proxy's limits.";
     if (status !== 429 && status < 500) return new errors.IntermediaryError(detail, { status });
     problem = { detail };
   }
@@ -178,8 +180,8 @@ function errorClassForStatus(status, fields) {
 /** Return the error for a request that a proxy refuses with 413 while it passes small ones. */
 export function proxyLimitError(sizeBytes) {
   const detail =
-    `The request has ${sizeBytes} bytes, and a proxy between the agent and the server refuses it with HTTP 413 although ` +
-    "smaller requests pass. Send a smaller result, or raise the proxy's limit (nginx: client_max_body_size).";
+    `A proxy rejected this request of ${sizeBytes} bytes with HTTP 413, but accepts smaller requests. ` +
+    "Send a smaller result, or raise the proxy's limit (nginx: client_max_body_size).";
   return errorFromProblem({ type: PROXY_LIMIT, detail }, { status: 413 });
 }
 

@@ -168,7 +168,7 @@ export class LeaseRenewer {
    * expires for CONFIRM_SECONDS.
    */
   #onClockStep(now) {
-    this.#worker.log.info("clock-step: The machine was suspended or its clock was set.");
+    this.#worker.log.info("The machine was suspended or its clock was set.");
     // Repeated steps must not postpone expiry.
     if (now > this.#confirmBy + CONFIRM_SECONDS) this.#confirmBy = now + CONFIRM_SECONDS;
     for (const lease of this.#leases.values()) lease.renewAt = Math.min(lease.renewAt, now);
@@ -234,13 +234,13 @@ export class LeaseRenewer {
   }
 
   #onLost(delivery, error) {
-    this.#worker.log.warn(`lease-lost event_id=${delivery.event.event_id} reason=${error.reason ?? error.slug}`);
+    this.#worker.log.warn(`Lease lost event_id=${delivery.event.event_id} reason=${error.reason ?? error.slug}`);
     delivery.stop("lease_lost");
   }
 
   #onFailure(error, logFields) {
     if (!(error instanceof errors.RestanteError)) throw error;
     if (errors.isAccessError(error)) this.#worker.logAccessDenied("renewing leases", error);
-    else this.#worker.log.warn(`renew-failed ${logFields} error=${error.message}`);
+    else this.#worker.log.warn(`Renewal failed ${logFields} error=${error.message}`);
   }
 }

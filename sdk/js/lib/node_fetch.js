@@ -76,14 +76,14 @@ class TunnelAgent extends https.Agent {
       agent: new (httpModule(url).Agent)({ servername: /[a-z]/.test(url.hostname) ? url.hostname : "" }),
       timeout: TUNNEL_TIMEOUT_MS,
     });
-    request.on("timeout", () => request.destroy(new Error(`The proxy ${url.host} did not respond.`)));
+    request.on("timeout", () => request.destroy(new Error(`the proxy ${url.host} did not respond`)));
     request.on("error", done);
     request.on("connect", ({ statusCode }, socket) => {
       socket.setTimeout(0);
       if (statusCode >= 200 && statusCode < 300) return done(null, super.createConnection({ ...options, socket }));
       socket.destroy();
       done(
-        new Error(`Cannot connect: the proxy between the agent and the server refused the request (${statusCode}).`),
+        new Error(`the proxy rejected the connection: ${statusCode}`),
       );
     });
     request.end();

@@ -2,7 +2,7 @@
  * Settling an event. An outcome is an Ack, Release, Reject or Turn. outcomeOfResult() and outcomeOfError() derive it
  * from what a handler returned or threw, and the Settler sends it to the server.
  */
-import { fillInProject, turnScope } from "./client.js";
+import { fillInProject } from "./client.js";
 import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import { PROXY_LIMIT } from "./http.js";
@@ -112,7 +112,7 @@ export class Settler {
         return await this.#attempt(delivery, outcome);
       } catch (error) {
         if (!isTemporary(error)) return this.#giveUp(delivery, error);
-        if (failures === 0) this.#warn("settle-retrying", delivery, error);
+        if (failures === 0) this.#warn("Settling failed and will be retried", delivery, error);
         const maxDelay = Math.min(MAX_RETRY_SECONDS, 2 ** failures);
         const delay = retryDelay(this.#worker.random, error.retryAfterSeconds || null, 0.1, maxDelay);
         await this.#worker.sleep(delay, mustStop);
@@ -136,7 +136,7 @@ export class Settler {
       }
       // If a turn failed because the claim scope was withdrawn, this request fails too, and settle() retries the turn.
       await sendOutcome(client, delivery.event, releaseForInvalidOutcome(outcome, error));
-      this.#warn("settle-invalid", delivery, error);
+      this.#warn("The server rejected the handler's outcome", delivery, error);
       return "failed";
     }
   }
@@ -147,7 +147,7 @@ export class Settler {
       delivery.stop("lease_lost");
       return "stale";
     }
-    this.#warn("settle-failed", delivery, error);
+    this.#warn("Settling failed", delivery, error);
     return "unsettled";
   }
 
@@ -179,13 +179,13 @@ export class Settler {
     const cause = isBodyLimit
       ? `The result has ${jsonSize(resultOf(outcome))} bytes, which exceeds the server's payload limit ` +
         "(256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
-      : describeError(error);
+      : error.message;
     await sendOutcome(client, event, rejectForResult(event, code, cause, this.#worker.log));
     await this.#worker.state.forget(event.event_id); // A redrive must run the handler again.
   }
 
-  #warn(label, delivery, error) {
-    this.#worker.log.warn(`${label} event_id=${delivery.event.event_id} error=${describeError(error)}`);
+  #warn(summary, delivery, error) {
+    this.#worker.log.warn(`${summary} event_id=${delivery.event.event_id} error=${error.message}`);
   }
 }
 
@@ -235,15 +235,10 @@ function isCausedByResult(outcome, error) {
 /** Return the failed attempt that replaces an outcome that the server did not accept. */
 function releaseForInvalidOutcome(outcome, error) {
   // An OAuth error does not name the missing scope.
-  const hint = error instanceof errors.OAuthError ? ` It needs ${turnScope(outcome, [])}.` : "";
-  const message = `The server did not accept the ${operationOf(outcome)}: ${describeError(error)}${hint}`;
+  const message = `The server did not accept the ${operationOf(outcome)}: ${error.message}`;
   const code = (error.slug ?? error.error).replaceAll("-", "_");
   return failAttempt(code, message, outcome instanceof Turn ? "none" : "failed");
 }
-
-/** Return an error's message followed by its field errors. */
-const describeError = (error) =>
-  [error.message, ...(error.errors ?? []).map(({ pointer, detail }) => `${pointer} ${detail}`)].join("; ");
 
 /** Return the outcome for a handler's return value, or null if the lease has ended and there is nothing to send. */
 export function outcomeOfResult(delivery, result, log) {
@@ -274,7 +269,7 @@ export function outcomeOfError(delivery, error, log) {
     // Inspecting the value threw, as it does for a revoked Proxy. The attempt still fails.
   }
   if (outcome?.error) {
-    log.warn(`handler-failed event_id=${delivery.event.event_id} error=${safeString(stack ?? outcome.error.message)}`);
+    log.warn(`Handler failed event_id=${delivery.event.event_id} error=${safeString(stack ?? outcome.error.message)}`);
   }
   return outcome;
 }
@@ -285,7 +280,7 @@ function classifyThrown(delivery, error) {
   if (isAbort && delivery.stopReason !== null) return outcomeOfStop(delivery);
   if (error instanceof AttemptFailed) return new Release({ delay_seconds: error.delay_seconds, error: error.failure });
   const operation = operationOf(error);
-  if (operation) return failAttempt("handler_result", `An outcome (${operation}) must be returned, not thrown.`);
+  if (operation) return failAttempt("handler_result", `The handler threw its ${operation}. Return it instead.`);
   return failAttempt(error?.name ?? "error", error?.message ?? safeString(error));
 }
 
@@ -306,13 +301,13 @@ function normalizeTurn(delivery, turn, log) {
     ? turn.memory
     : Object.entries(turn.memory ?? {}).map(([key, value]) => ({ project, key, value: value ?? null }));
   if (![...memory, ...publish].every((part) => typeof part?.project === "string")) {
-    throw new TypeError("Each publication and memory write of a Turn must be an object, and its project a string.");
+    throw new TypeError("In a Turn, each publication and memory write must be an object, and project must be a string.");
   }
   try {
     toJsonValue(turn.memory, "memory", MAX_DEPTH + 2);
     toJsonValue(publish, "publish", MAX_DEPTH + 2);
   } catch (error) {
-    return failAttempt("handler_result", `The turn cannot be serialised as JSON: ${error.message}`);
+    return failAttempt("handler_result", `The turn cannot be serialized as JSON: ${error.message}`);
   }
   return new Turn({ [operationOf(settlement)]: settlement, publish, memory });
 }
@@ -320,7 +315,7 @@ function normalizeTurn(delivery, turn, log) {
 /** Log why a result cannot be stored, and return a Reject whose reason starts with `code`. */
 function rejectForResult(event, code, cause, log) {
   const reason = truncateEnd(`${code}: ${cause}`, MAX_REASON_LENGTH);
-  log.warn(`result-rejected event_id=${event.event_id} reason=${reason}`);
+  log.warn(`The result cannot be stored event_id=${event.event_id} reason=${reason}`);
   return new Reject(reason);
 }
 

@@ -25,8 +25,8 @@ export const consumerSlots = (name) => (name === undefined ? [...Array(MAX_CONSU
 export const noFreeConsumerError = (name) =>
   new ConfigurationError(
     name === undefined
-      ? `This agent already runs ${MAX_CONSUMERS} consumers here. Stop one before starting another.`
-      : `The consumer name ${name} is already in use here. Choose another name.`,
+      ? `This agent already runs ${MAX_CONSUMERS} workers on this machine. Stop one before starting another.`
+      : `The consumer name ${name} is already in use on this machine. Choose another name.`,
   );
 
 /** Opens a client's state store on first use, because most requests do not need it. */

@@ -33,7 +33,7 @@ export class Receiver {
 
   constructor(secrets, { jwks = null, clock = () => Date.now() / 1000 } = {}) {
     if (!Array.isArray(secrets) || !secrets.length) {
-      throw new ConfigurationError("Pass an array of the callback's secrets, newest first.");
+      throw new ConfigurationError("Pass an array of the webhook's secrets, newest first.");
     }
     this.#secrets = secrets.map(decodeSecret);
     this.#serverKeys = jwks === null ? null : new KeySet(jwks, clock);
@@ -44,7 +44,7 @@ export class Receiver {
     const entries = rawHeaders instanceof Headers ? [...rawHeaders] : Object.entries(rawHeaders);
     const headers = Object.fromEntries(entries.map(([name, value]) => [name.toLowerCase(), String(value).trim()]));
     const message = typeof body === "string" ? null : parseObject(body);
-    if (message === null) throw new VerificationError("The body is not the bytes of a JSON object.");
+    if (message === null) throw new VerificationError("The body is not a JSON object. Pass the raw bytes.");
     if (message.type === "callback_challenge" && !headers["webhook-id"]) {
       return { kind: "challenge", response: await this.#respondToChallenge(message.challenge) };
     }
@@ -94,7 +94,7 @@ export class Receiver {
       if (expiresAt >= now) break;
       this.#accepted.delete(oldDigest);
     }
-    if (this.#accepted.has(digest)) throw new VerificationError("This delivery was received before.");
+    if (this.#accepted.has(digest)) throw new VerificationError("The request is a replay of an earlier delivery.");
     this.#accepted.set(digest, now + 2 * MAX_AGE_SECONDS);
   }
 
@@ -178,7 +178,7 @@ async function verifySignature(keys, request, now) {
   const signature = fromBase64(encodedSignature);
   if (!signature || !(await platform.crypto.subtle.verify({ name: "Ed25519" }, key, signature, base))) {
     throw new VerificationError(
-      `The signature does not match ${method} ${url}. Check that this is the callback's public URL.`,
+      `The signature does not match ${method} ${url}. Check that this is the webhook's public URL.`,
     );
   }
   return base;

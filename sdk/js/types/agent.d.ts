@@ -10,7 +10,7 @@ import type * as wire from "./wire.js";
  */
 export type StopReason = "lease_lost" | "lease_expired" | "cancel_requested" | "shutdown";
 
-/** The reason of a delivery's aborted signal. Let it propagate out of the handler. */
+/** The error that a delivery's signal is aborted with. Let it propagate out of the handler. */
 export class Stopped extends Error {
   readonly reason: StopReason;
 }
@@ -20,7 +20,7 @@ export interface Delivery<Payload = any> {
   readonly event: wire.ClaimedEvent<Payload>;
   /** The event's fencing token. It increases with every claim of this event. */
   readonly generation: number;
-  /** The fencing token of the event's ordering key, or null without a key. It increases with every claim in the key. */
+  /** The fencing token of the event's ordering key, or null without a key. It increases with every claim of the key. */
   readonly fence: number | null;
   /** Aborted with a Stopped error when the handler must stop. */
   readonly signal: AbortSignal;
@@ -110,8 +110,8 @@ export interface AgentOptions {
   /** How many handlers run at once, from 1 to 1,000. Default: 1. */
   concurrency?: number;
   /**
-   * The lease (visibility timeout), from 1 to 43,200. Default: 60. It is renewed in the background, so it needs to
-   * cover only outages, not the handler's run time.
+   * The lease (visibility timeout) in seconds, from 1 to 43,200. Default: 60. It is renewed in the
+   * background, so it needs to cover only outages, not the handler's run time.
    */
   leaseSeconds?: number;
   /** Claim only from these projects. Default: every project that the agent may claim from. */
@@ -133,13 +133,13 @@ export class Agent {
   /** @throws {ConfigurationError} If an option is out of range. */
   constructor(client: Client, handler: Handler, options?: AgentOptions);
   /**
-   * Handle events until stop() is called. Outages are retried, and so is the loss of access that worked earlier.
+   * Handle events until stop() is called. The agent retries during an outage, and if it loses access later.
    * @param options.untilEmpty Return once nothing is claimable and every event is settled. Default: false.
    * @param options.giveUpSeconds With `untilEmpty`, throw if an outage lasts this long. Null waits forever. Default:
    *   60.
    * @param options.handleSignals In Node, call stop() on SIGTERM and SIGINT. Default: true.
-   * @throws {RestanteError} For an error that retrying cannot fix, such as wrong credentials. With `untilEmpty`, any
-   *   denied access is thrown.
+   * @throws {RestanteError} For an error that retrying cannot fix, such as wrong credentials. With `untilEmpty`, also
+   *   for every access error.
    */
   run(options?: { untilEmpty?: boolean; giveUpSeconds?: number | null; handleSignals?: boolean }): Promise<Summary>;
   /** Stop claiming, let handlers finish within `drainSeconds`, and release the rest. A second call ends the wait. */

@@ -30,7 +30,7 @@ export function importKey(algorithm: Algorithm, material: JsonWebKey | string, e
 /** Generate an Ed25519 key pair, or a P-256 pair if WebCrypto lacks Ed25519. */
 export function generateKeyPair(extractable: boolean): Promise<{ algorithm: Algorithm; privateKey: CryptoKey; publicJwk: JsonWebKey }>;
 
-/** A place in an inbox: every event up to `cursor` has been seen. `epoch` changes when the database is restored. */
+/** A position in an inbox: every event up to `cursor` has been seen. `epoch` changes when the database is restored. */
 export interface Position {
   cursor: number;
   epoch: string;
@@ -100,7 +100,7 @@ export interface CommonOptions {
   fetch?: typeof fetch;
 }
 export interface SecretOptions extends CommonOptions {
-  /** The server's origin. It must use https, except on loopback. */
+  /** The server's origin. It must use https, except for localhost. */
   url: string;
   clientId: string;
   clientSecret: string;
@@ -114,7 +114,7 @@ export interface TokenOptions extends CommonOptions {
   url: string;
   agentId: string;
   /**
-   * Return a token. A null `scope` means the default. With `fresh`, the token must be issued within the last minute.
+   * Return a token. A null `scope` means the default. With `fresh`, the token must be at most a minute old.
    */
   token(options: { scope: string | null; fresh: boolean }): Promise<{ access_token: string; expires_in?: number }>;
 }
@@ -192,7 +192,7 @@ export class Client {
   event(eventId: string): Promise<wire.EventDetail>;
   /** Return the inbox's counts, cursor range and epoch. */
   stats(): Promise<wire.Stats>;
-  /** Return a page of the agent's state, to resynchronise from. `url` is the `stateUrl` of a CursorGone. */
+  /** Return a page of the agent's state, to resynchronize from. `url` is the `stateUrl` of a CursorGone. */
   state(options?: { url?: string; limit?: number; page_token?: string }): Promise<wire.State>;
 
   /** Complete an event. Repeating the ack is safe. Throws StaleClaim if the lease has ended. */

@@ -31,7 +31,7 @@ export class OAuthError extends RestanteError {
 }
 /** The client ID or secret is wrong, or the client is disabled. */
 export class InvalidClient extends OAuthError {}
-/** The client has no grant for the requested scope. */
+/** The requested scope is not granted to the client. */
 export class InvalidScope extends OAuthError {}
 
 /** A problem document (RFC 9457). `slug` is the last segment of its type, and `fields` is the raw document. */
@@ -129,5 +129,5 @@ export class OutcomeUnknown extends ServerError {}
 export function isTransientError(error: unknown): boolean;
 /** Return whether the server rejected the request's content (400, 413 or 422), so that a retry would fail too. */
 export function isContentError(error: unknown): boolean;
-/** Return whether an error is about credentials or grants, which an operator can restore. */
+/** Return whether an error is about credentials or scopes, which an operator can restore. */
 export function isAccessError(error: unknown): boolean;

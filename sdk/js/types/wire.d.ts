@@ -76,7 +76,7 @@ export interface Claim {
   reason?: "paused" | "in_flight";
   /** The `claim_id` was used before, and none of its leases is still active. */
   spent?: boolean;
-  /** When the leases started at the earliest, in seconds on the client's monotonic clock. */
+  /** The earliest time at which the leases can have started, in seconds on the client's monotonic clock. */
   sent_at: number;
 }
 

@@ -482,7 +482,11 @@ def read_environment(
     if secret := environ.get("RESTANTE_CLIENT_SECRET"):
         missing = [name for name in ("RESTANTE_URL", "RESTANTE_CLIENT_ID") if not environ.get(name)]
         if missing:
-            raise ConfigurationError(f"Set {', '.join(missing)} in the environment.")
+            raise ConfigurationError(
+                f"The environment has no {' or '.join(missing)}. Set RESTANTE_URL,"
+                " RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET. For the demo server, run"
+                " `source instance/demo-agent.env`."
+            )
         return {"base_url": url, "client_id": client_id, "client_secret": secret}
     if state_dir is None and environ.get("RESTANTE_STATE_DIR"):
         state_dir = Path(environ["RESTANTE_STATE_DIR"])
@@ -504,7 +508,7 @@ def _build_credentials(
         return ClientCredentials(client_id, client_secret, scope)
     if client_secret or scope is not None:
         raise ConfigurationError(
-            "Pass either a login, or a client_secret with an optional scope. A login has its own scopes."
+            "login cannot be combined with client_secret or scope. A saved login has its own scopes."
         )
     return LoginCredentials(login, monotonic, wall)
 

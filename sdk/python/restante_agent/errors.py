@@ -24,6 +24,14 @@ class ConfigurationError(RestanteError):
     """A setting is missing or invalid. The message names the setting and the fix."""
 
 
+class ProjectRequired(ConfigurationError):
+    """An event has no project, and the client has no single default. `reason` says why."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"{reason} Set project= in Python, or --project on the command line.")
+        self.reason = reason
+
+
 class UnexpectedResponse(RestanteError):
     """The SDK cannot parse the response, for example because a required field is missing."""
 
@@ -66,7 +74,7 @@ class OAuthError(RestanteError):
     """The token endpoint rejected the request. `error` is the code from RFC 6749, section 5.2."""
 
     def __init__(self, error: str, description: str, *, status: int = 400) -> None:
-        super().__init__(f"{error}: {description}" if description else error)
+        super().__init__(f"{description} [{error}]" if description else error)
         self.error, self.description, self.status = error, description, status
 
 
@@ -116,8 +124,8 @@ class ApiError(RestanteError):
 
     def __str__(self) -> str:
         request = f", request {self.problem.request_id}" if self.problem.request_id else ""
-        text, details = f"{super().__str__()} [{self.slug}{request}]", self._format_details()
-        return f"{text}: {details}" if details else text
+        parts = (super().__str__(), self._format_details(), f"[{self.slug}{request}]")
+        return " ".join(filter(None, parts))
 
     @property
     def status(self) -> int:
@@ -163,7 +171,7 @@ class ValidationFailed(ApiError):
 
     def _format_details(self) -> str:
         parts = (f"{item.get('pointer', '')} {item.get('detail', '')}" for item in self.errors)
-        return "; ".join(part.strip() for part in parts)
+        return " ".join(f"{part.strip().rstrip('.')}." for part in parts)
 
 
 class RecipientRefused(ValidationFailed):
@@ -173,11 +181,6 @@ class RecipientRefused(ValidationFailed):
     def recipients(self) -> tuple[str, ...]:
         """The names or IDs of the rejected recipients."""
         return tuple(map(str, self._get("recipients", list) or ()))
-
-    def _format_details(self) -> str:
-        details = super()._format_details()
-        unmentioned = [name for name in self.recipients if f'"{name}"' not in details]
-        return ": ".join(filter(None, (details, ", ".join(unmentioned))))
 
 
 class IdempotencyKeyReused(ValidationFailed):
@@ -227,10 +230,6 @@ class StaleClaim(Conflict):
         generation: int | None = self._get("current_generation", int)
         return generation
 
-    def _format_details(self) -> str:
-        fields = {"reason": self.reason, "current_generation": self.current_generation}
-        return " ".join(f"{name}={value}" for name, value in fields.items() if value)
-
 
 class EventFinal(Conflict):
     """409: The event is in a final state, so it cannot be cancelled."""
@@ -260,8 +259,8 @@ class TurnConflict(Conflict):
         for item in self.failures:
             problem = item.get("problem")
             detail = problem.get("detail") if isinstance(problem, Mapping) else None
-            parts.append(f"{item.get('part')}[{item.get('index')}] {detail or ''}")
-        return "; ".join(parts)
+            parts.append(f"{item.get('part')}[{item.get('index')}]: {detail or ''}")
+        return " ".join(parts)
 
 
 class CursorGone(ApiError):
@@ -407,10 +406,9 @@ def parse_error(status: int, headers: Mapping[str, str], content: bytes) -> Rest
     is_problem = isinstance(document, dict) and _PROBLEM_TYPE.fullmatch(str(document.get("type")))
     if status < 400 or not is_problem:
         detail = (
-            f"HTTP {status} ({content_type}) did not come from Restante: something between the agent"
-            f" and the server, such as a proxy, {'refused' if status >= 400 else 'answered'} the"
-            " request. If this lasts, check the network, the proxy's limits and that the URL is a"
-            " Restante server"
+            f"The response (HTTP {status}, {content_type}) did not come from Restante. It may"
+            " be from a proxy or a captive portal. If this continues, check the URL, the"
+            " network and the proxy's limits."
         )
         if status != 429 and status < 500:
             return IntermediaryError(detail, status=status)

@@ -124,8 +124,8 @@ def to_json_value(value: Any, name: str) -> Any:
         ) from None
     except ValueError:
         raise
-    except Exception as error:  # Properties and model serialisers are the caller's code.
-        raise ValueError(f"{name} cannot be serialised: {error!r}") from error
+    except Exception as error:  # Properties and model serializers are the caller's code.
+        raise ValueError(f"{name} cannot be serialized: {error!r}") from error
     return plain
 
 

@@ -62,8 +62,12 @@ def state_directory(base_url: str, agent_id: str, base: Path | None = None) -> P
 
 
 def state_root(base: Path | None = None) -> Path:
-    """Return `base`, or the user's state directory if it is None."""
-    return base if base is not None else Path(platformdirs.user_state_dir("restante-agent"))
+    """Return `base`. The default is RESTANTE_STATE_DIR, or else the user's state directory."""
+    if base is not None:
+        return base
+    return Path(
+        os.environ.get("RESTANTE_STATE_DIR") or platformdirs.user_state_dir("restante-agent")
+    )
 
 
 @contextmanager
@@ -96,7 +100,10 @@ def consumer_name(directory: Path, requested: str | None = None) -> Iterator[str
             if handle is not None:
                 break
         else:
-            raise ConfigurationError(f"This agent already has {MAX_CONSUMERS} local consumers.")
+            raise ConfigurationError(
+                f"This agent already runs {MAX_CONSUMERS} workers on this machine. Stop"
+                " one before starting another."
+            )
         name = f"{_get_host_name()}-{installation}-{slot}"
     try:
         yield name

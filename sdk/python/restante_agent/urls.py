@@ -27,7 +27,7 @@ def validate_base_url(url: str) -> str:
     """Return the origin of `url`. Raises ConfigurationError unless it is https or loopback."""
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ConfigurationError(f"{url!r} is not a base URL such as https://inbox.example.")
+        raise ConfigurationError(f"{url!r} is not a base URL. Use the form https://inbox.example.")
     if parts.username or parts.password:
         raise ConfigurationError("The base URL must not contain a user name or password.")
     if parts.path.strip("/") or parts.query or parts.fragment:
@@ -35,5 +35,7 @@ def validate_base_url(url: str) -> str:
     # Some resolvers send names under localhost to DNS, which may answer with any address.
     is_local = is_loopback(parts.hostname) and ".localhost" not in parts.hostname
     if parts.scheme == "http" and not is_local:
-        raise ConfigurationError(f"The base URL {url!r} must use https, except on loopback.")
+        raise ConfigurationError(
+            f"The base URL {url!r} must use https. Plain http is allowed only for localhost."
+        )
     return f"{parts.scheme}://{parts.netloc}"

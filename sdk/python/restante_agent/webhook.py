@@ -1,6 +1,6 @@
 """Verifying webhook deliveries and answering challenges, for any web framework.
 
-A delivery has two signatures: Standard Webhooks, made with the callback's secret, and RFC 9421, made
+A delivery has two signatures: Standard Webhooks, made with the webhook's secret, and RFC 9421, made
 with the server's key. For Flask and ASGI, see `restante_agent.webhook_adapters`.
 """
 
@@ -71,13 +71,13 @@ class ChallengeResponse:
 
 @dataclass
 class Receiver:
-    """Verifies the requests to one callback URL. It is thread-safe.
+    """Verifies the requests to one webhook URL. It is thread-safe.
 
     It rejects a replay of a request. A retry by the server has a new signature and is accepted, so
     use `Delivery.id` to detect duplicates.
 
     Args:
-        secrets: The callback's secrets, newest first. Pass both during a rotation.
+        secrets: The webhook's secrets, newest first. Pass both during a rotation.
         jwks: The server's key set (``{"keys": [...]}``), or a function that fetches it (see
             `make_key_fetcher`). If None, only the signature made with the secret is verified.
         clock: A function that returns the Unix time in seconds.
@@ -93,7 +93,7 @@ class Receiver:
 
     def __post_init__(self) -> None:
         if not self.secrets or isinstance(self.secrets, str):
-            raise ValueError("secrets must be a list of the callback's secrets, newest first")
+            raise ValueError("secrets must be a list of the webhook's secrets, newest first.")
         self._hmac_keys = [_decode_secret(secret) for secret in self.secrets]
         self._server_keys = None if self.jwks is None else _KeyCache(self.jwks, self.clock)
         self._seen: OrderedDict[bytes, float] = OrderedDict()
@@ -127,7 +127,7 @@ class Receiver:
 
     def _answer_challenge(self, challenge: object) -> ChallengeResponse:
         if not isinstance(challenge, str) or not _CHALLENGE.fullmatch(challenge):
-            raise VerificationError("the challenge is malformed")
+            raise VerificationError("The challenge is malformed.")
         mac = hmac.digest(self._hmac_keys[0], challenge.encode(), "sha256")
         return ChallengeResponse(json.dumps({"challenge_response": mac.hex()}).encode())
 
@@ -135,9 +135,11 @@ class Receiver:
         """Verify the Standard Webhooks signature and return the signed bytes."""
         message_id, timestamp = headers.get("webhook-id", ""), headers.get("webhook-timestamp", "")
         if not message_id or not re.fullmatch(r"[0-9]{1,12}", timestamp):
-            raise VerificationError("webhook-id or webhook-timestamp is missing")
+            raise VerificationError(
+                "The webhook-id or webhook-timestamp header is missing or malformed."
+            )
         if abs(self.clock() - int(timestamp)) > _MAX_AGE_SECONDS:
-            raise VerificationError("webhook-timestamp is too old or in the future")
+            raise VerificationError("The webhook-timestamp header is too old or in the future.")
         signed = f"{message_id}.{timestamp}.".encode("utf-8", "surrogatepass") + body
         expected = [hmac.digest(key, signed, "sha256") for key in self._hmac_keys]
         for signature in headers.get("webhook-signature", "").split(" "):
@@ -146,7 +148,7 @@ class Receiver:
                 actual = base64.b64decode(encoded, validate=True)
                 if version == "v1" and any(hmac.compare_digest(actual, mac) for mac in expected):
                     return signed
-        raise VerificationError("webhook-signature does not match any secret")
+        raise VerificationError("The webhook-signature header does not match any secret.")
 
     def _reject_replay(self, signed: bytes) -> None:
         # This compares the signed bytes, because a signature header can be rewritten and stay valid.
@@ -155,7 +157,7 @@ class Receiver:
             while self._seen and next(iter(self._seen.values())) < now:
                 self._seen.popitem(last=False)
             if digest in self._seen:
-                raise VerificationError("the request is a replay")
+                raise VerificationError("The request is a replay of an earlier delivery.")
             self._seen[digest] = now + 2 * _MAX_AGE_SECONDS
 
 
@@ -176,7 +178,7 @@ def make_key_fetcher(server_url: str) -> Callable[[], dict[str, Any]]:
             with open_http(base_url, None) as http:
                 raw = http.get(url, timeout=5.0)
         except httpx2.RequestError as error:
-            raise Unreachable(f"cannot fetch the keys of {base_url}: {error}") from error
+            raise Unreachable(f"The keys of {base_url} cannot be fetched ({error}).") from error
         response = Response(
             status=raw.status_code, headers=lowercase_headers(raw.headers), content=raw.content
         )
@@ -184,7 +186,9 @@ def make_key_fetcher(server_url: str) -> Callable[[], dict[str, Any]]:
             raise parse_error(response.status, response.headers, response.content)
         jwks: dict[str, Any] = parse_json_body(response)
         if not isinstance(jwks.get("keys"), list):
-            raise UnexpectedResponse(f"{url} is not a key set; check the URL")
+            raise UnexpectedResponse(
+                f"{url} is not a key set. Check that the URL is a Restante server."
+            )
         return jwks
 
     return fetch
@@ -211,16 +215,14 @@ class _KeyCache:
                     ):
                         padded = jwk["x"] + "=" * (-len(jwk["x"]) % 4)
                         return Ed25519PublicKey.from_public_bytes(base64.urlsafe_b64decode(padded))
-        raise VerificationError("the signing key is unknown: fetch /oauth/jwks.json again")
+        raise VerificationError("The signing key is unknown. Fetch /oauth/jwks.json again.")
 
     def _refresh(self, max_age_seconds: float) -> None:
         now = self._clock()
         if self._fetch is not None and now - self._fetched_at >= max_age_seconds:
             jwks = self._fetch()
             if not isinstance(jwks.get("keys"), list | tuple):  # Such as a proxy's JSON error.
-                raise UnexpectedResponse(
-                    "the jwks function returned something that is not a key set"
-                )
+                raise UnexpectedResponse("The jwks function did not return a key set.")
             self._jwks, self._fetched_at = jwks, now
 
 
@@ -231,23 +233,23 @@ def _verify_signature(
     signature_input = _SIGNATURE_INPUT.fullmatch(headers.get("signature-input", ""))
     signature = _SIGNATURE.fullmatch(headers.get("signature", ""))
     if signature_input is None or signature is None or signature_input[1] != signature[1]:
-        raise VerificationError("the Signature or Signature-Input header is missing or malformed")
+        raise VerificationError("The Signature or Signature-Input header is missing or malformed.")
     names = re.findall(r'"([^"]*)"', signature_input[3])
     if not set(names) >= _REQUIRED_COMPONENTS or ("?" in url) != ("@query" in names):
-        raise VerificationError("the signature does not cover the request")
+        raise VerificationError("The signature does not cover the whole request.")
     parameters: dict[str, str | int] = {
         name: int(number) if number else text
         for name, text, number in _PARAMETER.findall(signature_input[4])
     }
     if parameters.get("tag") != "restante-webhook" or len(set(names)) != len(names):
-        raise VerificationError("the signature has the wrong tag or repeats a component")
+        raise VerificationError("The signature has the wrong tag or repeats a component.")
     created, expires = parameters.get("created"), parameters.get("expires")
     if not isinstance(created, int) or not isinstance(expires, int):
-        raise VerificationError("the signature has no created or expires parameter")
+        raise VerificationError("The signature has no created or expires parameter.")
     if not created - _CLOCK_SKEW_SECONDS <= now <= min(expires, created + _MAX_AGE_SECONDS):
-        raise VerificationError("the signature is too old or in the future")
+        raise VerificationError("The signature is too old or in the future.")
     if headers.get("content-digest") != content_digest(body):
-        raise VerificationError("Content-Digest does not match the body")
+        raise VerificationError("The Content-Digest header does not match the body.")
     parts = urlsplit(url)
     values = {
         **headers,
@@ -262,7 +264,8 @@ def _verify_signature(
         key.verify(base64.b64decode(signature[2], validate=True), base)
     except (InvalidSignature, ValueError):
         raise VerificationError(
-            f"the signature is invalid for {method} {url}: check that this is the callback's URL"
+            f"The signature is invalid for {method} {url}. Check that this is the webhook's"
+            " public URL."
         ) from None
     return base
 
@@ -273,11 +276,11 @@ def _decode_secret(secret: str) -> bytes:
     try:
         return base64.b64decode(secret.removeprefix("whsec_"), validate=True)
     except ValueError:
-        raise ValueError("a secret that starts with whsec_ must continue in base64") from None
+        raise ValueError("A secret starts with whsec_, but the rest is not valid base64.") from None
 
 
 def _parse_object(body: bytes) -> dict[str, Any]:
     with suppress(ValueError, RecursionError):
         if isinstance(message := json.loads(body), dict):
             return message
-    raise VerificationError("the body is not a JSON object")
+    raise VerificationError("The body is not a JSON object.")

@@ -22,8 +22,8 @@ from restante_agent.worker.settle import action_for_result, settle_once
 
 AsgiMessage = MutableMapping[str, Any]
 _NEEDS_CLIENT = (
-    "the webhook handler returned a result, Release, Reject or Turn, which an HTTP response cannot"
-    " carry; pass client= so that the event is settled with it, or return None or an HTTP status"
+    "The webhook handler returned a result, Release, Reject or Turn, which an HTTP response cannot"
+    " carry. Pass client= to settle the event through the API, or return None or an HTTP status."
 )
 
 
@@ -45,7 +45,7 @@ def handle_flask_request(
             result, or a `Release`, `Reject` or `Turn`: `client` sends it and the response is 202.
             A result that cannot be stored rejects the event. Write ``Ack(200)`` for an integer
             result from 200 to 599. If `handle` raises, Flask responds with 500 and the server retries.
-        origin: The public scheme and host of the callback URL, if a proxy changes them.
+        origin: The public scheme and host of the webhook URL, if a proxy changes them.
         client: The client that settles events when `handle` returns a result.
 
     Raises:
@@ -75,7 +75,7 @@ def handle_flask_request(
 
 
 class AsgiReceiver:
-    """An ASGI application that handles webhook requests. Mount it at the callback's URL.
+    """An ASGI application that handles webhook requests. Mount it at the webhook's URL.
 
     The arguments are those of `handle_flask_request`, except that `client` is an `AsyncClient` and `handle`
     may be a coroutine function. A synchronous `handle` blocks the event loop while it runs.
@@ -151,8 +151,8 @@ def _as_status(returned: object) -> int | None:
 async def _settle(client: AsyncApi, delivery: Delivery, returned: object) -> int:
     if delivery.body.get("claim_generation") is None:
         raise ConfigurationError(
-            "the webhook handler returned a result, but a notification has no event to store it"
-            " with; return None, or register the callback with mode deliver"
+            "The webhook handler returned a result for a notification, which has no event."
+            " Return None, or register the webhook with the mode deliver."
         )
     claimed = ClaimedDelivery(decode(ClaimedEvent, delivery.body))
     if (action := action_for_result(claimed, returned)) is not None:

@@ -141,8 +141,8 @@ def test_token_reuse_after_the_grace_period_ends_the_login(shared: SharedLogin) 
     assert shared.login.audited("refresh.reuse") == 1
     shared.login.server.pass_time(CACHE_TTL_SECONDS)
     (response,) = shared.ask(process)
-    assert response.startswith("LoginExpired: invalid_grant: the login of ")
-    assert "log in again: restante-agent login --url" in response
+    assert response.startswith("LoginExpired: The login of ")
+    assert "Log in again with `restante-agent login --url" in response
     assert shared.kept.read() is None
 
 

@@ -243,7 +243,7 @@ def test_login_raises_login_busy_while_the_store_is_locked(device: Device) -> No
     device.approve_after(0)
     holder = device.open_store()
     assert holder.try_lock()
-    with pytest.raises(LoginBusy, match="another process"):
+    with pytest.raises(LoginBusy, match="Another process"):
         device.log_in()
     holder.unlock()
     assert device.open_store().read() is None

@@ -138,7 +138,7 @@ def test_invalid_grant_deletes_the_login(shared: SharedLogin) -> None:
     shared.server.valid.clear()
     shared.clock.now += 600
     with pytest.raises(
-        LoginExpired, match=f"login of {AGENT} at {BASE} is no longer valid; log in"
+        LoginExpired, match=f"login of {AGENT} at {BASE} is no longer valid. Log in"
     ):
         client.perform(ECHO_TOKEN)
     assert shared.open_store().read() is None
@@ -234,7 +234,7 @@ def test_from_environment_prefers_a_secret_to_a_login(
         assert (client.agent_id, client.session.base_url) == (AGENT, BASE)
         assert isinstance(client.session.credentials, LoginCredentials)
     monkeypatch.setenv("RESTANTE_CLIENT_ID", "agt_other")
-    with pytest.raises(ConfigurationError, match="no login for agt_other"):
+    with pytest.raises(ConfigurationError, match="No credentials were found for agt_other"):
         Client.from_environment()
     monkeypatch.setenv("RESTANTE_CLIENT_SECRET", "s")
     with pytest.raises(ConfigurationError, match="Set RESTANTE_URL in"):

@@ -201,9 +201,9 @@ def test_tampered_or_swapped_file_is_refused(tmp_path: Path) -> None:
 def test_missing_or_wrong_key_is_explained(tmp_path: Path) -> None:
     save(open_store(tmp_path, environ=ENVIRONMENT))
     for environ, message in (
-        ({}, "encrypted with RESTANTE_AGENT_KEY: set it"),
+        ({}, "encrypted with RESTANTE_AGENT_KEY. Set this variable"),
         ({"RESTANTE_AGENT_KEY": "short"}, "fewer than 32 characters"),
-        ({"RESTANTE_AGENT_KEY": "x" * 40}, r"key \(environment\).*log in again"),
+        ({"RESTANTE_AGENT_KEY": "x" * 40}, r"key \(environment\).*Log in again"),
     ):
         with pytest.raises(ConfigurationError, match=message):
             open_store(tmp_path, environ=environ).read()
@@ -256,16 +256,19 @@ def find(base: Path, url: str | None, client: str | None) -> SavedLogin:
 
 
 def test_find_login_requires_exactly_one_match(tmp_path: Path) -> None:
-    with pytest.raises(ConfigurationError, match=r"found no login.*restante-agent login --url URL"):
+    with pytest.raises(
+        ConfigurationError,
+        match=r"No credentials.*restante-agent login --url URL.*instance/demo-agent",
+    ):
         find(tmp_path, None, None)
     save(open_store(tmp_path))
     for url, client in ((None, None), (URL, None), (URL + "/", AGENT), (None, "restante-agent")):
         assert find(tmp_path, url, client).agent_id == AGENT
     save(open_store(tmp_path, OTHER))
     assert find(tmp_path, URL, OTHER).agent_id == OTHER
-    with pytest.raises(ConfigurationError, match=f"more than one login .*{AGENT}.*{OTHER}"):
+    with pytest.raises(ConfigurationError, match=f"more than one saved login .*{AGENT}.*{OTHER}"):
         find(tmp_path, URL, None)
-    with pytest.raises(ConfigurationError, match=r"no login for agt_x at https://other\.example"):
+    with pytest.raises(ConfigurationError, match=r"found for agt_x at https://other\.example"):
         find(tmp_path, "https://other.example", "agt_x")
     with pytest.raises(ConfigurationError, match="only agents can log in"):
         find(tmp_path, URL, "svc_1")
@@ -297,5 +300,5 @@ def test_insecure_backend_is_refused(monkeypatch: pytest.MonkeyPatch, default: o
 
 def test_missing_keyring_package_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "keyring", None)
-    with pytest.raises(KeychainError, match=r"restante-agent\[keyring\]"):
+    with pytest.raises(KeychainError, match=r"keyring package is not installed"):
         system_keychain()

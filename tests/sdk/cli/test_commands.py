@@ -135,12 +135,12 @@ def test_errors_have_documented_exit_codes(
 
 def test_errors_name_the_server_settings_or_cursors(cli: Cli) -> None:
     unreachable = cli.run("stats", "--url", "http://127.0.0.1:1")
-    assert "No response from http://127.0.0.1:1: " in unreachable.stderr
+    assert "No response from http://127.0.0.1:1 (" in unreachable.stderr
     denied = cli.run("listen", "--exec", "true", RESTANTE_CLIENT_SECRET="wrong-secret").stderr
-    assert "RESTANTE_CLIENT_ID (--client-id) and RESTANTE_CLIENT_SECRET (--client" in denied
+    assert "RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET must belong" in denied
     assert "wrong-secret" not in denied
     cli.server.inbox.publish()
-    assert "valid cursors are 0 to 1" in cli.run("tail", "--after", "99").stderr
+    assert "Valid cursors are 0 to 1" in cli.run("tail", "--after", "99").stderr
 
 
 def test_secret_is_read_from_a_file(cli: Cli, tmp_path: Path) -> None:
@@ -201,7 +201,7 @@ def test_listen_settles_events_by_exit_code(cli: Cli, tmp_path: Path) -> None:
         "outcome": "failed",
     }
     assert rows["signal"].last_error["code"] == "signal_9"
-    assert rows["signal"].last_error["message"] == "terminated by SIGKILL"
+    assert rows["signal"].last_error["message"] == "The command was terminated by SIGKILL."
     # The fake inbox has no backoff, so failing events use up their attempts.
     assert (rows["bad"].status, rows["signal"].status) == ("quarantined", "quarantined")
     assert counts["acked"] == 4

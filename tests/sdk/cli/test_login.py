@@ -135,12 +135,16 @@ def test_approved_login_works_for_all_commands_until_logout(
     assert (path.stat().st_mode & 0o777, path.parent.stat().st_mode & 0o777) == (0o600, 0o700)
 
     identity = machine.json("whoami")
-    assert (identity["by"], identity["client_id"], identity["key_in"]) == ("login", agent, "file")
+    assert (identity["credential"], identity["client_id"], identity["key_location"]) == (
+        "login",
+        agent,
+        "file",
+    )
     created = machine.json("publish", '{"type": "n"}', "--to", agent, "--project", PROJECT)
     assert created["events"][0]["recipient_id"] == agent
     denied = machine.run("publish", '{"type": "n"}', "--to", agent, "--project", "other")
     assert denied.returncode == 5
-    assert "log in again and add --scope agent:other:publish" in denied.stderr
+    assert "log in again with --scope agent:other:publish" in denied.stderr
     before = path.read_bytes()
     assert machine.json("listen", "--until-empty", "--exec", "cat")["acked"] == 1
     assert machine.json("stats")["head"] == 1
@@ -183,7 +187,7 @@ def test_denied_login_exits_5_and_stores_nothing(server: Server, machine: Machin
         "/device/refuse", machine.read_code(login)
     )
     assert machine.wait_for_exit(login) == 5
-    assert "access_denied: the login was denied" in login.log.read_text()
+    assert "restante-agent: The login was denied" in login.log.read_text()
     assert not list((machine.folder / "state").glob("*/login.json"))
 
 
@@ -193,7 +197,7 @@ def test_sigint_exits_130_without_a_traceback(server: Server, machine: Machine) 
     login.signal(signal.SIGINT)
     assert machine.wait_for_exit(login) == 130
     output = login.log.read_text()
-    assert "nothing was saved" in output
+    assert "Nothing was saved" in output
     assert "Traceback" not in output
 
 

@@ -127,11 +127,11 @@ def test_json_output_has_one_line_per_request(tmp_path: Path) -> None:
     assert post(f"{url}/", BODY + b" ", sign(secret, "/", BODY + b" "), trust)[0] == 204
     assert process.popen.wait(20) == 0
     lines = [json.loads(line) for line in process.tail().splitlines() if line.startswith("{")]
-    kinds = ["listening", "failed", "challenge", "delivery", "refused", "refused", "delivery"]
+    kinds = ["listening", "failed", "challenge", "delivery", "rejected", "rejected", "delivery"]
     assert [line["kind"] for line in lines] == kinds
     assert lines[3]["body"] == json.loads(BODY)
     assert (lines[3]["webhook_id"], lines[3]["url"]) == ("evt_1", f"{ORIGIN}/hook?a=b")
-    assert lines[4]["why"] == "the request is a replay"
+    assert lines[4]["reason"] == "The request is a replay of an earlier delivery."
     assert secret not in process.tail()
 
 
@@ -145,7 +145,9 @@ def test_text_output_with_server_key_verification(tmp_path: Path, jwks_url: str)
     assert post(f"{url}/hook", BODY, sign(secret, "/hook"))[0] == 202
     assert process.popen.wait(20) == 0
     output = process.tail()
-    assert "refused 401  the signature is invalid for POST https://hooks.example.com/hook" in output
+    assert (
+        "rejected 401  The signature is invalid for POST https://hooks.example.com/hook" in output
+    )
     assert 'delivery 202  evt_1  greeting  main  {"text":"' in output
     assert "\x1b" not in output
 
@@ -154,16 +156,20 @@ def test_text_output_with_server_key_verification(tmp_path: Path, jwks_url: str)
     ("args", "code", "message"),
     [
         (["--secret-file", "{empty}"], 2, "is empty"),
-        (["--secret-file", "{folder}/no/where"], 2, "--secret-file: "),
+        (["--secret-file", "{folder}/no/where"], 2, "--secret-file cannot be used"),
         (["--secret-file", "{bad}"], 2, "base64"),
         (["--secret-file", "{good}", "--cert", "x"], 2, "--cert and --key must be used together"),
-        (["--secret-file", "{good}", "--cert", "x", "--key", "x"], 2, "--cert, --key: "),
+        (
+            ["--secret-file", "{good}", "--cert", "x", "--key", "x"],
+            2,
+            "--cert or --key cannot be loaded",
+        ),
         (["--secret-file", "{good}", "--origin", "hooks"], 2, "'hooks'"),
-        (["--secret-file", "{good}", "--host", "192.0.2.1"], 2, "cannot listen on"),
+        (["--secret-file", "{good}", "--host", "192.0.2.1"], 2, "Cannot listen on"),
         (
             ["--secret-file", "{good}", "--url", "http://127.0.0.1:1", "--give-up", "0"],
             6,
-            "cannot fetch the keys",
+            "cannot be fetched",
         ),
         ([], 2, "Missing option '--secret-file'"),
     ],
@@ -189,7 +195,7 @@ class StartingServer:
     def __call__(self) -> dict[str, Any]:
         self.calls += 1
         if self.calls < self.after:
-            raise Unreachable("refused")
+            raise Unreachable("No response.")
         return {"keys": []}
 
     def sleep(self, seconds: float) -> None:
@@ -204,7 +210,7 @@ def test_startup_waits_for_the_server(capsys: pytest.CaptureFixture[str]) -> Non
     keys.wait(60)
     assert keys.calls == 5
     output = capsys.readouterr().err
-    assert output == ("refused; retrying for up to 60 s\n")
+    assert output == ("No response. Retrying for up to 60 s.\n")
 
 
 def test_startup_gives_up_after_the_limit() -> None:

@@ -238,7 +238,7 @@ def test_wrong_secret_raises_invalid_client_without_retry(
 
 def test_non_json_response_suggests_checking_the_url(inbox: FakeInbox, client: Client) -> None:
     fail_first(inbox, "/stats", (200, {"content-type": "text/html"}, b"<html>"))
-    with pytest.raises(UnexpectedResponse, match="Restante server"):
+    with pytest.raises(UnexpectedResponse, match="check the URL"):
         client.stats()
 
 

@@ -1,33 +1,43 @@
-"""Error messages include the fields that identify the cause."""
+"""An error message states each cause once, and ends with the problem type."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante_agent.errors import ApiError, Problem, RecipientRefused, StaleClaim
+from restante_agent.errors import (
+    ApiError,
+    Problem,
+    RecipientRefused,
+    StaleClaim,
+    TurnConflict,
+    ValidationFailed,
+)
 
 
 @pytest.mark.parametrize(
-    ("kind", "fields", "text"),
+    ("kind", "fields", "message"),
     [
+        (StaleClaim, {"reason": "reclaimed", "current_generation": 2}, "No. [slug]"),
+        (RecipientRefused, {"recipients": ["agt_1", "agt_2"]}, "No. [slug]"),
+        (ValidationFailed, {}, "No. [slug]"),
         (
-            StaleClaim,
-            {"reason": "reclaimed", "current_generation": 2},
-            ": reason=reclaimed current_generation=2",
+            ValidationFailed,
+            {
+                "errors": [
+                    {"pointer": "/a", "detail": "is required"},
+                    {"pointer": "/b", "detail": "is too long."},
+                ]
+            },
+            "No. /a is required. /b is too long. [slug]",
         ),
         (
-            StaleClaim,
-            {"reason": "never_claimed", "current_generation": 0},
-            ": reason=never_claimed",
+            TurnConflict,
+            {"failures": [{"part": "memory", "index": 0, "problem": {"detail": "It changed."}}]},
+            "No. memory[0]: It changed. [slug]",
         ),
-        (StaleClaim, {}, "]"),
-        (RecipientRefused, {"recipients": ["agt_1", "agt_2"]}, ": agt_1, agt_2"),
-        (RecipientRefused, {}, "]"),
     ],
 )
-def test_message_includes_the_cause(
-    kind: type[ApiError], fields: dict[str, object], text: str
+def test_message_adds_only_causes_that_the_detail_lacks(
+    kind: type[ApiError], fields: dict[str, object], message: str
 ) -> None:
-    said = str(kind(Problem("slug", 409, detail="No.", fields=fields)))
-    assert said.startswith("No. [slug]")
-    assert said.endswith(text)
+    assert str(kind(Problem("slug", 409, detail="No.", fields=fields))) == message

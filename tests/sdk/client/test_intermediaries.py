@@ -37,8 +37,8 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 HTML = {"content-type": "text/html"}
-CLAIM_FAILED = {"python": "Claim failed: ", "javascript": "claim-failed error="}
-EXPLANATION = "something between the agent and the server"
+CLAIM_FAILED = "Claim failed: "
+EXPLANATION = "did not come from Restante"
 RESPONSES: dict[str, Reply] = {
     **{f"html-{n}": (n, HTML, b"<html>") for n in (200, 302, 400, 401, 403, 404, 409, 410, 413)},
     "message": (403, {}, {"message": "Forbidden"}),
@@ -183,7 +183,7 @@ def test_worker_outlasts_refusals_by_nginx(
 
         def count_refusals() -> int:
             assert worker.is_running(), worker.tail()
-            return worker.log.read_text().count(f"{CLAIM_FAILED[language]}HTTP 403 (text/html)")
+            return worker.log.read_text().count(f"{CLAIM_FAILED}HTTP 403 (text/html)")
 
         def refuse_then_allow(refusals: int) -> None:
             nginx.switch.touch()

@@ -129,7 +129,7 @@ def test_login_uses_the_proxy_for_a_remote_server_only(
         done = run([*COMMAND, "login", "--url", url], env)
         assert done.returncode == 6, done.stderr
     assert [target for _, target, _ in proxy.requests] == [f"{REMOTE}:443"]
-    assert "the proxy between the agent and the server refused" in done.stderr
+    assert "the proxy rejected the connection" in done.stderr
 
 
 def test_remote_server_is_reached_through_a_tunnel(
@@ -161,7 +161,7 @@ def test_javascript_honours_no_proxy_and_reports_a_refused_tunnel(
     env["RESTANTE_URL"] = f"https://{REMOTE}"
     assert "global fetch was used" in run(argv, env | {"NO_PROXY": "other, .example"}).stderr
     assert proxy.requests == []
-    assert "refused the request (403)" in run(argv, env).stderr
+    assert "rejected the connection: 403" in run(argv, env).stderr
 
 
 def test_unusable_proxy_is_reported_without_its_password(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -28,7 +28,9 @@ async def test_not_found_names_the_key_or_event(agent: Account, tmp_path: Path) 
             error_text = await model.call_error(tool, key="colour")
             assert f"no key 'colour' in project '{PROJECT}'" in error_text
         event_id = f"evt_{1:032x}"
-        assert f"no event '{event_id}'" in await model.call_error("receipt", event_id=event_id)
+        assert f"an event with the ID '{event_id}'" in await model.call_error(
+            "receipt", event_id=event_id
+        )
 
 
 async def test_conflicts_name_the_part_and_the_versions(agent: Account, tmp_path: Path) -> None:
@@ -47,7 +49,10 @@ async def test_conflicts_name_the_part_and_the_versions(agent: Account, tmp_path
         unknown = f"agt_{1:032x}"
         message = {"payload": {"type": "t"}, "recipients": [unknown]}
         error_text = await model.call_error("turn", lease=lease, publish=[message])
-        assert f"publish[0]: These recipients are unknown or lack access: {unknown}" in error_text
+        assert (
+            f"publish[0]: These recipients do not exist or have no access to the project: {unknown}"
+            in error_text
+        )
         await model.call_ok("ack", lease=lease)
 
 
@@ -166,7 +171,7 @@ def test_memory_and_publish_errors_give_the_next_step(real_server: Server, tmp_p
             assert "with recipients" in await model.call_error(
                 "publish", payload=payload, project=PROJECT
             )
-            assert "Recipients are ids" in await model.call_error(
+            assert "must be the name or ID" in await model.call_error(
                 "publish", payload=payload, project=PROJECT, recipients=[f"agt_{1:032x}"]
             )
             sent = await model.call_ok(

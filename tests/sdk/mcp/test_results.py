@@ -198,4 +198,4 @@ async def test_wait_returns_when_the_server_never_answers(agent: Account, tmp_pa
 
     client = AsyncClient(agent.url, agent.client_id, agent.client_secret, transport=Hanging())
     async with connect(agent, tmp_path, client=client) as model:
-        assert "did not answer within 3 seconds" in await model.call_error("wait")
+        assert "did not respond within 3 seconds" in await model.call_error("wait")

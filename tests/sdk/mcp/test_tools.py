@@ -49,7 +49,7 @@ def test_wait_claim_and_ack(real_server: Server, tmp_path: Path) -> None:
             acked = await model.call_ok("ack", lease=lease["lease"], result={"n": 1})
             assert (acked["event_id"], acked["status"]) == (event_id, "completed")
             again = await model.call_error("ack", lease=lease["lease"], result={"n": 2})
-            assert "was ended by your ack" in again
+            assert re.search(r"You already ended \S+ with ack", again)
             assert "Call claim" in again
 
     anyio.run(main)
@@ -152,8 +152,8 @@ def test_finished_event_is_acked_again_without_reaching_the_model(
 
 def test_documented_stdio_configuration_works(real_server: Server, tmp_path: Path) -> None:
     agent = real_server.agent(*ALL_GRANTS)
-    page = ROOT / "docs/how-to/write-an-agent.md"
-    (output,) = [b.text for b in blocks(page) if (b.heading, b.language) == ("MCP", "json")]
+    page = ROOT / "docs/reference/mcp-tools.md"
+    (output,) = [b.text for b in blocks(page) if b.language == "json"]
     config = json.loads(output)["mcpServers"]["restante"]
     env = {**agent.environment(tmp_path), "RESTANTE_PROJECT": PROJECT}
     parameters = StdioServerParameters(
@@ -170,6 +170,11 @@ def test_documented_stdio_configuration_works(real_server: Server, tmp_path: Pat
             resources = (await client.list_resources()).resources
             named = set(re.findall(r"`([^`\n]+)`", prose(page)))
             assert {*tools, *(str(item.uri) for item in resources)} <= named
+            for name, tool in tools.items():
+                (listed,) = re.findall(
+                    rf"^\| `{name}` \|([^|]*)\|.*\|.*\|$", prose(page), re.MULTILINE
+                )
+                assert set(re.findall(r"\w+", listed)) == set(tool.input_schema["properties"])
             assert all(tool.description for tool in tools.values())
             assert tools["ack"].input_schema["additionalProperties"] is False
             model = McpClient(client)
@@ -195,6 +200,36 @@ def test_project_defaults_to_the_only_served_project(real_server: Server, tmp_pa
             await model.call_ok("memory_delete", key="k")
         async with connect(agent, tmp_path, projects=[PROJECT, "other"]) as model:
             assert "with project" in await model.call_error("memory_get", key="k")
+
+    anyio.run(main)
+
+
+def test_publish_defaults_to_the_only_publishable_project(
+    real_server: Server, tmp_path: Path
+) -> None:
+    agent = real_server.agent(*ALL_GRANTS)
+
+    async def main() -> None:
+        async with connect(agent, tmp_path) as model:
+            await model.call_ok("publish", payload={"type": "t"}, recipients=[agent.client_id])
+            assert (await model.claim_one())["project"] == PROJECT
+
+    anyio.run(main)
+
+
+def test_publish_asks_for_the_project_if_there_is_no_default(
+    real_server: Server, tmp_path: Path
+) -> None:
+    agent = real_server.agent("publish")
+
+    async def main() -> None:
+        async with connect(agent, tmp_path) as model:
+            error = await model.call_error(
+                "publish", payload={"type": "t"}, recipients=[agent.client_id]
+            )
+        assert "The event has no project" in error
+        assert "Call publish with project." in error
+        assert "--project" not in error
 
     anyio.run(main)
 

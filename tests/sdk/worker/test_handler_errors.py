@@ -56,4 +56,4 @@ def test_handler_mistake_fails_one_attempt_and_is_named(
         assert summary.claimed == summary.failed == len(MISTAKES)
         for event, (_, expected) in zip(sent, MISTAKES, strict=True):
             assert expected in str(client.event(event.event_id).last_error)
-    assert "error=invalid_scope" in caplog.text
+    assert "[invalid_scope]" in caplog.text

@@ -285,7 +285,7 @@ def test_webhook_handler_result_is_stored_or_rejected(
         (event_id,) = publish(client)
         receiver = Mock()
         receiver.receive.return_value = WebhookDelivery(event_id, {**client.claim().events[0].raw})
-        with pytest.raises(sdk.ConfigurationError, match="pass client="):
+        with pytest.raises(sdk.ConfigurationError, match="Pass client="):
             handle_flask_request(receiver, request, lambda _: result)
         assert handle_flask_request(receiver, request, lambda _: result, client=client)[1] == 202
         assert outcome(client, event_id) == expected

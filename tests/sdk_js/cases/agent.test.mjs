@@ -126,8 +126,8 @@ test("lost access is retried and logged once, but a denied first claim ends the 
   };
   await agent.run({ handleSignals: false });
   assert.deepEqual(
-    log.warnings.map((text) => text.split(":")[0]),
-    ["access-lost", "access-back"],
+    log.warnings.map((text) => text.split(" for ")[0]),
+    ["Access denied", "Access restored"],
   );
   fixture.inbox.before = ({ path }) => (path.endsWith("/claim") ? problem(403, "insufficient-scope") : null);
   await assert.rejects(

@@ -59,7 +59,7 @@ test("a wrong secret throws InvalidClient without revealing the secret", async (
   inbox.before = () => ({ status: 401, body: { error: "invalid_client", error_description: "unknown client" } });
   await assert.rejects(client.stats(), (error) => {
     assert.ok(error instanceof InvalidClient);
-    return !JSON.stringify(error).includes("s3cret") && error.message === "invalid_client: unknown client";
+    return !JSON.stringify(error).includes("s3cret") && error.message === "unknown client [invalid_client]";
   });
 });
 

@@ -71,7 +71,7 @@ for (const [name, response] of Object.entries(RESPONSES)) {
     });
     assert.deepEqual([summary.claimed, summary.acked, inbox.row(eventId).result], [1, 1, "done"]);
     assert.ok(PATHS.every((end) => failures[end] <= 0));
-    assert.match(log.warnings[0], /something between the agent and the server/);
+    assert.match(log.warnings[0], /did not come from Restante/);
   });
 
   test(`${name} fails the stream and the signing key request temporarily`, async () => {

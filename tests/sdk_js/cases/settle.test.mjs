@@ -76,7 +76,7 @@ test("a result that cannot be stored rejects the event with a warning", async ()
   for (const result of [{ a: 1n }, { refused: true }]) {
     const { claimed, rejected, warnings } = await handleOnce(() => result, before);
     assert.deepEqual([claimed, rejected], [1, 1]);
-    assert.match(warnings, /^result-rejected event_id=evt_\w+ reason=result_invalid/);
+    assert.match(warnings, /^The result cannot be stored event_id=evt_\w+ reason=result_invalid/);
   }
 });
 

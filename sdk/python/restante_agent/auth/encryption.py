@@ -71,9 +71,7 @@ def system_keychain() -> Keychain:
     try:
         keyring = importlib.import_module("keyring")
     except ImportError:
-        raise KeychainError(
-            "the keyring package is not installed (pip install 'restante-agent[keyring]')"
-        ) from None
+        raise KeychainError("the keyring package is not installed") from None
     try:
         default = keyring.get_keyring()
         # A chained backend would write to any of its members, including insecure ones.
@@ -147,24 +145,25 @@ class EncryptionKeys:
             encoded = read_private(self.path) if in_file else self.keychain().get(self.account)
         except KeychainError as error:
             raise ConfigurationError(
-                f"cannot read the login's key from the keychain ({error}): unlock it, or log in again"
+                f"The login's key cannot be read from the keychain ({error}). Unlock the"
+                " keychain, or log in again."
             ) from error
         if (key := _decode_key(encoded)) is None:
             location = self.path if in_file else "the keychain"
-            raise ConfigurationError(f"the login's key is missing from {location}: log in again")
+            raise ConfigurationError(f"The login's key is missing from {location}. Log in again.")
         return key
 
     def _derive_from_environment(self) -> bytes:
         secret = self.environ.get(KEY_VARIABLE)
         if not secret:
             raise ConfigurationError(
-                f"the login is encrypted with {KEY_VARIABLE}: set it to the value that it had when"
-                " you logged in, or log in again"
+                f"The login is encrypted with {KEY_VARIABLE}. Set this variable to the value"
+                " that it had when you logged in, or log in again."
             )
         if len(secret) < _MIN_VARIABLE_LENGTH:
             raise ConfigurationError(
-                f"{KEY_VARIABLE} has fewer than {_MIN_VARIABLE_LENGTH} characters; generate a value"
-                " with `openssl rand -hex 32`"
+                f"{KEY_VARIABLE} has fewer than {_MIN_VARIABLE_LENGTH} characters. Generate a"
+                " value with `openssl rand -hex 32`."
             )
         return hmac.digest(secret.encode(), f"login {self.account}".encode(), "sha256")
 

@@ -38,15 +38,16 @@ def make_private_directory(path: Path) -> None:
     info = path.stat()
     if _POSIX and (info.st_uid != os.geteuid() or info.st_mode & 0o022):
         raise ConfigurationError(
-            f"cannot save a login in {path} because other users can write to it: make sure that you"
-            f" own it and run `chmod 700 {path}`, or choose another directory with --state-dir"
+            f"The login cannot be saved in {path} because other users can write to it. Make"
+            f" sure that you own it and run `chmod 700 {path}`, or choose another directory"
+            " with --state-dir."
         )
 
 
 def read_private(path: Path) -> bytes | None:
     """Return a file's content, or None if it is missing. Raise ConfigurationError if it is unsafe."""
     if path.is_symlink():
-        raise ConfigurationError(f"{path} is a symbolic link, but must be a regular file")
+        raise ConfigurationError(f"{path} is a symbolic link. Delete it and log in again.")
     try:
         descriptor = os.open(path, os.O_RDONLY | _NOFOLLOW | _NONBLOCK | _BINARY)
     except FileNotFoundError:
@@ -54,11 +55,11 @@ def read_private(path: Path) -> bytes | None:
     with os.fdopen(descriptor, "rb") as file:
         info = os.fstat(descriptor)
         if not stat.S_ISREG(info.st_mode):
-            raise ConfigurationError(f"{path} is not a regular file")
+            raise ConfigurationError(f"{path} is not a regular file. Delete it and log in again.")
         if _POSIX and (info.st_uid != os.geteuid() or info.st_mode & 0o077):
             raise ConfigurationError(
-                f"{path} is accessible to other users: run `chmod 600 {path}`; if someone may have"
-                " read it, also log out and log in again"
+                f"{path} is accessible to other users. Run `chmod 600 {path}`. If someone may"
+                " have read it, also log out and log in again."
             )
         return file.read()
 

@@ -57,10 +57,10 @@ _QUICK_RETRIES = 2
 LOCK_TIMEOUT_SECONDS = 30.0
 _TIMEOUT_SECONDS = 15.0
 _MAX_POLL_SECONDS = 60.0
-_REFUSALS = {
-    "access_denied": "the login was denied, or its approval was cancelled",
-    "expired_token": "the code expired before an operator approved it: log in again",
-    "invalid_grant": "the code is no longer valid, or the response was lost: log in again",
+_DEVICE_ERRORS = {
+    "access_denied": "The login was denied, or its approval was cancelled.",
+    "expired_token": "The code expired before an operator approved it. Log in again.",
+    "invalid_grant": "The code is no longer valid, or the server's response was lost. Log in again.",
 }
 
 
@@ -122,7 +122,7 @@ def log_in(
     tokens = _parse_tokens(response, StoredTokens("", client_id), now=wall())
     agent_id = _read_subject(tokens.access_token)
     if client_id.startswith("agt_") and agent_id != client_id:
-        raise UnexpectedResponse(f"the server logged in {agent_id} instead of {client_id}")
+        raise UnexpectedResponse(f"The server logged in {agent_id} instead of {client_id}.")
     store = open_store(agent_id)
     yield from _acquire_lock(store, random)
     try:
@@ -164,13 +164,15 @@ def _discover_endpoints(base_url: str) -> Exchange[Endpoints]:
     metadata = _parse_object(reply, "OAuth metadata")
     if (issuer := metadata.get("issuer")) != base_url:  # RFC 8414 section 3.3
         raise UnexpectedResponse(
-            f"the server at {base_url} identifies itself as {issuer!r}: pass that URL with --url"
+            f"The server at {base_url} identifies itself as {issuer!r}. Pass that URL with --url."
         )
 
     def check_origin(name: str) -> str:
         url = metadata.get(name)
         if not isinstance(url, str) or not url.startswith(base_url + "/") or urlsplit(url).fragment:
-            raise UnexpectedResponse(f"the server's {name} is not under {base_url}: {url!r}")
+            raise UnexpectedResponse(
+                f"The server's {name} is {url!r}, which is not under {base_url}."
+            )
         return url
 
     device, revocation = (
@@ -184,7 +186,7 @@ def _request_codes(
     endpoints: Endpoints, client_id: str, scopes: Collection[str], host: str
 ) -> Exchange[DeviceCodes]:
     if endpoints.device is None:
-        raise UnexpectedResponse("the server does not support device login: use a client secret")
+        raise UnexpectedResponse("The server does not support device login. Use a client secret.")
     fields = {"client_id": client_id, "host": host}
     if scopes:
         fields["scope"] = " ".join(scopes)
@@ -200,7 +202,7 @@ def _request_codes(
             interval_seconds=float(body.get("interval") or 5.0),
         )
     except (KeyError, TypeError, ValueError) as error:
-        raise UnexpectedResponse("the server returned invalid device codes") from error
+        raise UnexpectedResponse("The server returned invalid device codes.") from error
 
 
 def _poll_for_tokens(
@@ -222,10 +224,10 @@ def _poll_for_tokens(
         error = _get_error(reply)
         pause = interval = _next_poll_interval(error, interval)
         if not isinstance(error, OAuthError):
-            log.warning("still waiting for approval: %s", error)
+            log.warning("Still waiting for approval. The last request failed: %s", error)
         if isinstance(error, RateLimited | ServerError):
             pause = max(interval, error.retry_after_seconds or 0.0)
-    raise LoginDenied("expired_token", _REFUSALS["expired_token"])
+    raise LoginDenied("expired_token", _DEVICE_ERRORS["expired_token"])
 
 
 def _next_poll_interval(error: RestanteError, interval: float) -> float:
@@ -235,8 +237,8 @@ def _next_poll_interval(error: RestanteError, interval: float) -> float:
             return interval
         if error.error == "slow_down":
             return interval + 5.0
-        if error.error in _REFUSALS:
-            raise LoginDenied(error.error, _REFUSALS[error.error], status=error.status)
+        if error.error in _DEVICE_ERRORS:
+            raise LoginDenied(error.error, _DEVICE_ERRORS[error.error], status=error.status)
     if isinstance(error, Unreachable | IntermediaryError):
         return max(interval, min(interval * 2, _MAX_POLL_SECONDS))
     if isinstance(error, RateLimited | ServerError):
@@ -246,7 +248,9 @@ def _next_poll_interval(error: RestanteError, interval: float) -> float:
 
 def _revoke(endpoints: Endpoints, tokens: StoredTokens) -> Exchange[None]:
     if endpoints.revocation is None:
-        raise UnexpectedResponse("the server cannot revoke tokens; use --local to delete the login")
+        raise UnexpectedResponse(
+            "The server cannot revoke tokens. Use --local to delete the login."
+        )
     fields = {
         "token": tokens.refresh_token,
         "token_type_hint": "refresh_token",
@@ -327,7 +331,7 @@ def _try_refresh(
     """Make one attempt while holding the lock. Return None if the login was replaced meanwhile."""
     store = login.store
     if (stored := store.read()) is None:
-        raise _make_login_ended(store)
+        raise _make_login_expired(store)
     if not fresh and (token := login.reuse_token(stored, rejected)):
         return token
     store.write(stored)  # Do not use up the refresh token if its successor cannot be saved.
@@ -353,7 +357,7 @@ def _try_refresh(
         if current is not None and current.refresh_token != stored.refresh_token:
             return None
         store.forget()
-        raise _make_login_ended(store)
+        raise _make_login_expired(store)
     return error
 
 
@@ -368,11 +372,11 @@ def _quick_retry_delay(error: RestanteError, random: Random) -> float | None:
     return None
 
 
-def _make_login_ended(store: SavedLogin) -> LoginExpired:
+def _make_login_expired(store: SavedLogin) -> LoginExpired:
     return LoginExpired(
         "invalid_grant",
-        f"the login of {store.agent_id} at {store.base_url} is no longer valid; log in again:"
-        f" restante-agent login --url {store.base_url} --agent {store.agent_id}",
+        f"The login of {store.agent_id} at {store.base_url} is no longer valid. Log in again"
+        f" with `restante-agent login --url {store.base_url} --agent {store.agent_id}`.",
     )
 
 
@@ -381,7 +385,7 @@ def _acquire_lock(store: SavedLogin, random: Random) -> Exchange[None]:
     while not store.try_lock():
         if waited >= LOCK_TIMEOUT_SECONDS:
             raise LoginBusy(
-                f"another process holds the lock on the login of {store.agent_id}; try again",
+                f"Another process holds the lock on the login of {store.agent_id}. Try again.",
                 may_have_happened=False,
             )
         pause = random.uniform(0.025, 0.075)
@@ -401,7 +405,7 @@ def _parse_tokens(response: Response, previous: StoredTokens, *, now: float) -> 
     token = parse_token(response)
     refresh_token = jsontext.loads(response.content).get("refresh_token", previous.refresh_token)
     if not isinstance(refresh_token, str) or not refresh_token:
-        raise UnexpectedResponse("the token endpoint did not return a refresh token")
+        raise UnexpectedResponse("The token endpoint did not return a refresh token.")
     expires_at = now + (token.expires_at - response.received_at)
     return StoredTokens(
         refresh_token, previous.client_id, token.value, token.scope, token.life_seconds, expires_at
@@ -416,7 +420,7 @@ def _read_subject(access_token: str) -> str:
             jsontext.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["sub"]
         )
     except (ValueError, IndexError, KeyError, TypeError) as error:
-        raise UnexpectedResponse("the access token has no subject") from error
+        raise UnexpectedResponse("The access token has no subject.") from error
 
 
 def _get_error(reply: Reply) -> RestanteError:
@@ -429,7 +433,9 @@ def _parse_object(reply: Reply, expected: str) -> dict[str, Any]:
     with suppress(ValueError):
         if reply.status == 200:
             return dict(jsontext.loads(reply.content))
-    raise UnexpectedResponse(f"the server did not return {expected}; check that it runs Restante")
+    raise UnexpectedResponse(
+        f"The server did not return {expected}. Check that the URL is a Restante server."
+    )
 
 
 def _require_text(value: object) -> str:

@@ -124,7 +124,7 @@ def parse_issued_key(response: Response, now: float) -> IssuedKey:
         expires_at = jsontext.parse_timestamp(body["expires_at"]).timestamp()
         key_id, secret = str(body["key_id"]), str(body["secret"])
     except (ValueError, KeyError, TypeError) as error:
-        raise UnexpectedResponse("the server's response does not contain a signing key") from error
+        raise UnexpectedResponse("The server's response does not contain a signing key.") from error
     issued_at = _parse_date(response.headers)
     life = DEFAULT_KEY_LIFE_SECONDS if issued_at is None else expires_at - issued_at
     return IssuedKey(key_id, secret, now + max(life - ROTATION_OVERLAP_SECONDS, life / 2))
@@ -172,7 +172,10 @@ class SigningState:
             if (server_time := _parse_date(headers)) is None:
                 return False
             self.clock_offset += server_time - signer.now
-            log.warning("the clock is off by %.0f s; signing with server time", -self.clock_offset)
+            log.warning(
+                "The local clock is off by %.0f s. Requests are signed with the server's time.",
+                -self.clock_offset,
+            )
             return True
         if slug != "signature-unknown-key" or self.own_key is not None:
             return False
@@ -203,7 +206,7 @@ class SigningKeyFile:
         """Return the saved key, even if it has expired, or None if the file is unusable."""
         try:
             if self.path.stat().st_mode & 0o077:
-                log.warning("ignoring %s because other users can access it", self.path)
+                log.warning("Ignoring %s because other users can access it.", self.path)
                 return None
             return IssuedKey(**json.loads(self.path.read_text()))
         except (OSError, ValueError, TypeError):
@@ -218,4 +221,4 @@ class SigningKeyFile:
                 json.dump(asdict(key), file)
             Path(name).replace(self.path)
         except OSError as error:
-            log.warning("cannot save the signing key in %s: %s", self.path, error)
+            log.warning("Cannot save the signing key in %s: %s", self.path, error)

@@ -105,7 +105,7 @@ class SavedLogin:
             except InvalidTag:
                 self._keys.clear_cache()  # Another process may have logged in with a new key.
         raise ConfigurationError(
-            f"cannot decrypt {self.path} with its key ({source}): log in again"
+            f"{self.path} cannot be decrypted with its key ({source}). Log in again."
         )
 
     def write(self, tokens: StoredTokens) -> None:
@@ -166,8 +166,8 @@ class SavedLogin:
             yield
         except OSError as error:
             raise ConfigurationError(
-                f"cannot store the login in {self.path.parent} ({error.strerror}); fix that, or"
-                " choose another directory with --state-dir or RESTANTE_STATE_DIR"
+                f"The login cannot be stored in {self.path.parent} ({error.strerror}). Fix the"
+                " directory, or choose another with --state-dir or RESTANTE_STATE_DIR."
             ) from error
 
 
@@ -177,14 +177,17 @@ def _read_login_file(path: Path) -> dict[str, Any] | None:
     try:
         document: dict[str, Any] = json.loads(content)
         if document["version"] != _FILE_VERSION:
-            raise ConfigurationError(f"{path} was written by another version of restante-agent")
+            raise ConfigurationError(
+                f"{path} was written by another version of restante-agent. Use that"
+                " version, or delete the file and log in again."
+            )
         KeySource(document["key"])
         base64.b64decode(document["sealed"])
         has_names = isinstance(document["base_url"], str) and isinstance(document["agent_id"], str)
         if not has_names or len(base64.b64decode(document["nonce"])) != _NONCE_BYTES:
             raise ValueError(path)
     except (ValueError, KeyError, TypeError, AttributeError):
-        raise ConfigurationError(f"{path} is corrupt: delete it and log in again") from None
+        raise ConfigurationError(f"{path} is corrupt. Delete it and log in again.") from None
     return document
 
 
@@ -210,7 +213,9 @@ def find_login(
     server = validate_base_url(url) if url else None
     agent = None if client_id == ANY_AGENT else client_id
     if agent is not None and agent.startswith("svc_"):
-        raise ConfigurationError(f"set RESTANTE_CLIENT_SECRET for {agent}: only agents can log in")
+        raise ConfigurationError(
+            f"{agent} is a service, and only agents can log in. Set RESTANTE_CLIENT_SECRET."
+        )
     matches = []
     for path in sorted(state_root(base).glob(f"*/{_FILE_NAME}")):
         if (document := _read_login_file(path)) is None:
@@ -227,11 +232,12 @@ def find_login(
     if matches:
         names = ", ".join(f"{login.agent_id} at {login.base_url}" for login in matches)
         raise ConfigurationError(
-            f"found more than one login ({names}): choose one with RESTANTE_URL and"
-            " RESTANTE_CLIENT_ID, or with --url and --client-id"
+            f"There is more than one saved login ({names}). Choose one with RESTANTE_URL and"
+            " RESTANTE_CLIENT_ID, or with --url and --client-id."
         )
     criteria = (f" for {agent}" if agent else "") + (f" at {server}" if server else "")
     raise ConfigurationError(
-        f"found no login{criteria}: run `restante-agent login --url {server or 'URL'}`, or set"
-        " RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET"
+        f"No credentials were found{criteria}. Set RESTANTE_URL, RESTANTE_CLIENT_ID and"
+        f" RESTANTE_CLIENT_SECRET, or run `restante-agent login --url {server or 'URL'}`. For"
+        " the demo server, run `source instance/demo-agent.env`."
     )

@@ -81,9 +81,9 @@ def parse_token(response: Response) -> Token:
         body = jsontext.loads(response.content)
         value, life_seconds = body["access_token"], float(body.get("expires_in", 300))
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise UnexpectedResponse("the token endpoint returned 200 without a token") from error
+        raise UnexpectedResponse("The token endpoint returned 200 without a token.") from error
     if not isinstance(value, str) or str(body.get("token_type", "")).lower() != "bearer":
-        raise UnexpectedResponse("the token endpoint did not return a bearer token")
+        raise UnexpectedResponse("The token endpoint did not return a bearer token.")
     return Token(value, response.sent_at + life_seconds, str(body.get("scope") or ""), life_seconds)
 
 

@@ -32,19 +32,23 @@ T = TypeVar("T")
     "--scope",
     "scopes",
     multiple=True,
-    help="Scope to request, as agent:PROJECT:ACTION. Can be repeated. Default: the agent's read and"
-    " claim grants.",
+    help="Scope to request, such as agent:demo:publish. Can be repeated. Default: the agent's read"
+    " and claim scopes.",
 )
 def login(connection: Connection, scopes: tuple[str, ...]) -> None:
     """Log this machine in as an agent, without a client secret.
 
-    Prints a code and the URL at which a tenant admin approves it (to stderr with --json). Without
-    --agent, the admin chooses the agent. All processes of this user share the saved login, and use it
-    when no client secret is set.
+    The command prints a code and a URL, where a tenant admin approves the login. With --json, it
+    prints them to stderr. Without --agent, the admin chooses the agent.
+
+    All processes of this user share the saved login. They use it when no client secret is set.
     """
     client_id = connection.client_id or ANY_AGENT
     if client_id != ANY_AGENT and not client_id.startswith("agt_"):
-        raise ConfigurationError(f"{client_id!r} is not an agent: pass --agent agt_…, or omit it")
+        raise ConfigurationError(
+            f"{client_id!r} is not an agent ID. Pass an ID that starts with agt_ to"
+            " --agent, or omit the option."
+        )
     url = validate_base_url(connection.require_url())
 
     def show_codes(codes: DeviceCodes) -> None:
@@ -74,11 +78,11 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
     try:
         result = _run(url, exchange)
     except KeyboardInterrupt:
-        print("\nrestante-agent: cancelled; nothing was saved", file=sys.stderr)
+        print("\nrestante-agent: The login was cancelled. Nothing was saved.", file=sys.stderr)
         sys.exit(130)
     store, scope = result.store, result.tokens.scope
     if connection.as_json:
-        location = {"kept_in": str(store.path), "key_in": result.key_location}
+        location = {"path": str(store.path), "key_location": result.key_location}
         print_json({"url": url, "agent_id": store.agent_id, "scope": scope, **location})
         return
     print_text(f"Logged in as {store.agent_id} with {scope or 'no scopes'}.")
@@ -100,10 +104,13 @@ def logout(connection: Connection, *, local: bool) -> None:
     """
     store = connection.find_login()
     existed = _run(store.base_url, log_out(store, random=SystemRandom(), local=local))
-    outcome = "deleted locally; its tokens stay valid until they expire" if local else "logged out"
+    account = f"{store.agent_id} at {store.base_url}"
+    text = f"Logged out {account}."
+    if local:
+        text = f"Deleted the login of {account}. Its tokens stay valid until they expire."
     connection.print_result(
         {"url": store.base_url, "agent_id": store.agent_id, "revoked": existed and not local},
-        f"{store.agent_id} at {store.base_url}: {outcome}",
+        text,
     )
 
 
@@ -112,17 +119,17 @@ def logout(connection: Connection, *, local: bool) -> None:
 @json_option
 def whoami(connection: Connection) -> None:
     """Show which credentials the commands use. This does not contact the server."""
-    identity = {"url": connection.url, "client_id": connection.client_id, "by": "secret"}
+    identity = {"url": connection.url, "client_id": connection.client_id, "credential": "secret"}
     if not connection.has_secret:
         store = connection.find_login()
         tokens, key_source = store.read(), store.place()
         identity = {
             "url": store.base_url,
             "client_id": store.agent_id,
-            "by": "login",
+            "credential": "login",
             "scope": tokens.scope if tokens else "",
-            "kept_in": str(store.path),
-            "key_in": key_source.value if key_source else "",
+            "path": str(store.path),
+            "key_location": key_source.value if key_source else "",
         }
     if connection.as_json:
         print_json(identity)

@@ -57,7 +57,9 @@ generation_option = click.option(
     help="Project of the event. Default: the only project in which you may publish.",
 )
 @click.option("--type", help="Event type. Default: the payload's `type` field.")
-@click.option("--priority", type=int, help="From -100 to 100. The highest is claimed first.")
+@click.option(
+    "--priority", type=int, help="Priority, from -100 to 100. Higher priorities are claimed first."
+)
 @click.option(
     "--ordering-key", help="Events with the same key are handled one at a time, in order."
 )
@@ -66,25 +68,36 @@ generation_option = click.option(
 )
 @click.option("--causation-id", help="ID of the event or request that caused this event.")
 @click.option("--reply-to", help="Name or ID of the agent that should receive replies.")
-@click.option("--delay", "delay_seconds", type=float, help="Seconds until it can be claimed.")
+@click.option(
+    "--delay", "delay_seconds", type=float, help="Seconds until the event can be claimed."
+)
 @click.option(
     "--at",
     "available_at",
     type=timestamp,
-    metavar="INSTANT",
-    help="Time from which it can be claimed, such as 2026-01-31T12:00:00Z.",
+    metavar="TIME",
+    help="Time at which the event becomes claimable, such as 2026-01-31T12:00:00Z.",
 )
-@click.option("--expires-in", "expires_in_seconds", type=float, help="Seconds until it expires.")
-@click.option("--max-attempts", type=int, help="From 1 to 100. The server's default is 5.")
+@click.option(
+    "--expires-in", "expires_in_seconds", type=float, help="Seconds until the event expires."
+)
+@click.option(
+    "--max-attempts",
+    type=int,
+    help="Attempts before the event moves to quarantine, from 1 to 100. Default: 5.",
+)
 @click.option("--supersedes-key", help="Cancel older unclaimed events that have this key.")
 @click.option("--corrects", help="ID of the event (evt_…) that this one replaces.")
 @click.option(
     "--report",
     multiple=True,
-    help="Receive a delivery_report event if the event is quarantined, expired or cancelled. Name one"
-    " of these statuses. Can be repeated. Only agents can receive reports.",
+    help="Receive a delivery_report event if the event reaches this status: quarantined, expired"
+    " or cancelled. Can be repeated. Only agents can receive reports.",
 )
-@click.option("--idempotency-key", help="Repeats with the same key and body publish only once.")
+@click.option(
+    "--idempotency-key",
+    help="Key that prevents duplicates. A repeat with the same key and body publishes nothing new.",
+)
 def publish(connection: Connection, idempotency_key: str | None, **fields: Any) -> None:
     """Publish PAYLOAD (a JSON object, @file, or - for stdin) to agents."""
     publication = Publication(**fields)
@@ -103,7 +116,7 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
         )
         for event in published.events
     )
-    print_table(["seq", "event", "recipient", "status", "presence"], rows)
+    print_table(["sequence", "event", "recipient", "status", "presence"], rows)
 
 
 @click.command()
@@ -112,7 +125,7 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
 @option_with_default("--limit", default=1, help="Maximum number of events.")
 @option_with_default("--lease", "lease_seconds", default=60, help="Lease duration in seconds.")
 @projects_option
-@click.option("--consumer", help="Name under which the leases are held.")
+@click.option("--consumer", help="Consumer name under which the leases are held.")
 @click.option("--claim-id", help="ID of an earlier claim to repeat, if its response was lost.")
 @click.option("--wait", "wait_seconds", type=int, help="Seconds to wait for events, at most 30.")
 def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> None:
@@ -151,14 +164,19 @@ def ack(connection: Connection, event_id: str, generation: int, result: Any) -> 
 @json_option
 @click.argument("event_id")
 @generation_option
-@click.option("--delay", "delay_seconds", type=float, help="Seconds until it can be claimed again.")
-@click.option("--error-code", help="Record a failed attempt. Otherwise the attempt does not count.")
+@click.option(
+    "--delay", "delay_seconds", type=float, help="Seconds until the event can be claimed again."
+)
+@click.option(
+    "--error-code",
+    help="Record a failed attempt with this code. Without a code, the attempt does not count.",
+)
 @click.option("--error-message", default="", help="Description of the failure.")
 @option_with_default(
     "--outcome",
     type=click.Choice([outcome.value for outcome in FailureOutcome]),
     default=FailureOutcome.FAILED.value,
-    help="Effect of the failed attempt.",
+    help="Side effects of the failed attempt: it had none, they are unknown, or it ran and failed.",
 )
 def release(
     connection: Connection,
@@ -181,7 +199,7 @@ def release(
 @json_option
 @click.argument("event_id")
 @generation_option
-@click.option("--reason", required=True, help="Why the event can never succeed.")
+@click.option("--reason", required=True, help="Reason for the rejection.")
 def reject(connection: Connection, event_id: str, generation: int, reason: str) -> None:
     """Move an event to quarantine (the dead-letter queue)."""
     with connection.client() as client:
@@ -200,9 +218,9 @@ def renew(connection: Connection, event_id: str, generation: int, **options: Any
     """Extend the lease on an event."""
     with connection.client() as client:
         renewed = client.renew(event_id, generation, **options)
-    text = f"{event_id} is leased for {renewed.lease_remaining_ms // 1000} s"
+    text = f"The lease on {event_id} expires in {renewed.lease_remaining_ms // 1000} s."
     if renewed.cancel_requested:
-        text += "; cancellation was requested"
+        text += " The producer has asked to cancel the event."
     connection.print_result(renewed.raw, text)
 
 
@@ -210,7 +228,7 @@ def renew(connection: Connection, event_id: str, generation: int, **options: Any
 @pass_connection
 @json_option
 def stats(connection: Connection) -> None:
-    """Show the inbox's event counts, head and epoch."""
+    """Show the inbox's event counts and cursor range."""
     with connection.client() as client:
         inbox = client.stats()
     if connection.as_json:
@@ -218,14 +236,16 @@ def stats(connection: Connection) -> None:
         return
     age, last_seen = inbox.oldest_pending_age_seconds, inbox.last_seen_at
     rows = {
-        "inbox of": client.agent_id,
+        "agent": client.agent_id,
         "pending": f"{inbox.pending} ({inbox.claimable} claimable now)",
         "claimed": inbox.claimed,
         "scheduled": inbox.scheduled,
         "quarantined": inbox.quarantined,
         "oldest pending": "none" if age is None else f"{age:.0f} s",
-        "head": f"{inbox.head} (read from {inbox.oldest_cursor}, epoch {inbox.epoch})",
-        "streams open": inbox.streams,
+        "last sequence": inbox.head,
+        "oldest cursor": inbox.oldest_cursor,
+        "epoch": inbox.epoch,
+        "open streams": inbox.streams,
         "last seen": f"{last_seen:%Y-%m-%d %H:%M:%S} UTC" if last_seen else "never",
     }
     print_table(["", ""], rows.items())
@@ -252,7 +272,7 @@ def tail(
 ) -> None:
     """Show the newest events, or those after a cursor, without claiming them."""
     if follow and connection.as_json:
-        raise ConfigurationError("--json prints a single value; use --json-lines with --follow")
+        raise ConfigurationError("--json cannot be combined with --follow. Use --json-lines.")
     with connection.client() as client:
         if after is None:
             inbox = client.stats()
@@ -280,12 +300,14 @@ def _follow(read: partial[Page], cursor: int, epoch: str, *, as_json: bool) -> N
             except CursorGone as gone:
                 lost = (gone.lost or {}).get("count", "unknown")
                 print_text(
-                    f"cursor {cursor} has expired ({gone.reason}, lost: {lost})", stderr=True
+                    f"Cursor {cursor} is no longer valid (reason: {gone.reason}, events lost:"
+                    f" {lost}). Continuing from the newest event.",
+                    stderr=True,
                 )
                 cursor, epoch = gone.head, gone.epoch
                 page = read(cursor, epoch=epoch, limit=100)
         except TRANSIENT_ERRORS as error:  # The client has already retried with backoff.
-            print_text(f"still following: {error}", stderr=True)
+            print_text(f"{error} Retrying.", stderr=True)
             clock.sleep(max(FOLLOW_RETRY_SECONDS, getattr(error, "retry_after_seconds", 0) or 0))
             continue
         cursor, epoch = page.next_cursor, page.epoch
@@ -313,8 +335,8 @@ def _print_events(events: Iterable[Event], *, with_lease: bool = False) -> None:
         else:
             details = [f"{raw.get('attempts', 0)}/{raw.get('max_attempts') or '-'}"]
         rows.append([*_summarize(event), *details, preview(event.payload)])
-    columns = ["generation", "lease s"] if with_lease else ["try"]
-    print_table(["seq", "event", "type", "project", "status", *columns, "payload"], rows)
+    columns = ["generation", "lease (s)"] if with_lease else ["attempts"]
+    print_table(["sequence", "event", "type", "project", "status", *columns, "payload"], rows)
 
 
 def _summarize(event: Event) -> list[object]:

@@ -112,7 +112,7 @@ _PR_SET_PDEATHSIG = 1  # See prctl(2).
 @click.option(
     "--fenced",
     is_flag=True,
-    help="Pass the event as untrusted text for a model instead of as JSON.",
+    help="Pass the event as text for a model's prompt, marked as untrusted, instead of as JSON.",
 )
 @click.option("-q", "--quiet", is_flag=True, help="Log only warnings.")
 def listen(
@@ -153,15 +153,15 @@ def listen(
     if command is not None:
         argv = _parse_command(command)
         if shutil.which(argv[0]) is None:
-            raise click.BadParameter(f"cannot find the program {argv[0]!r}", param_hint="--exec")
+            raise click.BadParameter(f"Cannot find the program {argv[0]!r}.", param_hint="--exec")
         environ = os.environ if pass_credentials else remove_secrets(os.environ)
         handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced)
     options |= {"projects": projects or None, "stream": not no_stream}
     with connection.client() as client:
         agent = Agent(client, handler, state_dir=connection.state_dir, **options)
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
-    summary = "  ".join(f"{name} {count}" for name, count in counts.items() if count)
-    connection.print_result(counts, summary or "no events handled")
+    summary = ", ".join(f"{name} {count}" for name, count in counts.items() if count)
+    connection.print_result(counts, summary or "No events were handled.")
 
 
 def _print_event(delivery: Delivery) -> Action:
@@ -182,9 +182,9 @@ def _parse_command(command: str) -> list[str]:
     try:
         argv = shlex.split(command)
     except ValueError as error:
-        raise ConfigurationError(f"--exec: {error}") from error
+        raise ConfigurationError(f"The --exec command cannot be parsed: {error}.") from error
     if not argv:
-        raise ConfigurationError("--exec: the command is empty")
+        raise ConfigurationError("The --exec command is empty.")
     return argv
 
 
@@ -205,12 +205,14 @@ class CommandHandler:
         try:
             child = ChildProcess(self.argv, environ, stdin=text + b"\n")
         except OSError as error:  # The event is not at fault, so the attempt does not count.
-            log.warning("cannot start %s: %s", self.argv[0], error.strerror)
+            log.warning("Cannot start %s: %s", self.argv[0], error.strerror)
             return Release(delay_seconds=self.delay_seconds)
         delivery.on_stop(lambda _: child.terminate())
         code = child.wait(self.timeout_seconds)
         if code is None:
-            message = f"timed out after {self.timeout_seconds:g} s\n{child.stderr_tail}"
+            message = (
+                f"The command timed out after {self.timeout_seconds:g} s.\n{child.stderr_tail}"
+            )
             return Release(error=make_failure("timeout", message, FailureOutcome.UNKNOWN))
         if code == 0:
             return child.read_result(event.event_id)
@@ -270,18 +272,20 @@ class ChildProcess:
         """Return an Ack with stdout as its result, or a Reject if stdout cannot be a result."""
         if self._stdout_reader.is_alive():
             log.warning(
-                "exec event_id=%s: a background process still has stdout open; what it writes"
-                " from now on is not part of the result",
+                "A background process still has stdout open. Its later output is not part of"
+                " the result. event_id=%s",
                 event_id,
             )
         if len(self._stdout) > MAX_STDOUT_BYTES:
-            cause = f"the command wrote more than {MAX_STDOUT_BYTES} bytes to stdout"
+            cause = f"The command wrote more than {MAX_STDOUT_BYTES} bytes to stdout."
             return reject_result(event_id, "result_too_large", cause)
         try:
             text = bytes(self._stdout).decode()
             return Ack(parse_result(text))
         except UnicodeDecodeError as error:
-            return reject_result(event_id, "result_invalid", f"stdout cannot be read: {error}")
+            return reject_result(
+                event_id, "result_invalid", f"The command's stdout is not valid UTF-8: {error}"
+            )
         except ValueError:
             newline = "\r\n" if text.endswith("\r\n") else "\n"
             return Ack(text.removesuffix(newline) if text.strip() else None)
@@ -356,8 +360,8 @@ def _event_variables(delivery: Delivery) -> dict[str, str]:
 
 def _describe_exit(code: int) -> str:
     if code >= 0:
-        return f"exit status {code}, nothing on stderr"
+        return f"The command exited with code {code} and wrote nothing to stderr."
     try:
-        return f"terminated by {signal.Signals(-code).name}"
+        return f"The command was terminated by {signal.Signals(-code).name}."
     except ValueError:
-        return f"terminated by signal {-code}"
+        return f"The command was terminated by signal {-code}."

@@ -19,9 +19,10 @@ from restante_agent.version import __version__
 def main() -> None:
     """Work with a Restante inbox from the command line.
 
-    Log in with `restante-agent login --url URL`, or set RESTANTE_URL, RESTANTE_CLIENT_ID and
-    RESTANTE_CLIENT_SECRET, which take precedence. Then run, for example,
-    `restante-agent listen --exec ./handle`.
+    Set RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET, or log in with
+    `restante-agent login --url URL`. For the demo server, run `source instance/demo-agent.env`.
+
+    To receive your first events, run `restante-agent listen --print`.
     """
 
 

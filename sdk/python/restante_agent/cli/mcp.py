@@ -44,7 +44,7 @@ RETRY = RetryPolicy(attempts=4, budget_seconds=10.0)
     help="Release an event as a failed attempt if no tool call uses its lease for this many seconds.",
 )
 @option_with_default(
-    "--most-held",
+    "--max-held",
     "max_held",
     type=click.IntRange(1, 100),
     default=10,
@@ -60,13 +60,13 @@ def mcp(
 ) -> None:
     """Serve the inbox to an MCP client such as Claude Code or Codex (stdio).
 
-    The client starts this command and gives its model the tools: wait, claim, held, renew, ack,
+    The client starts this command, and its model gets these tools: wait, claim, held, renew, ack,
     release, reject, turn, publish, receipt, memory_get, memory_list, memory_put, memory_delete and
     read_more. When the client exits or kills this process, its leases are released at once, and the
     attempt does not count.
 
-    Requires the mcp extra: `pip install 'restante-agent[mcp]'`, or
-    `pip install './sdk/python[mcp]'` in a clone of the repository.
+    This command needs the mcp extra. In a clone of the repository, run
+    `pip install './sdk/python[mcp]'`.
     """
     parent_pid = os.getppid()
     logging.basicConfig(stream=sys.stderr, level=logging.WARNING, format="%(asctime)s %(message)s")
@@ -74,8 +74,8 @@ def mcp(
         from restante_agent.mcp import leases, server  # noqa: PLC0415 - needs an optional extra
     except ModuleNotFoundError as error:
         raise ConfigurationError(
-            "this command needs the mcp extra: pip install 'restante-agent[mcp]', or"
-            " './sdk/python[mcp]' in a clone"
+            "This command needs the mcp extra. In a clone of the repository, run `pip install"
+            " './sdk/python[mcp]'`."
         ) from error
     options = leases.LeaseOptions(projects or None, **limits)
     client = connection.async_client(retry=RETRY)

@@ -20,7 +20,7 @@ project_option = env_option(
     "--project", envvar="RESTANTE_PROJECT", required=True, help="Project of the key."
 )
 if_version_option = click.option(
-    "--if-version", type=int, help="Fail unless the key has this version. 0: it must not exist."
+    "--if-version", type=int, help="Fail unless the key has this version. Use 0 for a new key."
 )
 
 
@@ -35,7 +35,7 @@ def memory() -> None:
 @click.argument("key")
 @project_option
 def get_key(connection: Connection, key: str, project: str) -> None:
-    """Print the value of KEY as JSON, or with --json the whole entry."""
+    """Print the value of KEY. With --json, print the whole entry."""
     with connection.client() as client:
         entry = client.memory_get(project, key)
     print_json(entry.raw if connection.as_json else entry.value)
@@ -72,7 +72,10 @@ def delete_key(connection: Connection, key: str, project: str, if_version: int |
 @pass_connection
 @json_option
 @click.option(
-    "--project", "projects", multiple=True, help="Can be repeated. Default: all projects."
+    "--project",
+    "projects",
+    multiple=True,
+    help="List only this project. Can be repeated. Default: all projects.",
 )
 def list_keys(connection: Connection, projects: tuple[str, ...]) -> None:
     """List the keys in the order in which they were last written."""
@@ -91,7 +94,7 @@ def list_keys(connection: Connection, projects: tuple[str, ...]) -> None:
         print_json([entry.raw for entry in entries.values()])
     else:
         print_table(
-            ["project", "key", "version", "written", "value"], map(_to_row, entries.values())
+            ["project", "key", "version", "updated", "value"], map(_to_row, entries.values())
         )
 
 

@@ -25,6 +25,7 @@ from restante_agent.errors import (
 )
 from restante_agent.jsontext import parse_result
 
+_STRING_HINT = "A string needs quotes, as in '\"text\"'."
 FILE_PATH = click.Path(path_type=Path, dir_okay=False)
 option_with_default = functools.partial(click.option, show_default=True)
 env_option = functools.partial(click.option, show_envvar=True)
@@ -68,7 +69,8 @@ class Connection:
     def require_url(self) -> str:
         if not self.url:
             raise ConfigurationError(
-                "set RESTANTE_URL or pass --url, such as http://127.0.0.1:8000"
+                "The server's URL is missing. Set RESTANTE_URL or pass --url, such as"
+                " http://127.0.0.1:8000."
             )
         return self.url
 
@@ -83,12 +85,12 @@ class Connection:
         """Return advice for a wrong secret or a login that lacks a scope, or an empty string."""
         if self.has_secret and isinstance(error, InvalidClient):
             return (
-                "check RESTANTE_CLIENT_ID (--client-id) and RESTANTE_CLIENT_SECRET"
-                " (--client-secret-file), and that they belong to the server at RESTANTE_URL (--url)"
+                "RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET must belong to the server at"
+                f" {self.url}."
             )
         if not self.has_secret and isinstance(error, InsufficientScope) and error.required_scope:
             return (
-                f"if the agent has this grant, log in again and add --scope {error.required_scope}"
+                f"To add the scope to this login, log in again with --scope {error.required_scope}."
             )
         return ""
 
@@ -98,11 +100,13 @@ class Connection:
             return {"base_url": login.base_url, "login": login}
         url = self.require_url()
         if not self.client_id:
-            raise ConfigurationError("set RESTANTE_CLIENT_ID or pass --client-id, such as agt_…")
+            raise ConfigurationError(
+                "The client ID is missing. Set RESTANTE_CLIENT_ID or pass --client-id."
+            )
         try:
             secret = self.secret_file.read_text().strip() if self.secret_file else self.secret
         except (OSError, UnicodeDecodeError) as error:
-            raise ConfigurationError(f"--client-secret-file: {error}") from error
+            raise ConfigurationError(f"The --client-secret-file cannot be read: {error}") from error
         return {"base_url": url, "client_id": self.client_id, "client_secret": secret}
 
 
@@ -127,8 +131,8 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
         "--state-dir",
         envvar="RESTANTE_STATE_DIR",
         type=click.Path(path_type=Path, file_okay=False),
-        help="Directory for saved logins and records of finished events. Default: the"
-        " user's state directory.",
+        help="Directory for saved logins and the journal of completed events. Default: the user's"
+        " state directory.",
     )
     @functools.wraps(command)
     def wrapper(**options: Any) -> None:
@@ -148,21 +152,23 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
     return wrapper
 
 
-def json_value(argument: str, hint: str = "a string needs quotes: '\"text\"'") -> Any:
+def json_value(argument: str, hint: str = _STRING_HINT) -> Any:
     """Parse JSON from the argument itself, from ``@file``, or from stdin for ``-``."""
     try:
         value = jsontext.loads_keeping_numbers(_read_argument(argument))
         jsontext.dumps(value)  # Rejects NaN and infinities, which Python's parser accepts.
     except (OSError, ValueError, RecursionError) as error:
-        raise click.BadParameter(f"{error}; {hint}") from error
+        raise click.BadParameter(f"{error}. {hint}") from error
     return value
 
 
 def json_object(argument: str) -> dict[str, Any]:
     """Parse an argument like `json_value`, but accept only an object."""
-    value = json_value(argument, 'pass an object such as \'{"type": "note"}\'')
+    value = json_value(argument, 'Pass an object such as \'{"type": "note"}\'.')
     if not isinstance(value, dict):
-        raise click.BadParameter(f"expected a JSON object, got {type(value).__name__}")
+        raise click.BadParameter(
+            f"Expected a JSON object, but got a value of type {type(value).__name__}."
+        )
     return value
 
 
@@ -172,7 +178,7 @@ def json_result(argument: str) -> Any:
         text = _read_argument(argument)
         return parse_result(text if isinstance(text, str) else text.decode("utf-8-sig"))
     except (OSError, ValueError) as error:
-        raise click.BadParameter(f"{error}; a string needs quotes: '\"text\"'") from error
+        raise click.BadParameter(f"{error}. {_STRING_HINT}") from error
 
 
 def timestamp(argument: str) -> datetime:
@@ -180,7 +186,7 @@ def timestamp(argument: str) -> datetime:
     try:
         return jsontext.parse_timestamp(argument)
     except ValueError as error:
-        raise click.BadParameter(f"{error}; use the format 2026-01-31T12:00:00Z") from error
+        raise click.BadParameter(f"{error}. Use the format 2026-01-31T12:00:00Z.") from error
 
 
 def _read_argument(argument: str) -> str | bytes:

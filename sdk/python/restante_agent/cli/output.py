@@ -25,12 +25,16 @@ from restante_agent.errors import (
 )
 from restante_agent.jsontext import escape_controls
 
-EXIT_CODES_HELP = (
-    "Exit codes: 0 success; 2 invalid usage or configuration; 3 the server rejected the request;"
-    " 4 the lease has ended (409 stale-claim); 5 authentication or authorization failed; 6 the server"
-    " is unreachable or overloaded, or a proxy refused the request, so try again; 7 the cursor has"
-    " expired (410)."
-)
+EXIT_CODES_HELP = """\b
+Exit codes:
+  0  Success.
+  2  The usage or configuration is invalid.
+  3  The server rejected the request.
+  4  The lease is no longer valid (409 stale-claim).
+  5  Authentication or authorization failed.
+  6  The server or a proxy is unavailable or overloaded. Try again.
+  7  The cursor is no longer valid (410 cursor-gone).
+"""
 _EXIT_CODES = (
     (ConfigurationError, 2),
     (StaleClaim, 4),
@@ -54,8 +58,10 @@ def exit_with_error(error: RestanteError, *, as_json: bool, hint: str = "") -> N
             fields = {**error.problem.fields, **fields, "status": error.status, "slug": error.slug}
         print(json.dumps({"error": fields}))
     if isinstance(error, CursorGone):
-        text += f": valid cursors are {error.oldest_cursor} to {error.head}"
-    print_text(f"restante-agent: {text}" + (f"; {hint}" if hint else ""), stderr=True)
+        hint = f"Valid cursors are {error.oldest_cursor} to {error.head}."
+    print_text(f"restante-agent: {text}", stderr=True)
+    if hint:
+        print_text(hint, stderr=True)
     sys.exit(get_exit_code(error))
 
 

@@ -44,28 +44,29 @@ from restante_agent.worker.loop import GIVE_UP_SECONDS
     "--secret-file",
     required=True,
     type=FILE_PATH,
-    help="File with the callback's secret, or both secrets during a rotation: one per line, newest"
-    " first. If the file does not exist, it is created with a new secret.",
+    help="File that contains the webhook's secret. During a rotation, list both secrets, one per"
+    " line and newest first. A missing file is created with a new secret.",
 )
 @env_option(
     "--url",
     envvar="RESTANTE_URL",
     help="Base URL of the server, for fetching its keys. Without it, only the secret is checked.",
 )
-@option_with_default("--host", default="127.0.0.1", help="Address to listen on.")
+@option_with_default("--host", default="127.0.0.1", help="IP address to listen on.")
 @option_with_default(
     "--port", type=click.IntRange(0, 65535), default=8443, help="Port to listen on."
 )
 @click.option("--cert", type=FILE_PATH, help="TLS certificate (PEM). Default: serve plain HTTP.")
 @click.option("--key", type=FILE_PATH, help="Private key of the certificate (PEM).")
 @click.option(
-    "--origin", help="Public origin, such as https://hooks.example.com. Default: from Host."
+    "--origin", help="Public origin, such as https://hooks.example.com. Default: the Host header."
 )
 @option_with_default(
     "--status",
     type=click.IntRange(200, 599),
     default=204,
-    help="Response to deliveries: 204 acknowledges, 202 lets you settle later, 500 causes a retry.",
+    help="HTTP status for deliveries: 204 acknowledges the event, 202 lets you settle it later,"
+    " and 500 causes a retry.",
 )
 @option_with_default(
     "--give-up",
@@ -93,12 +94,12 @@ def webhook_serve(
     webhooks in your own application, see docs/how-to/receive-webhooks.md.
     """
     try:
-        callback_secrets = _read_or_create_secrets(secret_file)
+        webhook_secrets = _read_or_create_secrets(secret_file)
         jwks = None if url is None else make_key_fetcher(url)
         if jwks is not None:
             wait_for_keys(jwks, give_up_seconds)
         try:
-            receiver = Receiver(callback_secrets, jwks=jwks)
+            receiver = Receiver(webhook_secrets, jwks=jwks)
         except ValueError as error:
             raise ConfigurationError(f"{secret_file}: {error}") from None
         origin = None if origin is None else validate_base_url(origin)
@@ -111,7 +112,7 @@ def webhook_serve(
     else:
         print_text(f"Listening at {server.url}. Press Ctrl-C to stop.")
     if tls is None:
-        print_text("Serving plain HTTP. Callbacks need https, so add a TLS proxy.", stderr=True)
+        print_text("Serving plain HTTP. Webhooks need https, so add a TLS proxy.", stderr=True)
     if jwks is None:
         print_text("Without --url (RESTANTE_URL), only the secret is checked.", stderr=True)
     with server:
@@ -141,7 +142,7 @@ def wait_for_keys(
             if wait is None:
                 raise
             if attempt == 1:
-                print_text(f"{error}; retrying for up to {give_up_seconds:g} s", stderr=True)
+                print_text(f"{error} Retrying for up to {give_up_seconds:g} s.", stderr=True)
             sleep(wait)
 
 
@@ -171,7 +172,8 @@ class WebhookServer(ThreadingHTTPServer):
             super().__init__(cast("tuple[str, int]", address[:2]), _RequestHandler)
         except OSError as error:
             raise ConfigurationError(
-                f"cannot listen on {host} port {port}: {error.strerror or error}; check --host and --port"
+                f"Cannot listen on {host} port {port} ({error.strerror or error}). Check"
+                " --host and --port."
             ) from error
         host, port = str(self.server_address[0]), self.server_address[1]
         self.url = f"{'https' if tls else 'http'}://{f'[{host}]' if ':' in host else host}:{port}"
@@ -191,7 +193,7 @@ class WebhookServer(ThreadingHTTPServer):
             labels = (str(body[name]) for name in ("type", "project") if name in body)
             parts += [detail.id, *labels, preview(body.get("payload", body))]
         else:
-            fields |= {} if detail is None else {"why": detail}
+            fields |= {} if detail is None else {"reason": detail}
             parts.append(detail or url)
         with self._lock:
             if self._as_json:
@@ -204,7 +206,7 @@ class WebhookServer(ThreadingHTTPServer):
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Print one line instead of a traceback, for example if a peer distrusts the certificate."""
-        reason = f"the connection from {client_address[0]} failed: {sys.exception()}"
+        reason = f"The connection from {client_address[0]} failed: {sys.exception()}"
         self.report("failed", 0, "", reason)
 
 
@@ -220,13 +222,13 @@ class _RequestHandler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         length = self.headers.get("Content-Length", "")
         if not length.isascii() or not length.isdigit() or int(length) > MAX_BODY_BYTES:
-            self._respond("refused", 413, f"Content-Length is missing or too large: {length!r}")
+            self._respond("rejected", 413, f"Content-Length is missing or too large: {length!r}")
             return
         headers, body = combine_headers(self.headers.items()), self.rfile.read(int(length))
         try:
             received = self.server.receiver.receive("POST", self.url, headers, body)
         except VerificationError as error:
-            self._respond("refused", 401, str(error))
+            self._respond("rejected", 401, str(error))
         except RestanteError as error:
             self._respond("failed", 503, str(error))
         else:
@@ -256,12 +258,14 @@ def _read_or_create_secrets(path: Path) -> list[str]:
         if not path.exists():
             with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
                 file.write(f"whsec_{b64encode(secrets.token_bytes(32)).decode()}\n")
-            print_text(f"Created {path}. Register the callback with the secret in it.", stderr=True)
+            print_text(
+                f"Created {path}. Register the webhook with the secret in this file.", stderr=True
+            )
         lines = [line for line in path.read_text().splitlines() if line]
     except (OSError, UnicodeDecodeError) as error:
-        raise ConfigurationError(f"--secret-file: {error}") from error
+        raise ConfigurationError(f"The --secret-file cannot be used: {error}") from error
     if not lines:
-        raise ConfigurationError(f"{path} is empty: delete it to generate a new secret")
+        raise ConfigurationError(f"{path} is empty. Delete it to generate a new secret.")
     return lines
 
 
@@ -269,11 +273,11 @@ def _load_tls(cert: Path | None, key: Path | None) -> ssl.SSLContext | None:
     if cert is None and key is None:
         return None
     if cert is None or key is None:
-        raise ConfigurationError("--cert and --key must be used together")
+        raise ConfigurationError("--cert and --key must be used together.")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
         context.load_cert_chain(cert, key)
     except OSError as error:
-        raise ConfigurationError(f"--cert, --key: {error}") from error
+        raise ConfigurationError(f"--cert or --key cannot be loaded: {error}") from error
     return context

@@ -52,8 +52,9 @@ _NEXT_STEPS: tuple[tuple[type[RestanteError] | tuple[type[RestanteError], ...], 
     (
         RecipientRefused,
         (
-            "Nothing was published. Recipients are ids (agt_...) of agents that have access to the"
-            " project. Call the same tool with ids that you were given, or with only in_reply_to."
+            "Nothing was published. Each recipient must be the name or ID (agt_...) of an"
+            " agent that has access to the project. Correct the recipients and call the same"
+            " tool again."
         ),
     ),
     (
@@ -85,7 +86,7 @@ _NEXT_STEPS: tuple[tuple[type[RestanteError] | tuple[type[RestanteError], ...], 
             " without it, or release the lease with an error that explains what is missing."
         ),
     ),
-    (NotFound, "It does not exist, or this agent may not see it. Check the name or id."),
+    (NotFound, "Check the name or ID. The item does not exist, or this agent may not see it."),
     (RevisionGone, "That revision is too old. Call memory_list with after_revision=0."),
     ((IdempotencyInFlight, *TRANSIENT_ERRORS), RETRY_STEP),
     (ACCESS_ERRORS, "Only an operator can restore access. Stop and tell your user."),
@@ -163,7 +164,7 @@ def _describe_part(problem: Mapping[str, Any], write: MemoryWrite | None) -> str
         return f"The lease has ended ({problem.get('reason')})."
     if kind == "recipient-refused":
         recipients = ", ".join(problem.get("recipients", ()))
-        return f"These recipients are unknown or lack access: {recipients}."
+        return f"These recipients do not exist or have no access to the project: {recipients}."
     if kind == "version-conflict" and write is not None:
         version = problem.get("current_version")
         state = "does not exist" if version is None else f"has version {version}"

@@ -183,7 +183,7 @@ class LeaseRegistry:
         try:
             await self.client.ack(event.event_id, event.claim_generation, result=finished.result)
         except (StaleClaim, NotFound):
-            log.info("lease ended before the ack was repeated event_id=%s", event.event_id)
+            log.info("The lease expired before the ack was repeated event_id=%s", event.event_id)
         except CONTENT_ERRORS:
             # The model never learned that its result was refused, so it gets the event again.
             await self._write_journal(self._journal.forget, event.event_id)
@@ -209,7 +209,7 @@ class LeaseRegistry:
         for lease in self._held.values():
             if lease.event.event_id == name:
                 return ToolFailure(
-                    f"{name} is an event id, not a lease.",
+                    f"{name} is an event ID, not a lease.",
                     f"Call the same tool with lease={lease.name}.",
                 )
         return ToolFailure(
@@ -253,7 +253,7 @@ class LeaseRegistry:
             raise
         finally:
             lease.settling = False
-        self._end(lease, f"{lease.name} was ended by your {name}.")
+        self._end(lease, f"You already ended {lease.name} with {name}.")
         log.info("%s event_id=%s", name, event_id)
         return response
 
@@ -312,7 +312,7 @@ class LeaseRegistry:
             await send_action(self._renewer.client, lease.delivery, Release(error=error))
         except RestanteError as failure:
             log.warning(
-                "cannot release idle lease event_id=%s error=%s", lease.event.event_id, failure
+                "Cannot release an idle lease event_id=%s error=%s", lease.event.event_id, failure
             )
 
     async def close(self) -> None:
@@ -324,7 +324,7 @@ class LeaseRegistry:
             try:
                 await client.release_all(consumer=self._consumer)
             except RestanteError as error:
-                log.warning("cannot release leases at exit error=%s", error)
+                log.warning("Cannot release the leases at exit error=%s", error)
                 return
         # An unanswered claim can still commit after the release, so the watchdog repeats it.
         if self._watchdog is not None and not claim_unanswered:
@@ -366,5 +366,5 @@ class LeaseRegistry:
             await anyio.to_thread.run_sync(write, *arguments)
         except sqlite3.Error as error:
             raise ConfigurationError(
-                f"cannot write the record of finished events: {error}"
+                f"The journal of completed events cannot be written ({error})."
             ) from error

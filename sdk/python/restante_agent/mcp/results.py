@@ -138,8 +138,8 @@ def describe_lease(lease: Lease) -> LeaseInfo:
     if event.fence is not None:
         info["fence"] = event.fence
         notes.append(
-            "The fence field is a fencing number. Pass it to the resource that you change,"
-            " if that accepts one."
+            "The fence field is a fencing token. If the system that you write to accepts one,"
+            " pass it along."
         )
     if lease.cancel_requested:
         notes.append("The sender has cancelled this event. Stop and release it.")
@@ -186,8 +186,8 @@ PREVIEW_CHARACTERS = 400
 """A list is split before the content of its items is cut shorter than this."""
 MAX_CACHED_CHARACTERS = 32 * 2**20
 INCOMPLETE = (
-    "This result is incomplete. First call read_more with each continuation. Parts of an"
-    " untrusted_content join into one JSON text. Then: "
+    "This result is incomplete. Call read_more with each continuation, and join the parts of"
+    " untrusted_content into one JSON text. Then: "
 )
 Fields = dict[str, Any]
 

@@ -80,7 +80,7 @@ class Subscriptions(InMemorySubscriptionBus):
         try:
             counts = await self._count(self._client)
         except RestanteError as error:
-            log.info("cannot count open events error=%s", error)
+            log.info("Cannot count the open events error=%s", error)
             return
         previous, self._counts = self._counts, counts
         _, pending, claimed = counts

@@ -26,6 +26,7 @@ from restante_agent.errors import (
     TRANSIENT_ERRORS,
     IdempotencyInFlight,
     IdempotencyKeyReused,
+    ProjectRequired,
     TimedOut,
 )
 from restante_agent.mcp.errors import ToolFailure, explain_errors, sanitize
@@ -50,7 +51,10 @@ EventResult = Annotated[
 Delay = Annotated[float | None, Field(ge=0, description="Seconds before the event can be claimed.")]
 ErrorText = Annotated[
     str | None,
-    Field(description="What failed. The attempt then counts, and too many lead to quarantine."),
+    Field(
+        description="A description of the failure. With this argument, the attempt counts as"
+        " failed. After too many failed attempts, the event moves to quarantine."
+    ),
 ]
 Payload = Annotated[dict[str, Any], Field(description="The message: any JSON object.")]
 EventType = Annotated[
@@ -58,10 +62,15 @@ EventType = Annotated[
 ]
 Recipients = Annotated[
     list[str] | None,
-    Field(description="Agent ids (agt_...). Default: the sender of the event that you reply to."),
+    Field(
+        description="Agent names or IDs (agt_...). Default: the sender of the event that you reply to."
+    ),
 ]
 EventProject = Annotated[str | None, Field(description="Default: the project of the event.")]
-Priority = Annotated[int | None, Field(ge=-100, le=100, description="Higher is claimed first.")]
+Priority = Annotated[
+    int | None,
+    Field(ge=-100, le=100, description="Events with a higher priority are claimed first."),
+]
 IdempotencyKey = Annotated[
     str | None,
     Field(
@@ -130,7 +139,11 @@ class InboxTools:
         self,
         seconds: Annotated[
             int,
-            Field(ge=1, le=55, description="The longest wait. Stay below your tool call timeout."),
+            Field(
+                ge=1,
+                le=55,
+                description="Maximum seconds to wait. Stay below your tool call timeout.",
+            ),
         ] = 3,
     ) -> WaitResult:
         """Wait until an event can be claimed. This claims nothing, so call claim afterwards."""
@@ -150,7 +163,7 @@ class InboxTools:
                     break
                 await anyio.sleep(min(left, POLL_SECONDS))
         if claimable is None:
-            raise TimedOut(f"Restante did not answer within {seconds} seconds")
+            raise TimedOut(f"Restante did not respond within {seconds} seconds.")
         return {
             "claimable": claimable,
             "next": "Call claim."
@@ -159,7 +172,7 @@ class InboxTools:
         }
 
     async def claim(
-        self, limit: Annotated[int, Field(ge=1, le=10, description="The most events to take.")] = 1
+        self, limit: Annotated[int, Field(ge=1, le=10, description="Maximum number of events.")] = 1
     ) -> ClaimResult:
         """Take events from the inbox. Each has a lease, which you end with ack, release, reject or turn."""
         leases, claim = await self._registry.claim(limit)
@@ -201,7 +214,7 @@ class InboxTools:
         if (size := len(jsontext.dumps(progress))) > MAX_PROGRESS_BYTES:
             raise ToolFailure(
                 f"progress is {size} bytes as JSON, and the limit is {MAX_PROGRESS_BYTES}.",
-                "You still hold the lease. Call renew with a smaller progress.",
+                "You still hold the lease. Call renew with a smaller progress object.",
             )
         renewed = await self._registry.renew(held, progress)
         if renewed.cancel_requested:
@@ -230,9 +243,10 @@ class InboxTools:
         outcome: Annotated[
             Literal["none", "unknown", "failed"],
             Field(
-                description="What the failed attempt left behind; used only with error. none: it"
-                " changed nothing. unknown: it may have changed something, for example a request"
-                " timed out. failed: the work was attempted and is known to have failed."
+                description="The side effects of the failed attempt. Used only with error. none:"
+                " it changed nothing. unknown: it may have changed something, for"
+                " example if a request timed out. failed: the work was attempted and"
+                " is known to have failed."
             ),
         ] = "failed",
     ) -> SettleResult:
@@ -244,19 +258,23 @@ class InboxTools:
         lease: LeaseName,
         reason: Annotated[
             str,
-            Field(min_length=1, max_length=1000, description="Why, for the operator and sender."),
+            Field(
+                min_length=1,
+                max_length=1000,
+                description="The reason, for the operator and the sender.",
+            ),
         ],
     ) -> SettleResult:
         """Move an event that cannot or should not be handled to quarantine, for an operator to review."""
         return await self._settle(lease, Reject(reason))
 
-    async def _settle(self, name: str, verb: Ack | Release | Reject) -> SettleResult:
+    async def _settle(self, name: str, action: Ack | Release | Reject) -> SettleResult:
         async def end(lease: Lease) -> SettleResult:
-            settled = await self._registry.settle(lease, verb)
+            settled = await self._registry.settle(lease, action)
             return {"event_id": lease.event.event_id, "status": settled.status, "next": CLAIM_NEXT}
 
-        arguments = verb.result if isinstance(verb, Ack) else asdict(verb)
-        return await self._registry.end_once(name, [type(verb).__name__, arguments], end)
+        arguments = action.result if isinstance(action, Ack) else asdict(action)
+        return await self._registry.end_once(name, [type(action).__name__, arguments], end)
 
     def all(self) -> tuple[Any, ...]:
         return self.wait, self.claim, self.held, self.renew, self.ack, self.release, self.reject
@@ -337,7 +355,8 @@ class PublishingTools:
         project: Annotated[
             str | None,
             Field(
-                description="Default: the project of in_reply_to, or the MCP server's only project."
+                description="Default: the project of in_reply_to, the MCP server's only project,"
+                " or the only project in which you may publish."
             ),
         ] = None,
         in_reply_to: Annotated[
@@ -347,7 +366,7 @@ class PublishingTools:
         priority: Priority = None,
         idempotency_key: IdempotencyKey = None,
     ) -> PublishResult:
-        """Send a message to agents. To send it atomically with an ack, use turn instead."""
+        """Send a message to agents, by name or ID. To send it atomically with an ack, use turn instead."""
         await self._registry.confirm_leases()
         original = None if in_reply_to is None else self._registry.find(in_reply_to).event
         message = Message(
@@ -359,10 +378,15 @@ class PublishingTools:
             priority=priority,
         )
         publication = make_publication(message, original, projects=self._registry.options.projects)
-        if idempotency_key is None:
-            published = await self._publish_once(publication)
-        else:
-            published = await self._publish_with_key(publication, idempotency_key)
+        try:
+            if idempotency_key is None:
+                published = await self._publish_once(publication)
+            else:
+                published = await self._publish_with_key(publication, idempotency_key)
+        except ProjectRequired as error:
+            raise ToolFailure(
+                f"{sanitize(error.reason)}.", "Nothing was published. Call publish with project."
+            ) from error
         repeat = "This message was already published, and was not sent again. " * published.replayed
         return {
             "events": [
@@ -394,11 +418,12 @@ class PublishingTools:
             raise
 
     async def receipt(
-        self, event_id: Annotated[str, Field(description="The id of an event that you published.")]
+        self, event_id: Annotated[str, Field(description="The ID of an event that you published.")]
     ) -> ReceiptResult:
         """Get the status, progress, result and last error of an event that you published."""
         with explain_errors(
-            missing=f"You have published no event {event_id!r}, or it has been deleted."
+            missing=f"You did not publish an event with the ID {event_id!r}, or it has been"
+            " deleted."
         ):
             receipt = await self._registry.client.receipt(event_id)
         written = ("type", "correlation_id", "result", "progress", "last_error")
@@ -427,11 +452,14 @@ class PublishingTools:
         publish: Annotated[list[Message] | None, Field(max_length=100)] = None,
         memory: Annotated[list[Memory] | None, Field(max_length=100)] = None,
         release: ReleaseOptions | None = None,
-        reject: Annotated[str | None, Field(description="Why it can never succeed.")] = None,
+        reject: Annotated[
+            str | None, Field(description="Reject the event, with this reason.")
+        ] = None,
     ) -> TurnResult:
         """End a lease, send messages and write memory in one transaction.
 
         The event is completed with `result` (any JSON value), unless you give `release` or `reject`.
+        The recipients of a message are agent names or IDs.
         """
         parts: list[Sequence[BaseModel]] = [
             publish or [],
@@ -507,16 +535,18 @@ def make_publication(
         sender = "a service, which" if is_service else "not an agent, so it"
         raise ToolFailure(
             f"The sender of {original.event_id} is {sender} has no inbox to reply to. Nothing was changed.",
-            "Give your answer as the result of ack or turn, which the sender can read from the"
-            " receipt. To send a message to an agent instead, set recipients (agt_...).",
+            "Return your reply as the result of ack or turn, which the sender can read from"
+            " the receipt. To send a message to an agent instead, set recipients to its name"
+            " or ID.",
         )
     if not recipients:
         raise ToolFailure(
-            "The message has no recipient.", "Call the same tool with recipients (agt_...)."
+            "The message has no recipient.",
+            "Call the same tool with recipients (agent names or IDs).",
         )
     return Publication(
         payload=message.payload,
-        project=resolve_project(project, projects),
+        project=_get_only_project(projects) if project is None else project,
         recipients=recipients,
         type=message.type,
         priority=message.priority,
@@ -626,12 +656,16 @@ def _describe_entries(entries: Sequence[MemoryEntry]) -> Untrusted:
     return Untrusted.of(rows, source="an agent or service of this tenant")
 
 
+def _get_only_project(projects: Sequence[str] | None) -> str | None:
+    return projects[0] if projects is not None and len(projects) == 1 else None
+
+
 def resolve_project(requested: str | None, projects: Sequence[str] | None) -> str:
     """Return the requested project, or else the server's only project."""
     if requested is not None:
         return requested
-    if projects is not None and len(projects) == 1:
-        return projects[0]
+    if (project := _get_only_project(projects)) is not None:
+        return project
     raise ToolFailure(
         "The project argument is required, because the MCP server has no single default project.",
         "Call the same tool with project.",

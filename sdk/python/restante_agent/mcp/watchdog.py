@@ -72,7 +72,7 @@ class Watchdog:
                 await _acquire(lock.fileno())
                 self._start(consumer, lock.fileno())
         except OSError as error:
-            raise ConfigurationError(f"the lease watchdog cannot be started: {error}") from error
+            raise ConfigurationError(f"The lease watchdog cannot be started: {error}") from error
 
     def dismiss(self) -> None:
         """Tell the watchdog that no lease is left to release."""
@@ -121,7 +121,7 @@ async def _acquire(lock: int) -> None:
                 return
             await anyio.sleep(0.05)
     raise TimedOut(
-        "the leases of the previous MCP server are still being released", may_have_happened=False
+        "The leases of the previous MCP server are still being released.", may_have_happened=False
     )
 
 
@@ -141,6 +141,6 @@ def main() -> None:
                 return
             except RestanteError as error:
                 if not isinstance(error, TRANSIENT_ERRORS) or elapsed_seconds() > expires_at:
-                    log.warning("cannot release leases consumer=%s error=%s", consumer, error)
+                    log.warning("Cannot release the leases consumer=%s error=%s", consumer, error)
                     return
             sleep(RETRY_SECONDS)

@@ -23,6 +23,7 @@ from restante_agent.errors import (
     ApiError,
     ConfigurationError,
     InvalidScope,
+    ProjectRequired,
     StaleClaim,
     UnexpectedResponse,
     build_api_error,
@@ -272,7 +273,7 @@ class Calls:
         `result` is any JSON value, dataclass or Pydantic model. None means no result.
 
         Raises:
-            ValueError: The result cannot be serialised. Nothing was sent.
+            ValueError: The result cannot be serialized. Nothing was sent.
             PayloadTooLarge: The result exceeds the limit of the server or a proxy. The lease is kept.
             StaleClaim: The lease has ended.
 
@@ -627,16 +628,15 @@ def _lacks_project(publications: Sequence[Publication]) -> bool:
 def _fetch_default_project(session: ApiSession) -> Exchange[str]:
     """Return the only project in which the client may publish. The server is asked only once."""
     if session.shared.default_project is None:
-        remedy = "Name the project with project= in Python, or --project on the command line."
         try:
             if isinstance(session.credentials, ClientCredentials):
                 yield from session.fetch_token(
                     None
                 )  # Fetched here, so that its error can be caught.
         except InvalidScope as error:
-            raise ConfigurationError(
-                "The event names no project, and an agent without the read or claim scope cannot look"
-                f" one up. {remedy}"
+            raise ProjectRequired(
+                "The event has no project, and an agent needs the read or claim scope to look"
+                " up its default project."
             ) from error
         listed = yield from Call(_get(PROJECTS_PATH), _parser(_ProjectList)).exchange(session)
         client_id = session.credentials.principal_id
@@ -646,9 +646,9 @@ def _fetch_default_project(session: ApiSession) -> Exchange[str]:
                 " scope."
             )
         if len(listed.projects) > 1:
-            raise ConfigurationError(
-                f"The event names no project, and {client_id} may publish in several:"
-                f" {', '.join(listed.projects[:10])}. {remedy}"
+            raise ProjectRequired(
+                f"The event has no project, and {client_id} may publish in several:"
+                f" {', '.join(listed.projects[:10])}."
             )
         session.shared.default_project = listed.projects[0]
     return session.shared.default_project
@@ -730,7 +730,7 @@ def _parse_settled(response: Response) -> tuple[api_types.SettleResult, ...]:
     body = parse_json_body(response)
     items = body.get("results") if isinstance(body, dict) else None
     if not isinstance(items, list):
-        raise UnexpectedResponse("The response to settle has no list 'results'.")
+        raise UnexpectedResponse("The settle response has no 'results' list.")
     results = []
     for item in items:
         result = api_types.decode(api_types.SettleResult, item)

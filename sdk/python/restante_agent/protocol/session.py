@@ -96,8 +96,8 @@ class ApiSession:
         """Return the ID of the inbox's agent. Raises ConfigurationError if there is none."""
         if self.agent_id is None:
             raise ConfigurationError(
-                f"This call needs an inbox, but {self.credentials.principal_id} has no inbox. Use an"
-                " agent's credentials, or pass agent_id to the client."
+                f"{self.credentials.principal_id} has no inbox. Use an agent's credentials, or"
+                " pass agent_id to the client."
             )
         return self.agent_id
 
@@ -256,9 +256,9 @@ class ApiSession:
             return False
         if probed:
             detail = (
-                f"The request has {size} bytes, and a proxy between the agent and the server refuses"
-                " it with HTTP 413 although smaller requests pass. Send a smaller result, or raise"
-                " the proxy's limit (nginx: client_max_body_size)."
+                f"A proxy rejected this request of {size} bytes with HTTP 413, but accepts"
+                " smaller requests. Send a smaller result, or raise the proxy's limit (nginx:"
+                " client_max_body_size)."
             )
             raise PayloadTooLarge(Problem(slug=PROXY_LIMIT, status=413, detail=detail)) from error
         try:

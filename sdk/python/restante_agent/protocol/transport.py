@@ -298,12 +298,13 @@ def _translate_errors() -> Iterator[None]:
     except httpx2.TransportError as error:
         cause, origin = str(error) or type(error).__name__, "the server"
         if isinstance(error, httpx2.ProxyError):
-            cause = f"the proxy between the agent and the server refused the request ({cause})"
+            cause = f"the proxy rejected the connection: {cause}"
         with suppress(RuntimeError):  # httpx2 raises this if the error has no request.
             origin = f"{error.request.url.scheme}://{error.request.url.netloc.decode('ascii')}"
         kind = TimedOut if isinstance(error, httpx2.TimeoutException) else Unreachable
         # The cause is dropped because it refers to the request, which holds the credentials.
         raise kind(
-            f"No response from {origin}: {cause}",
+            f"No response from {origin} ({cause}). Check that the server is running and that"
+            " the URL is correct.",
             may_have_happened=not isinstance(error, _NEVER_SENT),
         ) from None

@@ -54,7 +54,7 @@ class _BaseAgent:
         self, runtime: Runtime, *, until_empty: bool, give_up_seconds: float | None
     ) -> Iterator[Worker]:
         if self._state is not None:
-            raise ConfigurationError("This agent is already running.")
+            raise ConfigurationError("This agent is already running. Wait for run() to return.")
         timeout = give_up_seconds if until_empty else None
         config = replace(self._config, until_empty=until_empty, give_up_seconds=timeout)
         with (

@@ -149,9 +149,7 @@ class AccessLog:
         reason = _describe_denial(error)
         if reason != self._reason:
             self._reason = reason
-            message = (
-                "Access denied for %s (%s). Retrying at least once a minute until it is restored."
-            )
+            message = "Access denied for %s (%s). Retrying at least once a minute until access is restored."
             log.warning(message, self._activity, reason)
 
     def granted(self) -> None:
@@ -163,7 +161,7 @@ class AccessLog:
 def _describe_denial(error: RestanteError) -> str:
     """Return the reason without the request ID, which changes with every attempt."""
     if isinstance(error, InsufficientScope):
-        return f"no grant for {error.required_scope}" if error.required_scope else error.slug
+        return f"missing scope {error.required_scope}" if error.required_scope else error.slug
     if isinstance(error, OAuthError):
         return f"no token: {error}"
     return (error.problem.detail or error.slug) if isinstance(error, ApiError) else str(error)

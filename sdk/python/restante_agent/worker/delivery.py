@@ -84,12 +84,12 @@ class Delivery:
 
     @property
     def generation(self) -> int:
-        """The fencing number of the event. It increases with every claim of the event."""
+        """The fencing token of the event. It increases with every claim of the event."""
         return self.event.claim_generation
 
     @property
     def fence(self) -> int | None:
-        """The fencing number of the ordering key, or None if the event has no key."""
+        """The fencing token of the ordering key, or None if the event has no key."""
         return self.event.fence
 
     @property
@@ -132,11 +132,11 @@ class Delivery:
         """
         plain = jsontext.to_json_value(progress, "progress")
         if not isinstance(plain, dict):
-            raise ValueError(f"progress must be a JSON object, not {type(progress).__name__}")  # noqa: TRY004 - one error type for callers
+            raise ValueError(f"progress must be a JSON object, not {type(progress).__name__}.")  # noqa: TRY004 - one error type for callers
         if (size := len(jsontext.dumps(plain))) > PROGRESS_LIMIT_BYTES:
             raise ValueError(
-                f"progress has {size} bytes, and the limit is {PROGRESS_LIMIT_BYTES};"
-                " store large state in the agent's memory"
+                f"progress has {size} bytes, and the limit is {PROGRESS_LIMIT_BYTES}. Store"
+                " large state in the agent's memory."
             )
         self.progress = self.unsent_progress = plain
 

@@ -68,7 +68,7 @@ class DoorbellListener:
         with state.changed:
             while not state.closed:
                 if self._silent_at is not None and self._silent_at <= state.clock.monotonic():
-                    log.info("Closing the stream because it is silent")
+                    log.info("Closing the stream because no heartbeat arrived")
                     self._silent_at = None
                     self.abort()
                 await state.wait(WATCH_SECONDS)

@@ -89,7 +89,9 @@ class LeaseRenewer:
         except (StaleClaim, NotFound) as error:
             self._on_lost(delivery, error)
         except CONTENT_ERRORS as error:
-            log.warning("Dropping rejected progress event_id=%s error=%s", event_id, error)
+            log.warning(
+                "The server rejected the progress report event_id=%s error=%s", event_id, error
+            )
             delivery.unsent_progress = None
         except ACCESS_ERRORS as error:
             self._access.denied(error)

@@ -79,13 +79,21 @@ class WorkerConfig:
 
     def __post_init__(self) -> None:
         if not 1 <= self.concurrency <= 1000:
-            raise ConfigurationError("concurrency must be between 1 and 1000.")
+            raise ConfigurationError(
+                f"concurrency must be between 1 and 1000, but it is {self.concurrency}."
+            )
         if not 1 <= self.lease_seconds <= 43_200:
-            raise ConfigurationError("lease_seconds must be between 1 and 43200.")
+            raise ConfigurationError(
+                f"lease_seconds must be between 1 and 43200, but it is {self.lease_seconds}."
+            )
         if self.drain_seconds < 0:
-            raise ConfigurationError("drain_seconds must not be negative.")
+            raise ConfigurationError(
+                f"drain_seconds must be at least 0, but it is {self.drain_seconds}."
+            )
         if self.give_up_seconds is not None and self.give_up_seconds < 0:
-            raise ConfigurationError("give_up_seconds must not be negative.")
+            raise ConfigurationError(
+                f"give_up_seconds must be at least 0, but it is {self.give_up_seconds}."
+            )
 
 
 class Runtime(Protocol):
@@ -238,7 +246,12 @@ class Worker:
             await self._runtime.run_io(write)
         except sqlite3.Error as error:
             # The work is done, so the event is still settled. Then the worker stops.
-            self._state.fail(ConfigurationError(f"The journal cannot be written: {error}"))
+            self._state.fail(
+                ConfigurationError(
+                    f"The journal of completed events cannot be written ({error}). Check the"
+                    " disk space and the permissions of the state directory."
+                )
+            )
 
     async def _guard(self, job: Job) -> None:
         """Run a background job, and stop the worker if the job crashes."""
@@ -385,7 +398,11 @@ class Fetcher:
                         self._journal.forget(event_id)
             except (StaleClaim, NotFound):
                 continue
-            log.info("Settled inherited lease event_id=%s completed=%s", event_id, bool(completed))
+            log.info(
+                "Settled a lease from an earlier run event_id=%s completed=%s",
+                event_id,
+                bool(completed),
+            )
 
     async def _release_presumed_lost(self) -> None:
         """Release the leases that expired only by the local clock, without counting an attempt."""
@@ -398,7 +415,7 @@ class Fetcher:
             except TRANSIENT_ERRORS:
                 raise
             except RestanteError as error:  # Usually 409, because the lease did expire.
-                log.info("Late release was rejected event_id=%s error=%s", event_id, error)
+                log.info("Could not release an expired lease event_id=%s error=%s", event_id, error)
             with self._state.changed:
                 self._state.presumed_lost.remove(delivery)
 
@@ -434,7 +451,12 @@ class Fetcher:
     def _on_cursor_gone(self, error: CursorGone) -> None:
         lost = error.lost or {}
         count, unsettled = lost.get("count"), lost.get("unsettled")
-        log.warning("Cursor is gone reason=%s lost=%s unsettled=%s", error.reason, count, unsettled)
+        log.warning(
+            "The cursor is no longer valid reason=%s lost=%s unsettled=%s",
+            error.reason,
+            count,
+            unsettled,
+        )
         self._cursor_error, self._position, self._pending_claim_id = error, None, None
         self._cursor_errors_in_a_row += 1
         if self._cursor_errors_in_a_row > 1:
@@ -450,7 +472,7 @@ class Fetcher:
             state.schedule.claim_failed(error, now=state.clock.monotonic())
             if timeout is not None and state.schedule.exceeds(timeout) and not len(state.leases):
                 log.error(
-                    "Giving up because the server is not available within %g seconds", timeout
+                    "Giving up because the server has been unavailable for %g seconds", timeout
                 )
                 raise error
 

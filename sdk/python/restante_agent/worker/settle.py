@@ -41,7 +41,7 @@ from restante_agent.errors import (
     get_retry_after,
 )
 from restante_agent.jsontext import to_json_value
-from restante_agent.protocol.calls import fill_in_project, get_turn_scope
+from restante_agent.protocol.calls import fill_in_project
 from restante_agent.protocol.messages import NO_RETRY
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
 from restante_agent.worker.leases import LeaseRenewer
@@ -124,7 +124,9 @@ async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> O
             await send_action(client, delivery, _reject_refused_result(event_id, result, error))
             return Outcome.REJECTED
         await send_action(client, delivery, _release_refused_action(action, error))
-        log.warning("The server refused the settlement event_id=%s error=%s", event_id, error)
+        log.warning(
+            "The server rejected the handler's outcome event_id=%s error=%s", event_id, error
+        )
         return Outcome.FAILED
     if isinstance(ending, Release):
         return Outcome.FAILED if ending.error else Outcome.RELEASED
@@ -191,7 +193,7 @@ def action_for_result(delivery: Delivery, result: object) -> Action | None:
     if isinstance(result, Turn):
         return _normalize_turn(delivery, result)
     if isinstance(result, Reject):
-        return _make_reject(_to_text(result.reason) or "rejected by its handler")
+        return _make_reject(_to_text(result.reason) or "The handler rejected the event.")
     if isinstance(result, Release):
         return _make_release(result.delay_seconds, result.error)
     return _make_ack(delivery.event.event_id, result.result if isinstance(result, Ack) else result)
@@ -244,7 +246,7 @@ def _make_release(delay_seconds: float | None, error: Failure | AttemptFailed | 
     try:
         jsontext.dumps(delay_seconds)  # The server validates the range.
     except (TypeError, ValueError):
-        return _fail_invalid_action("delay_seconds must be a number")
+        return _fail_invalid_action("delay_seconds must be a number.")
     failure = None if error is None else make_failure(error.code, error.message, error.outcome)
     return Release(delay_seconds, failure)
 
@@ -277,7 +279,7 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
         ]
         jsontext.dumps([item.as_json() for item in writes] + [item.as_json() for item in publish])
     except (AttributeError, TypeError, ValueError) as error:
-        return _fail_invalid_action(f"The turn cannot be serialised as JSON: {error}")
+        return _fail_invalid_action(f"The turn cannot be serialized as JSON: {error}")
     return Turn(
         ack=action if isinstance(action, Ack) else None,
         release=action if isinstance(action, Release) else None,
@@ -341,9 +343,7 @@ def _reject_refused_result(event_id: str, result: Any, error: ApiError) -> Rejec
 
 def _release_refused_action(action: Action, error: ApiError | InvalidScope) -> Release:
     code = error.slug.replace("-", "_") if isinstance(error, ApiError) else error.error
-    message = f"The server refused the {type(action).__name__.lower()}: {error}"
-    if isinstance(action, Turn) and isinstance(error, InvalidScope):  # The error names no scope.
-        message += f" It needs {get_turn_scope(_get_writes(action), action.publish, ())}."
+    message = f"The server did not accept the {type(action).__name__.lower()}: {error}"
     outcome = FailureOutcome.NONE if isinstance(action, Turn) else FailureOutcome.FAILED
     return Release(error=make_failure(code, message, outcome))
 
