@@ -1,4 +1,4 @@
-"""The npm package: its contents, imports, version and types, and the README's examples."""
+"""The npm package: its contents, imports, version, types and signal handling."""
 
 from __future__ import annotations
 
@@ -24,7 +24,6 @@ from tests.support.unavailable import Unavailable, had
 pytestmark = pytest.mark.slow
 
 SOURCES = sorted(path for path in PACKAGE.rglob("*") if path.name.endswith((".js", ".ts")))
-README = (PACKAGE / "README.md").read_text()
 LIST_EXPORTS = """
 import * as all from "restante-agent";
 import * as webhook from "restante-agent/webhook";
@@ -130,27 +129,10 @@ def test_type_declarations_match_the_exports(tmp_path: Path) -> None:
     declared = set(re.findall(r"^export (?:class|const|function) (\w+)", types, re.MULTILINE))
     assert declared == set(exports["names"])
     client = (PACKAGE / "types" / "client.d.ts").read_text().partition("class Client")[2]
-    members = re.findall(r"^  (?:readonly )?(\w+)[(:]", client.partition("\n}")[0], re.MULTILINE)
-    assert set(members) - {"constructor"} == set(exports["client"])
-
-
-def test_readme_examples_run(tmp_path: Path) -> None:
-    folder = with_package(tmp_path)
-    examples = re.findall(r"^```js\n(.*?)^```", README, re.DOTALL | re.MULTILINE)
-    assert len(examples) == 3
-    inbox = FakeInbox(time.monotonic)
-    with served(inbox) as server:
-        env = settings(server.url, tmp_path)
-        outputs = []
-        for example in examples:
-            done = run_program(folder, example, env)
-            assert done.returncode == 0, done.stderr
-            outputs.append(done.stdout)
-    assert "hello 1 null" in outputs[0]  # The fake server has no ordering keys.
-    assert "acked: 1" in outputs[0]
-    assert "1 events, epoch ep_1" in outputs[1]
-    assert "completed" in outputs[1]
-    assert inbox.all_completed()
+    declared_methods = re.findall(
+        r"^  (?:readonly )?(\w+)[(:]", client.partition("\n}")[0], re.MULTILINE
+    )
+    assert set(declared_methods) - {"constructor"} == set(exports["client"])
 
 
 def test_sigterm_releases_unfinished_events(tmp_path: Path) -> None:

@@ -1,6 +1,6 @@
 """The Python and JavaScript SDKs export the same client methods and error classes.
 
-docs/reference/sdk-differences.md explains the differences that are listed here.
+docs/reference/javascript-sdk.md explains the differences that are listed here.
 """
 
 from __future__ import annotations
