@@ -21,7 +21,7 @@ def receiver() -> Receiver:
     return Receiver([NEW], jwks=JWKS, clock=lambda: SECONDS)
 
 
-def test_flask_answer_handles_deliveries_replays_and_challenges() -> None:
+def test_flask_adapter_handles_deliveries_replays_and_challenges() -> None:
     app, verifier, seen = Flask("receiver"), receiver(), []
 
     @app.post("/hook/<rest>")

@@ -280,7 +280,7 @@ function classifyThrown(delivery, error) {
   if (isAbort && delivery.stopReason !== null) return outcomeOfStop(delivery);
   if (error instanceof AttemptFailed) return new Release({ delay_seconds: error.delay_seconds, error: error.failure });
   const operation = operationOf(error);
-  if (operation) return failAttempt("handler_result", `The handler threw its ${operation}. Return it instead.`);
+  if (operation) return failAttempt("handler_result", `An outcome (${operation}) must be returned, not thrown.`);
   return failAttempt(error?.name ?? "error", error?.message ?? safeString(error));
 }
 

@@ -141,7 +141,7 @@ def test_polling_honours_retry_after(device: Device) -> None:
     [
         ("access_denied", LoginDenied, "denied, or its approval was cancelled"),
         ("expired_token", LoginDenied, "code expired"),
-        ("invalid_grant", LoginDenied, "log in again"),
+        ("invalid_grant", LoginDenied, "Log in again"),
         ("invalid_scope", InvalidScope, "invalid_scope"),
         ("unheard_of", OAuthError, "unheard_of"),
     ],

@@ -237,7 +237,7 @@ def test_from_environment_prefers_a_secret_to_a_login(
     with pytest.raises(ConfigurationError, match="No credentials were found for agt_other"):
         Client.from_environment()
     monkeypatch.setenv("RESTANTE_CLIENT_SECRET", "s")
-    with pytest.raises(ConfigurationError, match="Set RESTANTE_URL in"):
+    with pytest.raises(ConfigurationError, match="has no RESTANTE_URL"):
         Client.from_environment()
     monkeypatch.setenv("RESTANTE_URL", BASE)
     assert isinstance(Client.from_environment().session.credentials, ClientCredentials)

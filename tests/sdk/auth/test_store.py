@@ -210,7 +210,7 @@ def test_missing_or_wrong_key_is_explained(tmp_path: Path) -> None:
     backend = MemoryKeyring()
     save(open_store(tmp_path, keychain=lambda: Keychain(backend)))
     backend.broken = "get"
-    with pytest.raises(ConfigurationError, match=r"RuntimeError.*unlock it") as raised:
+    with pytest.raises(ConfigurationError, match=r"RuntimeError.*Unlock the keychain") as raised:
         open_store(tmp_path, keychain=lambda: Keychain(backend)).read()
     assert "hunter2" not in str(raised.value)
     backend.broken = ""

@@ -183,7 +183,7 @@ def test_worker_outlasts_refusals_by_nginx(
 
         def count_refusals() -> int:
             assert worker.is_running(), worker.tail()
-            return worker.log.read_text().count(f"{CLAIM_FAILED}HTTP 403 (text/html)")
+            return worker.log.read_text().count(f"{CLAIM_FAILED}The response (HTTP 403, text/html)")
 
         def refuse_then_allow(refusals: int) -> None:
             nginx.switch.touch()

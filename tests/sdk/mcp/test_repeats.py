@@ -59,7 +59,9 @@ async def test_repeating_the_call_that_ended_a_lease_returns_the_same_result(
             lease = (await model.claim_one())["lease"]
             first = await model.call_ok(tool, lease=lease, **arguments)
             assert await model.call_ok(tool, lease=lease, **arguments) == first
-            assert f"ended by your {tool}" in await model.call_error(tool, lease=lease, **different)
+            assert f"ended {lease} with {tool}" in await model.call_error(
+                tool, lease=lease, **different
+            )
     with sender.client() as client:
         assert len(client.read(0).events) == 1
 

@@ -35,7 +35,7 @@ function assertFailedWith({ failed, failure, warnings }, pattern) {
 
 const throwing = (thrown) => () => Promise.reject(thrown);
 const turnForOtherProject = () => new Turn({ publish: [{ recipients: [AGENT], project: "other", payload: {} }] });
-const INVALID_SCOPE = { error: "invalid_scope", error_description: "Not granted." };
+const INVALID_SCOPE = { error: "invalid_scope", error_description: "The scope agent:other:publish is not granted." };
 
 test("the handler's return value or error decides how the event is settled", async () => {
   const fixture = createFixture();
@@ -152,8 +152,8 @@ test("any thrown value and any invalid option fails the attempt", async () => {
     [() => new Release(60), /takes . delay_seconds/],
     [() => new Turn({ publications: [] }), /not publications/],
     [() => new Turn({ publish: {} }), /must be an array/],
-    [() => new Turn({ publish: [null] }), /its project/],
-    [() => new Turn({ memory: [{ key: "k" }] }), /its project/],
+    [() => new Turn({ publish: [null] }), /project must be a string/],
+    [() => new Turn({ memory: [{ key: "k" }] }), /project must be a string/],
     [() => new Turn({ release: { delay_seconds: 1 } }), /must be a Release/],
   ]) {
     assertFailedWith(await handleOnce(handler), pattern);

@@ -35,7 +35,7 @@ test("a replay is rejected, however its signature is written", async () => {
   await deliver(receiver, DELIVERY);
   const original = DELIVERY.headers["webhook-signature"];
   for (const signature of [original, `${original} v1,AAAA`, original.split(" ").reverse().join(" ")]) {
-    await assert.rejects(deliver(receiver, DELIVERY, { headers: { "webhook-signature": signature } }), /before/);
+    await assert.rejects(deliver(receiver, DELIVERY, { headers: { "webhook-signature": signature } }), /replay/);
   }
 });
 
