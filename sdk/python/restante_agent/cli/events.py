@@ -99,7 +99,10 @@ generation_option = click.option(
     help="Key that prevents duplicates. A repeat with the same key and body publishes nothing new.",
 )
 def publish(connection: Connection, idempotency_key: str | None, **fields: Any) -> None:
-    """Publish PAYLOAD (a JSON object, @file, or - for stdin) to agents."""
+    """Publish an event to one or more agents.
+
+    PAYLOAD is a JSON object, @file, or - for stdin.
+    """
     publication = Publication(**fields)
     with connection.client() as client:
         published = client.publish(publication, idempotency_key=idempotency_key)
@@ -270,7 +273,7 @@ def tail(
     follow: bool,
     json_lines: bool,
 ) -> None:
-    """Show the newest events, or those after a cursor, without claiming them."""
+    """Show the newest events without claiming them."""
     if follow and connection.as_json:
         raise ConfigurationError("--json cannot be combined with --follow. Use --json-lines.")
     with connection.client() as client:

@@ -58,9 +58,9 @@ RETRY = RetryPolicy(attempts=4, budget_seconds=10.0)
 def mcp(
     connection: Connection, projects: tuple[str, ...], consumer: str | None, **limits: Any
 ) -> None:
-    """Serve the inbox to an MCP client such as Claude Code or Codex (stdio).
+    """Run an MCP server for Claude Code, Codex and other clients.
 
-    The client starts this command, and its model gets these tools: wait, claim, held, renew, ack,
+    The client starts this command over stdio. Its model gets the tools wait, claim, held, renew, ack,
     release, reject, turn, publish, receipt, memory_get, memory_list, memory_put, memory_delete and
     read_more. When the client exits or kills this process, its leases are released at once, and the
     attempt does not count.
