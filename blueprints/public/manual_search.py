@@ -7,6 +7,7 @@ route is public, so the search uses an index to stay cheap.
 from __future__ import annotations
 
 import re
+import textwrap
 from bisect import bisect_left
 from collections import Counter
 from dataclasses import dataclass
@@ -33,6 +34,7 @@ _MAX_TEXT_SCORE = 5
 _PAGE_TITLE_SCORE = 4
 _HEADING_SCORE = 10
 _PHRASE_SCORE = 10
+_INTRODUCTION_SCORE = 3
 _DECISIONS = "explanation/decisions/"
 
 
@@ -57,6 +59,8 @@ def search(query: str) -> list[ManualSearchResult]:
     def rank(number: int) -> tuple[bool, int, int]:
         page, section = _all_sections()[number]
         score = sum(by_section[number] for by_section in scores)
+        if section.level == 1:
+            score += _INTRODUCTION_SCORE
         if len(stems) > 1 and phrase.search(f"{section.title} {section.text}"):
             score += _PHRASE_SCORE
         return page.name.startswith(_DECISIONS), -score, number
@@ -104,9 +108,10 @@ def _excerpt(section: ManualSection, prefixes: re.Pattern[str]) -> Markup:
     """Return the text around the first match, with all matches highlighted."""
     text = " ".join(section.text.split())
     position = first.start() if (first := prefixes.search(text)) else 0
-    start = max(0, position - _EXCERPT_MARGIN)
-    window = text[start : position + 2 * _EXCERPT_MARGIN]
-    excerpt = f"{'… ' if start else ''}{window}{' …' if len(text) > position + 2 * _EXCERPT_MARGIN else ''}"
+    start = text.rfind(" ", 0, max(0, position - _EXCERPT_MARGIN)) + 1
+    excerpt = ("… " if start else "") + textwrap.shorten(
+        text[start : start + 4 * _EXCERPT_MARGIN], 3 * _EXCERPT_MARGIN, placeholder=" …"
+    )
     parts = prefixes.split(excerpt)
     marked = [
         Markup("<mark>%s</mark>") % part if part_number % 2 else escape(part)
