@@ -27,7 +27,7 @@ MAX_RESULTS = 30
 MAX_QUERY_LENGTH = 100
 MAX_QUERY_WORDS = 8
 _WORD = re.compile(r"\w+")
-_SUFFIX = re.compile(r"(?<=\w{4})(ies|ing|ed|es|s|y)$")
+_SUFFIX = re.compile(r"(?<=\w{4})(ies|ing|ed|es|cy|s|y)$")
 """Removed from query words, so that "retries" finds "retry" and "monitoring" finds "monitor"."""
 _EXCERPT_MARGIN = 90
 _MAX_TEXT_SCORE = 5
