@@ -102,7 +102,7 @@ def load_sidebar() -> tuple[SidebarGroup, ...]:
         if token.type == "heading_open" and token.tag != "h1":
             groups.append(SidebarGroup(_plain_text(tokens[position + 1]), int(token.tag[1]), []))
         elif token.type == "list_item_open" and groups:
-            link, text, *_ = tokens[position + 2].children or ()
+            link, text, *_ = tokens[position + 2].children or []
             groups[-1].links.append((text.content, str(link.attrGet("href"))))
     return tuple(groups)
 

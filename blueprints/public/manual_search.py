@@ -33,6 +33,7 @@ _EXCERPT_MARGIN = 90
 _MAX_TEXT_SCORE = 5
 _PAGE_TITLE_SCORE = 4
 _HEADING_SCORE = 10
+_EXACT_HEADING_SCORE = 5
 _PHRASE_SCORE = 10
 _INTRODUCTION_SCORE = 3
 _DECISIONS = "explanation/decisions/"
@@ -50,6 +51,7 @@ class ManualSearchResult:
 def search(query: str) -> list[ManualSearchResult]:
     """Return the 30 best sections. Decision records come after all other pages."""
     words = dict.fromkeys(_WORD.findall(query[:MAX_QUERY_LENGTH].lower()))
+    wording = " ".join(list(words)[:MAX_QUERY_WORDS])
     stems = [_SUFFIX.sub("", word) for word in words][:MAX_QUERY_WORDS]
     if not stems:
         return []
@@ -59,6 +61,8 @@ def search(query: str) -> list[ManualSearchResult]:
     def rank(number: int) -> tuple[bool, int, int]:
         page, section = _all_sections()[number]
         score = sum(by_section[number] for by_section in scores)
+        if wording in section.title.lower():
+            score += _EXACT_HEADING_SCORE
         if section.level == 1:
             score += _INTRODUCTION_SCORE
         if len(stems) > 1 and phrase.search(f"{section.title} {section.text}"):

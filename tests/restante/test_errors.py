@@ -16,8 +16,8 @@ def test_error_message_lists_fields_and_recipients() -> None:
         "The request has one or more invalid fields: /priority: must be a number from -100 to 100"
     )
     refused = RecipientRefused(recipients=["agt_1", "agt_2"])
-    assert str(refused).startswith('Cannot deliver to "agt_1", "agt_2".')
-    assert refused.detail == "A recipient is unknown, was removed or has no access to the project."
+    assert str(refused) == refused.detail
+    assert refused.detail.startswith('Cannot deliver to "agt_1", "agt_2".')
     assert (
         str(InboxFull(recipients=[]))
         == "A recipient's inbox is full, so no events were published. Retry later."

@@ -110,7 +110,7 @@ def test_callback_changes_are_audited_without_secrets(
     hooked.call("DELETE", f"A/callbacks/{callback_id}")
     entries = [entry for entry in audited(world, by=hooked) if entry[0].startswith("callback.")]
     assert entries == [
-        ("callback.register", callback_id, "deliver to hooks.example.com"),
+        ("callback.register", callback_id, "mode deliver, host hooks.example.com"),
         ("callback.challenge", callback_id, ""),
         ("callback.secret", callback_id, ""),
         ("callback.remove", callback_id, ""),

@@ -76,7 +76,7 @@ def test_token_for_one_project_marks_only_that_project(
     browser = signed_in(world)
     browser.get(f"/inboxes/{reader.id}")
     panel = browser.page.one("section", id="read").text
-    assert "main: Read to 4." in panel
+    assert "main: Read up to #4." in panel
     assert "other" not in panel
 
 

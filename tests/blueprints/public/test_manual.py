@@ -57,8 +57,10 @@ def fetch_page(client: FlaskClient, path: str) -> ParsedPage:
     return ParsedPage(response.text)
 
 
-CONSOLE = "/overview"
-"""Requires a session, so the console tests cover it."""
+def is_console_page(app: Flask, url: str) -> bool:
+    """Return whether a URL needs a session. Raises NotFound if no route matches."""
+    endpoint, _ = app.url_map.bind("localhost").match(url.partition("?")[0])
+    return endpoint.startswith("console.")
 
 
 def pages() -> Iterator[str]:
@@ -79,9 +81,11 @@ def test_sidebar_marks_the_current_page(client: FlaskClient) -> None:
     assert re.findall(r'href="([^"]+)"\s+aria-current', client.get(path).text) == [path]
 
 
-def test_pages_load_only_local_assets_and_have_no_broken_links(client: FlaskClient) -> None:
+def test_pages_load_only_local_assets_and_have_no_broken_links(
+    app: Flask, client: FlaskClient
+) -> None:
     found = {path: fetch_page(client, path) for path in pages()}
-    tried = {CONSOLE}
+    tried: set[str] = set()
     for path, page in found.items():
         assert page.loads
         for target in set(page.loads) - tried:
@@ -98,7 +102,7 @@ def test_pages_load_only_local_assets_and_have_no_broken_links(client: FlaskClie
             if target in found or not target:
                 if anchor:
                     assert anchor in found[target or path].anchors, (path, link)
-            elif target not in tried:
+            elif target not in tried and not is_console_page(app, target):
                 tried.add(target)
                 assert client.get(target).status_code == 200, (path, link)
 
@@ -168,7 +172,7 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
         ("concurrency", "how-to/write-an-agent"),
         ("graceful shutdown", "how-to/write-an-agent"),
         ("FIFO", "how-to/publish-events"),
-        ("message group", "how-to/publish-events"),
+        ("message group", "explanation/guarantees"),
         ("deduplication", "how-to/publish-events"),
         ("delay", "how-to/publish-events"),
         ("priority", "how-to/publish-events"),

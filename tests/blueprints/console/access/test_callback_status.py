@@ -64,7 +64,7 @@ def test_agent_with_active_callback_is_not_shown_as_away(
     hooked.does(callback_id, "approve")
     world.agent("acme", "bob", verbs("main", "publish")).publish(hooked.agent)
     hooked.admin.get(f"/inboxes/{hooked.agent.id}")
-    assert hooked.admin.page.one("h1").text.split() == ["classifier", "callback"]
+    assert hooked.admin.page.one("h1").text.split() == ["classifier", "Webhook"]
     hooked.admin.get("/inboxes?state=away")
     assert "classifier" not in hooked.admin.page.one("main").text
     hooked.admin.get("/overview")

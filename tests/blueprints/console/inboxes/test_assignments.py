@@ -40,7 +40,7 @@ def test_unassigned_work_is_listed_first_and_counted(
     assert list_assignment_ids(browser, "/assignments?agent=alice&state=assigned") == runs[::-1]
     assert list_assignment_ids(browser, "/assignments?agent=bob") == []
     browser.get("/overview")
-    assert "1 assignment nobody has taken" in browser.page.text
+    assert "1 assignment could not be routed" in browser.page.text
     assert browser.get("/assignments?page=forged").status_code == 404
 
 
