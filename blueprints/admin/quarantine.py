@@ -250,7 +250,7 @@ class TriageFields(RequestModel):
     dry_run: bool = Field(False, description="Count the events without changing anything.")
     force: bool = Field(
         False,
-        description="Also redrive events that could run out of order or twice. A dry run counts "
+        description="Also redrive events that might run twice or in the wrong order. A dry run counts "
         "them in `later_settled` and `beyond_dedup_horizon`.",
     )
     stagger_seconds: Annotated[

@@ -66,8 +66,9 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
     ),
     "insufficient-scope": ProblemText(
         "The access token is valid, but it lacks a scope that this request requires.",
-        "`required_scope` names a missing scope, and the `WWW-Authenticate` header lists all of "
-        "them. Request a new token with those scopes in the `scope` parameter of `POST "
+        "`required_scope` names a missing scope, and the `WWW-Authenticate` header lists "
+        "every missing scope. Request a new token with those scopes in the `scope` "
+        "parameter of `POST "
         "/oauth/token`. If that returns `invalid_scope`, ask a tenant administrator to grant them.",
         {"required_scope": "agent:main:claim"},
     ),
@@ -87,7 +88,8 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "`reason` gives the cause, and `current_generation` is the number of times that the event "
         "has been claimed.",
         "Stop working on the event. If `reason` is `completed`, `cancelled`, `quarantined` or "
-        "`expired`, you do not need to do anything else. Otherwise, keep claiming: the event is "
+        "`expired`, you do not need to do anything else. Otherwise, continue to claim "
+        "events as usual: the event is "
         "delivered again unless another consumer settles it. To avoid this error, renew each lease "
         "before half of it has passed.",
         {"reason": "reclaimed", "current_generation": 2},
@@ -153,8 +155,9 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "them.",
     ),
     "republish-refused": ProblemText(
-        "The event cannot be republished. You can republish only an event that expired through "
-        "retention, and only once. `reason` is `not_expired_by_retention`, `already_republished`, "
+        "The event cannot be republished. You can republish only an event that expired at "
+        "the end of the retention period, and only once. `reason` is "
+        "`not_expired_by_retention`, `already_republished`, "
         "`assignment` or `recipient_gone`.",
         "For `already_republished`, use the event in `republished_as`. For `assignment`, create a "
         "new assignment. For `recipient_gone`, restore the recipient's access to the project, or "
@@ -193,8 +196,9 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "If the earlier request succeeded, you get its result.",
     ),
     "cursor-gone": ProblemText(
-        "The server can no longer return all events after this cursor. Either retention removed "
-        "them, or the database was restored and the inbox started a new epoch. If the missed range "
+        "The server can no longer return all events after this cursor. Either they were "
+        "archived after the retention period, or the database was restored from a backup, "
+        "which invalidates all cursors. If the missed range "
         "is known, `lost` describes it. The same error applies to a memory revision that is too "
         "old or was never issued. In that case, `oldest_revision` and `memory_revision` give the "
         "valid range.",
@@ -236,7 +240,8 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
     "recipient-refused": ProblemText(
         "A recipient is not an existing agent in your tenant, or it has no access to the project. "
         "The response does not say which cause applies. No events were published to any recipient.",
-        "Check the IDs in `recipients`. Remove them from the request, or ask an administrator to "
+        "The `recipients` field of the error lists the rejected names or IDs. Correct or "
+        "remove them, or ask an administrator to "
         "grant those agents the `read` or `claim` scope for the project.",
         {"recipients": ["agt_0198c5a1f3e17b02b1c3d5e7f9012345"]},
     ),

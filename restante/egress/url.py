@@ -226,7 +226,8 @@ def parse_port(text: str) -> int:
     if not _PORT.fullmatch(text) or int(text) > 65535:
         raise EgressRefused(
             BlockReason.PORT,
-            f"{text[:80]!r} is not a port from 1 to 65535 without a sign or leading zeros",
+            f"{text[:80]!r} is not a valid port. Use a number from 1 to 65535, with no sign "
+            "or leading zeros",
         )
     return int(text)
 

@@ -26,7 +26,7 @@ from restante.storage.tables.stats import incarnation
 
 
 class DatabaseOlderThanSeen(RestanteError):
-    """The database is older than when this server last used it. A backup was probably restored."""
+    """The database went back to an earlier state. A backup was probably restored."""
 
 
 COPYING = "copying:"
@@ -91,7 +91,7 @@ def check_seen(folder: Path, database_url: str, present: Incarnation) -> None:
     file = _seen_file(folder, database_url)
     if file.exists() and present.is_before(_load_seen(file)):
         raise DatabaseOlderThanSeen(
-            "The database is older than when this server last used it, so it was probably "
+            "The database is in an earlier state than when this server last used it, so it was probably "
             "restored from a backup. Run `restante db restored` once, which tells agents to "
             "reload their state. If you switched to a different database on purpose, delete "
             f"{file} instead."

@@ -1,4 +1,4 @@
-"""Publish an event again after it expired through retention.
+"""Publish an event again after it expired at the end of the retention period.
 
 Lock order: the inbox row, the ordering key, then the archived event.
 """
@@ -53,7 +53,7 @@ class Republished:
 def republish(
     session: Session, administrator: Administrator, event_id: bytes | None, *, reason: str
 ) -> Republished:
-    """Publish a copy of an event that expired through retention. Each event allows this once.
+    """Publish a copy of an event that expired at the end of the retention period, at most once.
 
     Args:
         session: The open transaction.
@@ -110,7 +110,8 @@ def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent
     if getattr(row, "reason", None) != retention.REASON:
         status = STATUS_BY_STATE[effective_row_state(row, found.state, database_now(session))]
         raise RepublishRefused(
-            f"Only events that expired through retention can be republished. {REMEDIES[status]}",
+            "Only events that expired at the end of the retention period can be "
+            f"republished. {REMEDIES[status]}",
             reason="not_expired_by_retention",
             event_status=status,
         )

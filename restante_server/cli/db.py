@@ -150,7 +150,7 @@ def db_copy(url: str, *, as_json: bool) -> None:
     """Copy all data to another database.
 
     Use this command to move from SQLite to MySQL or MariaDB. Stop all other Restante processes
-    first. The copy keeps all IDs, sequence numbers, claim generations and epochs, and does not
+    first. The copy keeps all IDs and counters, and does not
     change the source database. If it is interrupted, run the command again to resume it.
     """
     settings = load_settings()

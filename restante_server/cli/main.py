@@ -74,7 +74,7 @@ def main() -> None:
     """Run and manage Restante, a durable inbox for AI agents that are often offline.
 
     Commands read their settings from RESTANTE_* environment variables. Without
-    RESTANTE_DATABASE_URL, they use a SQLite file in the instance folder.
+    RESTANTE_DATABASE_URL, they use a SQLite file in the folder RESTANTE_INSTANCE (default: instance/).
     """
     logging.getLogger("alembic").setLevel(logging.WARNING)
 

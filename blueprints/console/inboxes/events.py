@@ -223,7 +223,7 @@ def cancel(session: Session, event_id: str) -> Response:
 @blueprint.post("/events/<event_id>/republish")
 @permission_required(Permission.EVENTS_REDRIVE, changes=Affects.EVENTS)
 def republish_event(session: Session, event_id: str) -> Response:
-    """Republish an event that expired through retention, and redirect to the new event."""
+    """Republish an event that expired at the end of the retention period, and redirect to the new event."""
     reason = request.form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
         error = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."

@@ -92,7 +92,7 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
         if error is None and step == "go" and not 0 < len(reason) <= MAX_REASON_LENGTH:
             error = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters."
         elif error is None and step == "go" and needs_force and not order.force:
-            error = "This event could run out of order or twice. Select “Amend anyway” to continue."
+            error = "This event might run twice or in the wrong order. Select “Amend anyway” to continue."
     if step == "go" and error is None:
         try:
             job_id = create_once(session, lambda: jobs.start_job(session, admin, order))

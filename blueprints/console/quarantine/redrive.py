@@ -219,7 +219,7 @@ def _start_job(session: Session, action: TriageAction) -> Response:
     expected = parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
         error = (
-            "All of these events could run out of order or twice. "
+            "All of these events might run twice or in the wrong order. "
             "Select the checkbox to include them. Nothing was changed."
         )
         return redirect_with_error(session, action, error, "force")

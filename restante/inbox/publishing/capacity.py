@@ -99,8 +99,8 @@ def check_inboxes(
     if full:
         raise InboxFull(
             "The request would exceed a recipient's limit of scheduled events (max_pending), so "
-            "no events were published. Cancel scheduled events, or retry later for the "
-            "recipients listed.",
+            "no events were published. Cancel some scheduled events of the listed "
+            "recipients, or retry the whole request later.",
             recipients=full,
         )
 

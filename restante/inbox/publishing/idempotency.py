@@ -57,7 +57,10 @@ def find_duplicates(
         if publication.idempotency_key is None:
             continue
         if publication.extra_payloads:
-            raise ValueError("An idempotency_key applies to one message. Give each its own key.")
+            raise ValueError(
+                "A publication with several payloads cannot have an idempotency_key. Publish "
+                "each payload separately, with its own key."
+            )
         for recipient_id in publication.recipients:
             key_id = (recipient_id, hash_key(publication.idempotency_key))
             if key_id in seen_keys:

@@ -259,14 +259,14 @@ async function fetchDefaultProject(core) {
   const { projects } = await core.json("GET", "/api/v1/publishable-projects").catch((error) => {
     if (!(error instanceof InvalidScope)) throw error;
     throw new ConfigurationError(
-      `The event has no project, and an agent needs the read or claim scope to look up its default project. ${remedy}`,
+      `The event does not name a project, and an agent needs the read or claim scope to look up its default project. ${remedy}`,
     );
   });
   if (projects.length === 1) return projects[0];
   const clientId = core.credentials.principalId;
   throw new ConfigurationError(
     projects.length
-      ? `The event has no project, and ${clientId} may publish in several: ${projects.slice(0, 10).join(", ")}. ${remedy}`
+      ? `The event does not name a project, and ${clientId} is allowed to publish in several projects: ${projects.slice(0, 10).join(", ")}. ${remedy}`
       : `${clientId} may not publish in any project. Ask an administrator for the publish scope.`,
   );
 }

@@ -179,8 +179,9 @@ class Journal:
             _create_schema(self._db, sleep)
         except (OSError, sqlite3.DatabaseError) as error:
             raise ConfigurationError(
-                f"The journal {path} cannot be opened ({error}). Repair it, move it away, or choose"
-                " another state directory."
+                f"Cannot open {path}, the SQLite file that records completed events "
+                f"({error}). Repair or delete the file, or choose another state directory. "
+                "Without the file, an event that is delivered again is also handled again."
             ) from error
 
     def find(self, event_id: str) -> CompletedEvent | None:

@@ -1,4 +1,4 @@
-"""An event that expired through retention can be published again, once."""
+"""An event that expired at the end of the retention period can be published again, once."""
 
 from __future__ import annotations
 

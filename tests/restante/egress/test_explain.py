@@ -195,7 +195,7 @@ def test_client_is_built_from_settings(
     ("setting", "value", "words"),
     [
         ("egress_own", "h.example.com:443", "is not a host name, IP address or CIDR network"),
-        ("egress_ports", "443,https", "is not a port"),
+        ("egress_ports", "443,https", "is not a valid port"),
         ("oidc_issuer", "https://user@idp.example.com", "is not a valid URL"),
         ("oidc_issuer", "https://idp.example.com/#a", "is not a valid URL"),
     ],

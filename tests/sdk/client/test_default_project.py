@@ -54,7 +54,7 @@ def test_only_project_is_the_default_until_there_is_a_second(
         assert publish_in_node(sender, agent, tmp_path) == "pending\n"
 
     server.served.command.text("project", "create", "--tenant", server.tenant, "second")
-    expected = f"may publish in several: {PROJECT}, second"
+    expected = f"is allowed to publish in several projects: {PROJECT}, second"
     with service.client() as client, pytest.raises(ConfigurationError, match=expected):
         client.publish(note(agent))
     assert expected in publish_in_node(service, agent, tmp_path)

@@ -228,7 +228,7 @@ def test_publish_asks_for_the_project_if_there_is_no_default(
                 "publish", payload={"type": "t"}, recipients=[agent.client_id]
             )
         assert "The event has no project" in error
-        assert "Call publish with project." in error
+        assert "Call publish again with the project argument." in error
         assert "--project" not in error
 
     anyio.run(main)

@@ -122,7 +122,9 @@ def log_in(
     tokens = _parse_tokens(response, StoredTokens("", client_id), now=wall())
     agent_id = _read_subject(tokens.access_token)
     if client_id.startswith("agt_") and agent_id != client_id:
-        raise UnexpectedResponse(f"The server logged in {agent_id} instead of {client_id}.")
+        raise UnexpectedResponse(
+            f"The server issued a login for {agent_id}, but you requested {client_id}."
+        )
     store = open_store(agent_id)
     yield from _acquire_lock(store, random)
     try:

@@ -64,7 +64,8 @@ generation_option = click.option(
     "--ordering-key", help="Events with the same key are handled one at a time, in order."
 )
 @click.option(
-    "--correlation-id", help="ID that groups related events. Receipts can be listed by it."
+    "--correlation-id",
+    help="ID that groups related events. You can use this ID to list their receipts.",
 )
 @click.option("--causation-id", help="ID of the event or request that caused this event.")
 @click.option("--reply-to", help="Name or ID of the agent that should receive replies.")
@@ -87,7 +88,11 @@ generation_option = click.option(
     help="Attempts before the event moves to quarantine, from 1 to 100. Default: 5.",
 )
 @click.option("--supersedes-key", help="Cancel older unclaimed events that have this key.")
-@click.option("--corrects", help="ID of the event (evt_…) that this one replaces.")
+@click.option(
+    "--corrects",
+    help="ID of an earlier event of yours (evt_…) that this one corrects. The earlier event is not "
+    "cancelled.",
+)
 @click.option(
     "--report",
     multiple=True,
@@ -172,14 +177,16 @@ def ack(connection: Connection, event_id: str, generation: int, result: Any) -> 
 )
 @click.option(
     "--error-code",
-    help="Record a failed attempt with this code. Without a code, the attempt does not count.",
+    help="Record a failed attempt with this code. Without a code, the release does not count as "
+    "a failed attempt.",
 )
 @click.option("--error-message", default="", help="Description of the failure.")
 @option_with_default(
     "--outcome",
     type=click.Choice([outcome.value for outcome in FailureOutcome]),
     default=FailureOutcome.FAILED.value,
-    help="Side effects of the failed attempt: it had none, they are unknown, or it ran and failed.",
+    help="Whether the failed attempt had side effects. Use none if it had no effect, failed if "
+    "the work ran and failed, or unknown if you cannot tell.",
 )
 def release(
     connection: Connection,
@@ -216,7 +223,12 @@ def reject(connection: Connection, event_id: str, generation: int, reason: str) 
 @click.argument("event_id")
 @generation_option
 @click.option("--lease", "lease_seconds", type=int, help="New lease duration in seconds from now.")
-@click.option("--progress", type=json_object, metavar="JSON", help="A JSON object, at most 4 KiB.")
+@click.option(
+    "--progress",
+    type=json_object,
+    metavar="JSON",
+    help="Progress to show in the event's receipt, as a JSON object of up to 4 KiB.",
+)
 def renew(connection: Connection, event_id: str, generation: int, **options: Any) -> None:
     """Extend the lease on an event."""
     with connection.client() as client:
@@ -231,7 +243,7 @@ def renew(connection: Connection, event_id: str, generation: int, **options: Any
 @pass_connection
 @json_option
 def stats(connection: Connection) -> None:
-    """Show the inbox's event counts and cursor range."""
+    """Show the inbox's event counts and its range of sequence numbers."""
     with connection.client() as client:
         inbox = client.stats()
     if connection.as_json:
@@ -257,7 +269,11 @@ def stats(connection: Connection) -> None:
 @click.command()
 @pass_connection
 @json_option
-@click.option("--after", type=int, help="Show events after this cursor instead of the newest.")
+@click.option(
+    "--after",
+    type=int,
+    help="Show the events after this sequence number instead of the newest ones.",
+)
 @option_with_default("-n", "--limit", default=10, help="Maximum number of events.")
 @click.option("--open", "only_open", is_flag=True, help="Omit finished events.")
 @projects_option

@@ -133,11 +133,12 @@ def listen(
 ) -> None:
     """Run a command for each event.
 
-    The command reads the event as JSON from stdin. Its environment has RESTANTE_EVENT_ID,
+    Your --exec command receives the event as JSON on stdin. Its environment has RESTANTE_EVENT_ID,
     RESTANTE_CLAIM_GENERATION, RESTANTE_FENCE and other details of the event.
 
     Exit code 0 acknowledges the event, with stdout as the result (JSON, or otherwise a string). Exit
-    code 75 releases it for --delay seconds. Any other code records a failed attempt, with the end of
+    code 75 releases the event, which is delivered again after --delay seconds. Any other code records
+    a failed attempt, with the end of
     stderr as the message.
 
     After SIGTERM or Ctrl-C, running commands get --drain seconds to finish. A second signal stops them.

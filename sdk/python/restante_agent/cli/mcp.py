@@ -41,7 +41,8 @@ RETRY = RetryPolicy(attempts=4, budget_seconds=10.0)
     "idle_seconds",
     type=click.FloatRange(1),
     default=1800.0,
-    help="Release an event as a failed attempt if no tool call uses its lease for this many seconds.",
+    help="Release a claimed event after this many seconds without a tool call for it. This "
+    "counts as a failed attempt.",
 )
 @option_with_default(
     "--max-held",
@@ -60,10 +61,11 @@ def mcp(
 ) -> None:
     """Run an MCP server for Claude Code, Codex and other clients.
 
-    The client starts this command over stdio. Its model gets the tools wait, claim, held, renew, ack,
+    The client starts this command over stdio. The client's model can then use these tools: wait,
+    claim, held, renew, ack,
     release, reject, turn, publish, receipt, memory_get, memory_list, memory_put, memory_delete and
-    read_more. When the client exits or kills this process, its leases are released at once, and the
-    attempt does not count.
+    read_more. If the client exits, or if it kills this process, all claimed events are released at
+    once. This does not count as a failed attempt.
 
     This command needs the mcp extra. In a clone of the repository, run
     `pip install './sdk/python[mcp]'`.

@@ -59,7 +59,9 @@ from restante_agent.worker.loop import GIVE_UP_SECONDS
 @click.option("--cert", type=FILE_PATH, help="TLS certificate (PEM). Default: serve plain HTTP.")
 @click.option("--key", type=FILE_PATH, help="Private key of the certificate (PEM).")
 @click.option(
-    "--origin", help="Public origin, such as https://hooks.example.com. Default: the Host header."
+    "--origin",
+    help="Public origin of this receiver, such as https://hooks.example.com. Default: the Host "
+    "header.",
 )
 @option_with_default(
     "--status",

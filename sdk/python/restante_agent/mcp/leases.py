@@ -198,7 +198,9 @@ class LeaseRegistry:
             raise self._explain_missing(name)
         if lease.settling:
             raise ToolFailure(
-                f"Another call is ending {name} right now.", RETRY_STEP.format(wait="a few seconds")
+                "Another tool call is already acknowledging, releasing or rejecting the "
+                f"event of {name}.",
+                RETRY_STEP.format(wait="a few seconds"),
             )
         lease.last_used_at = time.monotonic()
         return lease

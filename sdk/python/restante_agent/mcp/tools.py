@@ -385,7 +385,8 @@ class PublishingTools:
                 published = await self._publish_with_key(publication, idempotency_key)
         except ProjectRequired as error:
             raise ToolFailure(
-                f"{sanitize(error.reason)}.", "Nothing was published. Call publish with project."
+                f"{sanitize(error.reason)}.",
+                "Nothing was published. Call publish again with the project argument.",
             ) from error
         repeat = "This message was already published, and was not sent again. " * published.replayed
         return {
@@ -668,5 +669,5 @@ def resolve_project(requested: str | None, projects: Sequence[str] | None) -> st
         return project
     raise ToolFailure(
         "The project argument is required, because the MCP server has no single default project.",
-        "Call the same tool with project.",
+        "Call the same tool again with the project argument.",
     )

@@ -327,7 +327,7 @@ class Calls:
         return Call(request, _parser(api_types.RenewResult, sent_at=_get_sent_at))
 
     def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[api_types.SettleResult, ...]]:
-        """Settle or renew up to 100 events. Each can fail alone, so check every result's `error`."""
+        """Settle or renew up to 1,000 events. Each can fail alone, so check every result's `error`."""
         request = _post(self._path("inbox/settle"), **_group_by_operation(settlements))
         return Call(request, _parse_settled)
 
@@ -635,7 +635,7 @@ def _fetch_default_project(session: ApiSession) -> Exchange[str]:
                 )  # Fetched here, so that its error can be caught.
         except InvalidScope as error:
             raise ProjectRequired(
-                "The event has no project, and an agent needs the read or claim scope to look"
+                "The event does not name a project, and an agent needs the read or claim scope to look"
                 " up its default project."
             ) from error
         listed = yield from Call(_get(PROJECTS_PATH), _parser(_ProjectList)).exchange(session)
@@ -647,7 +647,8 @@ def _fetch_default_project(session: ApiSession) -> Exchange[str]:
             )
         if len(listed.projects) > 1:
             raise ProjectRequired(
-                f"The event has no project, and {client_id} may publish in several:"
+                f"The event does not name a project, and {client_id} is allowed to publish "
+                "in several projects:"
                 f" {', '.join(listed.projects[:10])}."
             )
         session.shared.default_project = listed.projects[0]

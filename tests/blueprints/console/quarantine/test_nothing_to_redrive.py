@@ -28,7 +28,7 @@ def test_redrive_that_needs_force_is_refused_without_it(
     assert read_totals(browser)["Events to redrive"] == "0"
     assert "Redrive 0" not in browser.page.one("main").text
     (tick,) = [item.text for item in browser.page.all("label", **{"class": "checkbox"})][:1]
-    assert tick == "Include 1 event that could run out of order or twice"
+    assert tick == "Include 1 event that might run twice or in the wrong order"
     before = len(audit_entries(world))
     browser.send(REDRIVE, why="again", way="now")
     browser.follow()
