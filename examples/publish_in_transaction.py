@@ -8,11 +8,15 @@ Start the demo server with `make serve`. Then run, in the root folder of the clo
 """
 
 import os
+import sys
 
 from sqlalchemy import String, create_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from restante.inbox import message, producer_of, publish
+
+if "RESTANTE_CLIENT_ID" not in os.environ:
+    sys.exit("No credentials were found. Run `source instance/demo-producer.env` first.")
 
 # The application uses the same database as the Restante server.
 DATABASE_URL = os.environ.get("RESTANTE_DATABASE_URL", "sqlite:///instance/restante.db")

@@ -49,8 +49,7 @@ def _name_parameter(pointer: str) -> str:
     field = pointer.lstrip("/").partition("/")[0]
     for parameter in click.get_current_context().command.params:
         if parameter.name == field:
-            is_option = isinstance(parameter, click.Option)
-            return parameter.opts[0] if is_option else parameter.human_readable_name
+            return parameter.opts[0]
     return field
 
 

@@ -152,7 +152,7 @@ def format_demo_banner(demo: Demo, url: str, agent_program: Path, *, link: str) 
     return f"""
 Restante is running at {url}
 
-  Receive events as the demo agent. One is already waiting. In a second terminal, run:
+  Receive events as the demo agent. A new demo has one sample event. In a second terminal, run:
 
     (. {agent} && {program} listen --print)
 

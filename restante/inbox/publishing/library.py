@@ -176,7 +176,7 @@ def message(
     for recipient in recipients:
         _check_text("recipients", recipient, MAX_NAME_LENGTH)
     _check_text("reply_to", reply_to, MAX_NAME_LENGTH)
-    _check("type", isinstance(event_type, str), "must be a string")
+    _check("type", isinstance(event_type, str), 'must be a string. Pass type="…" to message()')
     _check_text("type", str(event_type), 128)
     _check("priority", _is_int_between(priority, -100, 100), "must be an integer from -100 to 100")
     _check(

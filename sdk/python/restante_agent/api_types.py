@@ -340,7 +340,7 @@ class Publication:
         payload: A JSON object.
         project: The default is the only project in which the client may publish. In a `Turn` that a
             handler returns, the default is the project of the event.
-        recipients: The names or IDs of agents.
+        recipients: The names or IDs of agents. A single string is one recipient.
         type: The event type. It may be omitted if the payload has a string field ``type``.
         available_at: When the event becomes claimable. Give either this or `delay_seconds`.
         expires_at: When the event expires. Give either this or `expires_in_seconds`.
@@ -375,7 +375,8 @@ class Publication:
         """Return the request body, without the fields that are not set."""
         fields: dict[str, Any] = {"project": self.project, "payload": self.payload}
         if self.recipients:
-            fields["recipients"] = list(self.recipients)
+            recipients = self.recipients
+            fields["recipients"] = [recipients] if isinstance(recipients, str) else list(recipients)
         if self.report:
             fields["report"] = sorted(self.report)  # A set has a different order in each process.
         for name in _OPTIONAL_FIELDS:

@@ -29,3 +29,8 @@ def test_keys_are_sent_unchanged() -> None:
     ).as_json()
     assert body["supersedes_key"] == "price"
     assert (body["ordering_key"], body["idempotency_key"]) == ("o", "i")
+
+
+def test_single_string_is_one_recipient() -> None:
+    publication = Publication(recipients="mailer", project="shop", payload={})
+    assert publication.as_json()["recipients"] == ["mailer"]

@@ -239,5 +239,6 @@ def find_login(
     raise ConfigurationError(
         f"No credentials were found{criteria}. Set RESTANTE_URL, RESTANTE_CLIENT_ID and"
         f" RESTANTE_CLIENT_SECRET, or run `restante-agent login --url {server or 'URL'}`. For"
-        " the demo server, run `source instance/demo-agent.env`."
+        " the demo server, run `source instance/demo-agent.env` to receive events, or"
+        " `source instance/demo-producer.env` to publish."
     )
