@@ -26,7 +26,9 @@ from blueprints.public.manual_pages import (
 MAX_RESULTS = 30
 MAX_QUERY_LENGTH = 100
 MAX_QUERY_WORDS = 8
-_WORD = re.compile(r"\w+")
+_WORD = re.compile(r"[^\W_]+")
+"""Underscores separate words, so that "rate_limit" finds "rate limit"."""
+_WORD_START = r"(?<![^\W_])"
 _SUFFIX = re.compile(r"(?<=\w{4})(ies|ing|ed|es|cy|s|y)$")
 """Removed from query words, so that "retries" finds "retry" and "monitoring" finds "monitor"."""
 _EXCERPT_MARGIN = 90
@@ -56,7 +58,7 @@ def search(query: str) -> list[ManualSearchResult]:
     if not stems:
         return []
     scores = [_score_sections(stem) for stem in stems]
-    phrase = re.compile(r"\b" + r"\w*\W".join(stems), re.IGNORECASE)
+    phrase = re.compile(_WORD_START + r"[^\W_]*[\W_]".join(stems), re.IGNORECASE)
 
     def rank(number: int) -> tuple[bool, int, int]:
         page, section = _all_sections()[number]
@@ -71,7 +73,7 @@ def search(query: str) -> list[ManualSearchResult]:
 
     ranked = sorted(set(scores[0]).intersection(*scores[1:]), key=rank)
     best = [_all_sections()[number] for number in ranked[:MAX_RESULTS]]
-    matches = re.compile(rf"\b((?:{'|'.join(stems)})\w*)", re.IGNORECASE)
+    matches = re.compile(rf"{_WORD_START}((?:{'|'.join(stems)})\w*)", re.IGNORECASE)
     return [ManualSearchResult(page, section, _excerpt(section, matches)) for page, section in best]
 
 
