@@ -206,7 +206,8 @@ class RecipientRefused(RestanteError):
             listed += f" and {len(recipients) - MAX_LISTED_ITEMS} more"
         detail = (
             f"Cannot deliver to {listed}. A recipient must be an existing agent with the read or "
-            "claim scope for the project. Check the spelling, and the agent's scopes in the console."
+            "claim scope for the project. Check the spelling, and the agent's scopes in the "
+            "console."
         )
         super().__init__(detail if recipients else None, recipients=list(recipients))
 

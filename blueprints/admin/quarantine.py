@@ -250,8 +250,8 @@ class TriageFields(RequestModel):
     dry_run: bool = Field(False, description="Count the events without changing anything.")
     force: bool = Field(
         False,
-        description="Also redrive events that might run twice or in the wrong order. A dry run counts "
-        "them in `later_settled` and `beyond_dedup_horizon`.",
+        description="Also redrive events that might run twice or in the wrong order. A dry run "
+        "counts them in `later_settled` and `beyond_dedup_horizon`.",
     )
     stagger_seconds: Annotated[
         float, Field(ge=0, le=3600, allow_inf_nan=False), BeforeValidator(coerce_to_float)

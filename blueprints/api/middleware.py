@@ -31,13 +31,14 @@ request_log = logging.getLogger("restante.requests")
 API_PREFIX, ADMIN_PREFIX = "/api/v1/", "/api/v1/admin/"
 ALLOWED_METHODS = "GET, HEAD, POST, PUT, PATCH, DELETE"
 ALLOWED_HEADERS = (
-    "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Signature, Signature-Input, "
-    "Content-Digest, X-Request-Id, traceparent"
+    "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Signature, "
+    "Signature-Input, Content-Digest, X-Request-Id, traceparent"
 )
 EXPOSED_HEADERS = (
     "ETag, X-Request-Id, Retry-After, WWW-Authenticate, Accept-Signature, Restante-Version, "
-    "Idempotency-Replayed, Restante-Next-Cursor, Restante-Has-More, Restante-Claimable, Restante-Epoch, "
-    "Restante-Next-Poll-Ms, Restante-Claim-Id, Restante-Reason, Restante-Spent, Restante-Next-Page-Token"
+    "Idempotency-Replayed, Restante-Next-Cursor, Restante-Has-More, Restante-Claimable, "
+    "Restante-Epoch, Restante-Next-Poll-Ms, Restante-Claim-Id, Restante-Reason, Restante-Spent, "
+    "Restante-Next-Page-Token"
 )
 PREFLIGHT_SECONDS = 600
 """How long a browser may cache a preflight. Read access is still decided for each response."""

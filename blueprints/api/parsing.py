@@ -337,7 +337,8 @@ def read_precondition(request: Request) -> Precondition | None:
         if none_match.strip() != "*":
             raise ValidationFailed.at(
                 "If-None-Match",
-                "must be * for a write, which then succeeds only if the key does not exist",
+                "must be * in a write request. The write then succeeds only if the key does not "
+                "exist",
             )
         return Precondition(present=False)
     if match is None:

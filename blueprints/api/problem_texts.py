@@ -66,9 +66,8 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
     ),
     "insufficient-scope": ProblemText(
         "The access token is valid, but it lacks a scope that this request requires.",
-        "`required_scope` names a missing scope, and the `WWW-Authenticate` header lists "
-        "every missing scope. Request a new token with those scopes in the `scope` "
-        "parameter of `POST "
+        "`required_scope` names a missing scope, and the `WWW-Authenticate` header lists every "
+        "missing scope. Request a new token with those scopes in the `scope` parameter of `POST "
         "/oauth/token`. If that returns `invalid_scope`, ask a tenant administrator to grant them.",
         {"required_scope": "agent:main:claim"},
     ),
@@ -88,10 +87,9 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "`reason` gives the cause, and `current_generation` is the number of times that the event "
         "has been claimed.",
         "Stop working on the event. If `reason` is `completed`, `cancelled`, `quarantined` or "
-        "`expired`, you do not need to do anything else. Otherwise, continue to claim "
-        "events as usual: the event is "
-        "delivered again unless another consumer settles it. To avoid this error, renew each lease "
-        "before half of it has passed.",
+        "`expired`, you do not need to do anything else. Otherwise, continue to claim events as "
+        "usual: the event is delivered again unless another consumer settles it. To avoid this "
+        "error, renew each lease before half of it has passed.",
         {"reason": "reclaimed", "current_generation": 2},
     ),
     "right-missing": ProblemText(
@@ -155,10 +153,9 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "them.",
     ),
     "republish-refused": ProblemText(
-        "The event cannot be republished. You can republish only an event that expired at "
-        "the end of the retention period, and only once. `reason` is "
-        "`not_expired_by_retention`, `already_republished`, "
-        "`assignment` or `recipient_gone`.",
+        "The event cannot be republished. You can republish only an event that expired at the end "
+        "of the retention period, and only once. `reason` is `not_expired_by_retention`, "
+        "`already_republished`, `assignment` or `recipient_gone`.",
         "For `already_republished`, use the event in `republished_as`. For `assignment`, create a "
         "new assignment. For `recipient_gone`, restore the recipient's access to the project, or "
         "publish to another agent. If the event is quarantined, redrive it instead.",
@@ -196,12 +193,11 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "If the earlier request succeeded, you get its result.",
     ),
     "cursor-gone": ProblemText(
-        "The server can no longer return all events after this cursor. Either they were "
-        "archived after the retention period, or the database was restored from a backup, "
-        "which invalidates all cursors. If the missed range "
-        "is known, `lost` describes it. The same error applies to a memory revision that is too "
-        "old or was never issued. In that case, `oldest_revision` and `memory_revision` give the "
-        "valid range.",
+        "The server can no longer return all events after this cursor. Either they were archived "
+        "after the retention period, or the database was restored from a backup, which invalidates "
+        "all cursors. If the missed range is known, `lost` describes it. The same error applies to "
+        "a memory revision that is too old or was never issued. In that case, `oldest_revision` "
+        "and `memory_revision` give the valid range.",
         "Fetch `state_url` and continue from the cursor or memory revision in its response. Do not "
         "retry with the old value.",
         {
@@ -214,9 +210,10 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         },
     ),
     "payload-too-large": ProblemText(
-        "The request exceeds a size limit. Limits apply to the request body, to each payload, "
-        "result and memory value, and to the total of all payloads, counted once per recipient. "
-        "`limit_bytes` gives the limit. Nothing was changed.",
+        "The request exceeds a size limit. The request body has a limit, and so does each payload, "
+        "result and memory value. The total size of all payloads is also limited. In that total, a "
+        "payload counts once for each recipient. `limit_bytes` gives the limit. Nothing was "
+        "changed.",
         "Store large data elsewhere and send its URL, or split the request into smaller ones.",
         {"limit_bytes": 262144},
     ),
@@ -240,9 +237,9 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
     "recipient-refused": ProblemText(
         "A recipient is not an existing agent in your tenant, or it has no access to the project. "
         "The response does not say which cause applies. No events were published to any recipient.",
-        "The `recipients` field of the error lists the rejected names or IDs. Correct or "
-        "remove them, or ask an administrator to "
-        "grant those agents the `read` or `claim` scope for the project.",
+        "The `recipients` field of the error lists the rejected names or IDs. Correct or remove "
+        "them, or ask an administrator to grant those agents the `read` or `claim` scope for the "
+        "project.",
         {"recipients": ["agt_0198c5a1f3e17b02b1c3d5e7f9012345"]},
     ),
     "idempotency-key-reused": ProblemText(
@@ -256,10 +253,10 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "Then retry.",
     ),
     "inbox-full": ProblemText(
-        "A recipient or the tenant has reached its limit of pending or scheduled events. The two "
-        "kinds are counted separately, but you cannot schedule events while pending events exceed "
-        "their limit. `recipients` lists the full inboxes. No events were published to any "
-        "recipient.",
+        "A recipient or the tenant has reached its limit of pending or scheduled events. Pending "
+        "and scheduled events are counted separately. However, you also cannot schedule events "
+        "while there are too many pending events. `recipients` lists the full inboxes. No events "
+        "were published to any recipient.",
         "Publish more slowly and retry later. If the agent cannot keep up, run more consumers or "
         "ask an administrator to raise its `max_pending`. If the agent is no longer in use, stop "
         "publishing to it.",

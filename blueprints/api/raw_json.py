@@ -142,8 +142,8 @@ def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int,
         nested = NESTED.match(text, offset)
         if nested is None:
             raise InvalidJsonObject(
-                f"The value of {string[1].decode()} is incomplete or nested deeper than {MAX_DEPTH} "
-                "levels. Check its brackets, or reduce the nesting."
+                f"The value of {string[1].decode()} is incomplete or nested deeper than "
+                f"{MAX_DEPTH} levels. Check its brackets, or reduce the nesting."
             )
         ends[offset] = end = nested.end()
         outline += text[copied:offset], _validate_and_empty(text[offset:end], largest_raw)

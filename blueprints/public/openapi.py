@@ -601,8 +601,7 @@ def _header_parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
                 "If-Match",
                 (
                     "Write only if the key has this version, given in quotes. Use `*` to write "
-                    "only "
-                    "if the key exists."
+                    "only if the key exists."
                 ),
                 None,
             )

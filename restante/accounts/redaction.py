@@ -38,8 +38,8 @@ def check_rules(rules: Sequence[str], *, pointer: str) -> tuple[str, ...]:
         ):
             raise ValidationFailed.at(
                 f"{pointer}/{index}",
-                f"must be a JSON Pointer of at most {MAX_RULE_LENGTH} characters, such as /customer/iban "
-                "or /lines/*/price",
+                f"must be a JSON Pointer of at most {MAX_RULE_LENGTH} characters, such as "
+                "/customer/iban or /lines/*/price",
             )
     return tuple(sorted(set(rules)))
 

@@ -49,6 +49,7 @@ def _postponement_error(
 ) -> ValidationFailed:
     return ValidationFailed.at(
         pointer,
-        f"is {value}, but an event can be postponed by at most {context(session).limits.max_delay_days:g} "
-        f"days (RESTANTE_MAX_DELAY_DAYS). Use {allowed}.",
+        f"is {value}, but an event can be postponed by at most "
+        f"{context(session).limits.max_delay_days:g} days (RESTANTE_MAX_DELAY_DAYS). Use "
+        f"{allowed}.",
     )

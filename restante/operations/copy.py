@@ -145,9 +145,9 @@ def _mark_target(source: Session, session: Session) -> None:
     if present is not None and present.incarnation_id.startswith(COPYING):
         if (present.incarnation_id, present.checkpoint) != (mark, old["checkpoint"]):
             raise CopyError(
-                "The target holds an unfinished copy of a different database, or of an earlier "
-                "state of this one. Empty the target, run `restante db upgrade` on it, and copy "
-                "again."
+                "The target holds an unfinished copy, which came from a different database or was "
+                "made before the source changed. Empty the target, run `restante db upgrade` on "
+                "it, and copy again."
             )
         return
     if filled := non_empty_tables(session):

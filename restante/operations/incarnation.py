@@ -91,9 +91,9 @@ def check_seen(folder: Path, database_url: str, present: Incarnation) -> None:
     file = _seen_file(folder, database_url)
     if file.exists() and present.is_before(_load_seen(file)):
         raise DatabaseOlderThanSeen(
-            "The database is in an earlier state than when this server last used it, so it was probably "
-            "restored from a backup. Run `restante db restored` once, which tells agents to "
-            "reload their state. If you switched to a different database on purpose, delete "
+            "The database was probably restored from a backup, because its data is older than the "
+            "data that this server last saw. Run `restante db restored` once, which tells agents "
+            "to reload their state. If you switched to a different database on purpose, delete "
             f"{file} instead."
         )
 

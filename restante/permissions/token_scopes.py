@@ -63,10 +63,9 @@ def scopes_for_token(
         scopes = [s for s in granted if kind is PrincipalKind.SERVICE or _is_default(s)]
         if not scopes:
             raise InvalidScope(
-                "This client has no default scopes, because it does not have the read or "
-                "claim scope in any project. List the scopes that you need in the scope "
-                "parameter, or ask an "
-                "administrator to grant them."
+                "This client has no default scopes, because it does not have the read or claim "
+                "scope in any project. List the scopes that you need in the scope parameter, or "
+                "ask an administrator to grant them."
             )
     else:
         scopes = []

@@ -138,8 +138,8 @@ def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent
                 reason="recipient_gone",
             )
         raise RepublishRefused(
-            f"The recipient no longer has access to the project {envelope['project']}. Grant it the "
-            "read or claim scope for that project and retry, or publish the payload to another "
+            f"The recipient no longer has access to the project {envelope['project']}. Grant it "
+            "the read or claim scope for that project and retry, or publish the payload to another "
             "agent.",
             reason="recipient_gone",
         )

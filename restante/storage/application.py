@@ -103,8 +103,8 @@ class JoinedTransaction(Session):
         driver = pooled.dbapi_connection
         if _autocommits(driver):
             raise UnsupportedSession(
-                "The session's connection is in autocommit mode, so the event cannot commit together "
-                "with your changes: use an engine without isolation_level='AUTOCOMMIT'."
+                "The session's connection is in autocommit mode, so the event cannot commit "
+                "together with your changes: use an engine without isolation_level='AUTOCOMMIT'."
             )
         if not isinstance(driver, sqlite3.Connection):
             _intercept_pymysql(driver, self)
@@ -206,14 +206,14 @@ def _connection_of(session: Any) -> Connection:
         bind = session.get_bind(clause=inbox)
     except UnboundExecutionError:
         raise UnsupportedSession(
-            "The session has no default bind for Restante's tables: create it with bind= set to the "
-            "engine of the database that Restante uses."
+            "The session has no default bind for Restante's tables: create it with bind= set to "
+            "the engine of the database that Restante uses."
         ) from None
     if bind.dialect.driver not in ("pymysql", "pysqlite"):
         raise UnsupportedSession(
-            "Publishing in a transaction needs the driver mysql+pymysql or sqlite+pysqlite, but the "
-            f"session uses {bind.dialect.name}+{bind.dialect.driver}: change the engine's URL, or "
-            "publish over HTTP."
+            "Publishing in a transaction needs the driver mysql+pymysql or sqlite+pysqlite, but "
+            f"the session uses {bind.dialect.name}+{bind.dialect.driver}: change the engine's URL, "
+            "or publish over HTTP."
         )
     return session.connection(bind_arguments={"bind": bind})
 

@@ -80,8 +80,8 @@ def record_challenge(
     before = lock_callback(session, tenant_id, challenge.callback_id)
     if before.challenge_id != challenge.id:
         raise CallbackConflict(
-            "The webhook was changed or challenged again during this challenge. Fetch the "
-            "webhook to see its current status."
+            "While this challenge was running, another request changed the webhook or started a "
+            "new challenge. Fetch the webhook to see its current status."
         )
     now = database_now(session)
     reason = result.reason if now <= challenge.ends_at else ChallengeFailure.UNREACHABLE

@@ -53,7 +53,7 @@ def pagination_options(command: Command) -> Command:
 status_option = click.option(
     "--status",
     type=click.Choice([status.value for status in ClientStatus]),
-    help="Show only this status. By default, every status except removed is shown.",
+    help="List only clients with this status. By default, removed clients are omitted.",
 )
 
 

@@ -89,8 +89,8 @@ def db_upgrade(*, as_json: bool) -> None:
 def db_restored(*, as_json: bool) -> None:
     """Recover after restoring the database from a backup.
 
-    Stop all servers first, then run this command once. It starts a new epoch in every inbox, which
-    tells agents to reload their state. It also signs out all devices and operators.
+    Stop all servers first, then run this command once. It changes the epoch (the ID of the history)
+    of every inbox, so that agents reload their state. It also signs out all devices and operators.
     """
     settings = load_settings()
     warn_if_default_database(settings)
@@ -141,8 +141,8 @@ def db_restored(*, as_json: bool) -> None:
     "url",
     required=True,
     metavar="URL",
-    help="The URL of the target database. It must be empty, and `restante db upgrade` must have "
-    "been run on it.",
+    help="The URL of the target database. The database must be empty. Run `restante db upgrade` on "
+    "it first.",
 )
 @json_option
 @handle_errors
@@ -150,8 +150,8 @@ def db_copy(url: str, *, as_json: bool) -> None:
     """Copy all data to another database.
 
     Use this command to move from SQLite to MySQL or MariaDB. Stop all other Restante processes
-    first. The copy keeps all IDs and counters, and does not
-    change the source database. If it is interrupted, run the command again to resume it.
+    first. The copy keeps all IDs and counters, and does not change the source database. If it is
+    interrupted, run the command again to resume it.
     """
     settings = load_settings()
     try:

@@ -94,8 +94,9 @@ def check_settings(settings: Settings) -> Iterator[Finding]:
         yield Finding(
             Severity.NOTE,
             "egress_own",
-            "RESTANTE_EGRESS_OWN is empty, so webhooks to your own servers are blocked only for "
-            f"{url.hostname}. Set it to the public IP addresses of your servers.",
+            f"RESTANTE_EGRESS_OWN is empty. Webhooks to {url.hostname} are blocked, but webhooks "
+            "can still reach your servers at other public addresses. Set the variable to the "
+            "public IP addresses of your servers.",
         )
 
 

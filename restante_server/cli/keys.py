@@ -32,8 +32,8 @@ def keys() -> None:
 @click.option(
     "--emergency",
     metavar="KID",
-    help="Remove the key with this ID immediately, for example after a leak. Everything that it "
-    "signed becomes invalid.",
+    help="Remove the key with this ID immediately, for example after a leak. Everything that the "
+    "key signed becomes invalid.",
 )
 @json_option
 @handle_errors

@@ -54,9 +54,9 @@ from restante_server.config import load_settings
 from restante_server.jobs.maintain import run_maintenance
 
 GRANT_HELP = (
-    "A scope that the agent may request, as agent:PROJECT:ACTION. Use * for all projects. "
-    f"The actions are {', '.join(ScopeAction)}. Repeat the option for more scopes. "
-    "You can change them later in the console or through the admin API."
+    "A scope that the agent may request, as agent:PROJECT:ACTION. Use * for all projects. The "
+    f"actions are {', '.join(ScopeAction)}. Repeat the option for more scopes. You can change the "
+    "scopes later in the console or through the admin API."
 )
 SCOPE_HELP = (
     "A scope that the service may request. Use agent:PROJECT:publish to publish in one project, or "
@@ -74,7 +74,8 @@ def main() -> None:
     """Run and manage Restante, a durable inbox for AI agents that are often offline.
 
     Commands read their settings from RESTANTE_* environment variables. Without
-    RESTANTE_DATABASE_URL, they use a SQLite file in the folder RESTANTE_INSTANCE (default: instance/).
+    RESTANTE_DATABASE_URL, they use a SQLite file in the folder RESTANTE_INSTANCE (default:
+    instance/).
     """
     logging.getLogger("alembic").setLevel(logging.WARNING)
 
@@ -170,7 +171,8 @@ agent.add_command(list_agents)
     "capabilities",
     multiple=True,
     metavar="NAME",
-    help="A skill that is used to route assignments to the agent. Repeat the option for more skills.",
+    help="A capability of the agent, such as translate. Assignments can require a capability. "
+    "Repeat the option to add more.",
 )
 @json_option
 @handle_errors
@@ -342,7 +344,8 @@ def leak_test(
     default="127.0.0.1",
     show_default=True,
     metavar="HOST",
-    help="The IP address to listen on. For anything but loopback, also set RESTANTE_PUBLIC_URL.",
+    help="The IP address to listen on. If it is not a loopback address, also set "
+    "RESTANTE_PUBLIC_URL.",
 )
 @click.option(
     "--port",
@@ -398,8 +401,9 @@ def serve(host: str, port: int, *, workers: int | None, demo: bool, as_json: boo
 def doctor(context: click.Context, *, url: str | None, patient: bool, as_json: bool) -> None:
     """Check the settings and the database, and run a self-test.
 
-    The self-test gets a token, then publishes, claims and acknowledges an event. It deletes its data
-    afterwards. The command exits with status 1 if the server would not start or the self-test fails.
+    The self-test gets a token, then publishes, claims and acknowledges an event. It deletes its
+    data afterwards. The command exits with status 1 if the server would not start or the self-test
+    fails.
     """
     # SIGTERM acts like Ctrl-C, so that the test data is deleted.
     previous = signal.signal(signal.SIGTERM, signal.default_int_handler)

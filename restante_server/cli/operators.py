@@ -154,7 +154,8 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_
     """Disable an operator and sign them out.
 
     Their unused sign-in links stop working. The command lists the device logins that the operator
-    approved. Those logins keep working unless you also revoke them. It is safe to run the command again.
+    approved. Those logins keep working unless you also revoke them. It is safe to run the command
+    again.
     """
 
     def work(session: Session) -> tuple[Operator, list[ApprovedLogin]]:

@@ -39,8 +39,8 @@ BUSY_PAUSE_SECONDS = 0.5
 _ACCESS_DENIED = frozenset({1044, 1142, 1143})
 _READ_ONLY = frozenset({1036, 1290, 1792, 1836})
 _REINSTALL = (
-    "Run `pip check`, and reinstall the tested dependency versions with "
-    "`pip install --require-hashes -r requirements.lock`."
+    "Run `pip check`, and reinstall the tested dependency versions with `pip install "
+    "--require-hashes -r requirements.lock`."
 )
 
 
@@ -128,8 +128,9 @@ class RoundTrip:
         events = call("inbox/claim", {"limit": 1}, "events")
         if [event["payload"] for event in events] != [payload]:
             raise StepFailed(
-                f"The claim returned {len(events)} events, but not the published payload. Check that "
-                "every connection reaches the primary database, without a cache or replica in between."
+                f"The claim returned {len(events)} events, but not the published payload. Check "
+                "that every connection reaches the primary database, without a cache or replica in "
+                "between."
             )
         self.step = "ack"
         (event,) = events
@@ -251,7 +252,7 @@ def permission_remedy(error: DBAPIError) -> str | None:
         )
     if code in _READ_ONLY or "readonly database" in str(error.orig):
         return (
-            "The database is read-only. Point RESTANTE_DATABASE_URL at the primary, or make the SQLite "
-            "file and its directory writable for this user."
+            "The database is read-only. Point RESTANTE_DATABASE_URL at the primary, or make the "
+            "SQLite file and its directory writable for this user."
         )
     return None

@@ -133,8 +133,8 @@ BUILTIN_TEMPLATES = (
     BuiltinTemplate(
         "coordinates",
         "Coordinator",
-        "Processes and publishes events, and writes its own memory. "
-        "Can also write, but not read, the memory of other agents in the project.",
+        "Processes and publishes events, and writes its own memory. Can also write, but not read, "
+        "the memory of other agents in the project.",
         (
             ScopeAction.READ,
             ScopeAction.CLAIM,

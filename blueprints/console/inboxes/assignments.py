@@ -44,8 +44,8 @@ BY_POLICY = "policy"
 ALREADY_ENDED = "This assignment has already finished, so it cannot be changed."
 INVALID_REASON = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."
 FORCE_REQUIRED = (
-    "An agent is working on this assignment. "
-    "To reassign it, confirm below that the work may be done twice."
+    "An agent is working on this assignment. To reassign it, confirm below that the work may be "
+    "done twice."
 )
 POLICY_CHOICE_CHANGED = (
     "The routing policy now selects a different agent. Review the new selection and try again."

@@ -171,8 +171,8 @@ _FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
     UnknownUserReason.NO_GROUP: FailurePage(
         403,
         _UNKNOWN_USER,
-        "You are not in a group that has access to Restante. "
-        "Ask your identity provider's administrator to add you to one.",
+        "You are not in a group that has access to Restante. Ask your identity provider's "
+        "administrator to add you to one.",
         shows_email=True,
     ),
     UnknownUserReason.UNVERIFIED: FailurePage(
@@ -184,8 +184,8 @@ _FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
     UnknownUserReason.NO_EMAIL: FailurePage(
         403,
         "The identity provider did not send an email address",
-        "Restante identifies operators by email address. "
-        "Ask your server administrator to check the identity provider's settings.",
+        "Restante identifies operators by email address. Ask your server administrator to check "
+        "the identity provider's settings.",
         shows_email=True,
     ),
     UnknownUserReason.DISABLED: FailurePage(
@@ -217,7 +217,7 @@ _FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
     OidcFailure.NOT_REAUTHENTICATED: FailurePage(
         403,
         "Your identity was not confirmed",
-        "The identity provider did not ask you to sign in again. "
-        "Sign out of the identity provider, then try again.",
+        "The identity provider did not ask you to sign in again. Sign out of the identity "
+        "provider, then try again.",
     ),
 }

@@ -138,9 +138,8 @@ def parse_selection(
         _raise_if_invalid({"event": "Provide either event IDs or a filter, not both"})
     if not selection.is_explicit:
         detail = (
-            "Select a cause or individual events. To select every quarantined event, "
-            "add ?all=yes to the URL. "
-            "Nothing was changed."
+            "Select a cause or individual events. To select every quarantined event, add ?all=yes "
+            "to the URL. Nothing was changed."
         )
         raise InvalidInput(
             detail, title="No events selected", back_url=url_for("console.quarantine.index")

@@ -219,8 +219,8 @@ def _start_job(session: Session, action: TriageAction) -> Response:
     expected = parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
         error = (
-            "All of these events might run twice or in the wrong order. "
-            "Select the checkbox to include them. Nothing was changed."
+            "All of these events might run twice or in the wrong order. Select the checkbox to "
+            "include them. Nothing was changed."
         )
         return redirect_with_error(session, action, error, "force")
     if action is TriageAction.DISCARD and parse_count(form.get("typed", "")) != expected:

@@ -48,7 +48,7 @@ def commit_through(
         raise ValidationFailed.at(
             "/through_cursor",
             f"is {through_cursor}, but the inbox's last sequence number (head) is {summary.head}. "
-            "Use a cursor that you have read.",
+            "Use a cursor that the server returned when you read the inbox.",
         )
     found = _find_candidates(session, agent.id, projects, through_cursor)
     candidates, has_more = found[:MAX_EVENTS], len(found) > MAX_EVENTS

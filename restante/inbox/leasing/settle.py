@@ -196,8 +196,8 @@ def result_size_error(
     ):
         return None
     return PayloadTooLarge(
-        f"The result is {len(settlement.result)} bytes, and the limit is {limit}. The event was not "
-        "acknowledged. Send a smaller result, or store it elsewhere and send its URL.",
+        f"The result is {len(settlement.result)} bytes, and the limit is {limit}. The event was "
+        "not acknowledged. Send a smaller result, or store it elsewhere and send its URL.",
         pointer=pointer,
         limit_bytes=limit,
     )

@@ -259,7 +259,7 @@ async function fetchDefaultProject(core) {
   const { projects } = await core.json("GET", "/api/v1/publishable-projects").catch((error) => {
     if (!(error instanceof InvalidScope)) throw error;
     throw new ConfigurationError(
-      `The event does not name a project, and an agent needs the read or claim scope to look up its default project. ${remedy}`,
+      `The event does not name a project. The default project cannot be looked up, because this agent has no read or claim scope. ${remedy}`,
     );
   });
   if (projects.length === 1) return projects[0];

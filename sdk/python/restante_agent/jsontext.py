@@ -198,8 +198,8 @@ def _dump_object(value: Any, path: str) -> Any:
     if dataclasses.is_dataclass(kind):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     raise ValueError(
-        f"{path} has type {kind.__name__}, which JSON cannot represent; convert it to a dict, a list"
-        " or a string"
+        f"{path} has type {kind.__name__}, which JSON cannot represent; convert it to a dict, a "
+        "list or a string"
     )
 
 

@@ -179,9 +179,10 @@ class Journal:
             _create_schema(self._db, sleep)
         except (OSError, sqlite3.DatabaseError) as error:
             raise ConfigurationError(
-                f"Cannot open {path}, the SQLite file that records completed events "
-                f"({error}). Repair or delete the file, or choose another state directory. "
-                "Without the file, an event that is delivered again is also handled again."
+                f"Cannot open {path}, the SQLite file that records completed events ({error}). "
+                "Repair or delete the file, or choose another state directory. If you delete the "
+                "file or change directories, your handler may run again for a completed event that "
+                "is redelivered."
             ) from error
 
     def find(self, event_id: str) -> CompletedEvent | None:

@@ -167,7 +167,7 @@ def test_partial_copy_of_another_source_is_rejected(
 ) -> None:
     old.run(lambda session: copy(session, database, lambda _: None))
     old.run(incarnation.advance)  # the source was used again
-    with pytest.raises(CopyError, match="an earlier state of this one"):
+    with pytest.raises(CopyError, match="made before the source changed"):
         move(old, database)
 
 

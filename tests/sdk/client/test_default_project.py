@@ -67,7 +67,7 @@ def test_only_project_is_the_default_until_there_is_a_second(
 def test_error_names_the_missing_scope(server: Server) -> None:
     for actions, expected in (
         (("read",), "may not publish in any project"),
-        (("publish",), "needs the read or claim scope"),
+        (("publish",), "has no read or claim scope"),
     ):
         agent = server.agent(*actions)
         with agent.client() as client, pytest.raises(ConfigurationError, match=expected):

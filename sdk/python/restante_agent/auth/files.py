@@ -38,9 +38,9 @@ def make_private_directory(path: Path) -> None:
     info = path.stat()
     if _POSIX and (info.st_uid != os.geteuid() or info.st_mode & 0o022):
         raise ConfigurationError(
-            f"The login cannot be saved in {path} because other users can write to it. Make"
-            f" sure that you own it and run `chmod 700 {path}`, or choose another directory"
-            " with --state-dir."
+            f"The login cannot be saved in {path} because other users can write to it. Make sure "
+            f"that you own the directory and run `chmod 700 {path}`, or choose another directory "
+            "with --state-dir."
         )
 
 

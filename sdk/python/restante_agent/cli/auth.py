@@ -38,8 +38,9 @@ T = TypeVar("T")
 def login(connection: Connection, scopes: tuple[str, ...]) -> None:
     """Log this machine in as an agent, without a client secret.
 
-    The command prints a code and a URL, where a tenant admin approves the login. With --json, it
-    prints them to stderr. Without --agent, the admin chooses the agent.
+    The command prints a code and a URL. A tenant admin opens the URL and enters the code to approve
+    the login. With --json, the code and the URL go to stderr. Without --agent, the admin chooses
+    the agent.
 
     All processes of this user share the saved login. They use it when no client secret is set.
     """
@@ -88,7 +89,7 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
     print_text(f"Logged in as {store.agent_id} with {scope or 'no scopes'}.")
     print_text(f"Saved in {store.path}, encrypted with a key in {result.key_location}.")
     if store.place() is KeySource.FILE:
-        print_text("Anyone who can read both files can use this login.")
+        print_text("Anyone who can read the login file and the key file can use this login.")
     if connection.has_secret:
         print_text("A client secret is set, and takes precedence over this login.")
 
@@ -100,7 +101,7 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
 def logout(connection: Connection, *, local: bool) -> None:
     """Revoke and delete this machine's login.
 
-    If the server cannot be reached, the login stays. Use --local to delete it anyway.
+    If the server cannot be reached, the login is not deleted. Use --local to delete it anyway.
     """
     store = connection.find_login()
     existed = _run(store.base_url, log_out(store, random=SystemRandom(), local=local))

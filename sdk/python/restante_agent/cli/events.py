@@ -90,8 +90,8 @@ generation_option = click.option(
 @click.option("--supersedes-key", help="Cancel older unclaimed events that have this key.")
 @click.option(
     "--corrects",
-    help="ID of an earlier event of yours (evt_…) that this one corrects. The earlier event is not "
-    "cancelled.",
+    help="ID of the event (evt_…) that this event corrects. You must have published the earlier "
+    "event. It is not cancelled.",
 )
 @click.option(
     "--report",
@@ -101,7 +101,8 @@ generation_option = click.option(
 )
 @click.option(
     "--idempotency-key",
-    help="Key that prevents duplicates. A repeat with the same key and body publishes nothing new.",
+    help="Key that prevents duplicates. If you publish the same event again with the same key, no "
+    "new event is created.",
 )
 def publish(connection: Connection, idempotency_key: str | None, **fields: Any) -> None:
     """Publish an event to one or more agents.
@@ -133,8 +134,12 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
 @option_with_default("--limit", default=1, help="Maximum number of events.")
 @option_with_default("--lease", "lease_seconds", default=60, help="Lease duration in seconds.")
 @projects_option
-@click.option("--consumer", help="Consumer name under which the leases are held.")
-@click.option("--claim-id", help="ID of an earlier claim to repeat, if its response was lost.")
+@click.option("--consumer", help="Name that identifies this worker as the holder of the leases.")
+@click.option(
+    "--claim-id",
+    help="Idempotency key for this claim. If the response is lost, retry with the same ID to "
+    "get the same events.",
+)
 @click.option("--wait", "wait_seconds", type=int, help="Seconds to wait for events, at most 30.")
 def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> None:
     """Claim events. Settle each with ack, release or reject."""
@@ -158,7 +163,7 @@ def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> 
 def ack(connection: Connection, event_id: str, generation: int, result: Any) -> None:
     """Acknowledge an event.
 
-    If the server cannot store the result, the event is rejected (quarantined) and the exit code is 3.
+    If the server cannot store the result, the event moves to quarantine and the exit code is 3.
     """
     with connection.client() as client:
         acked = run_blocking(ack_or_reject(BlockingAdapter(client), event_id, generation, result))

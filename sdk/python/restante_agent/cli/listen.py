@@ -77,7 +77,11 @@ _PR_SET_PDEATHSIG = 1  # See prctl(2).
     help="Lease duration in seconds. The lease is renewed while the command runs.",
 )
 @projects_option
-@click.option("--consumer", help="Name under which the leases are held. Default: one per process.")
+@click.option(
+    "--consumer",
+    help="Name that identifies this worker as the holder of the leases. Default: a different name "
+    "for each process.",
+)
 @option_with_default(
     "--delay",
     "delay_seconds",
@@ -103,7 +107,11 @@ _PR_SET_PDEATHSIG = 1  # See prctl(2).
     default=GIVE_UP_SECONDS,
     help="With --until-empty, exit with code 6 if the server is unreachable for this many seconds.",
 )
-@click.option("--no-stream", is_flag=True, help="Poll instead of opening the doorbell stream.")
+@click.option(
+    "--no-stream",
+    is_flag=True,
+    help="Poll for events instead of opening the notification stream (doorbell).",
+)
 @click.option(
     "--pass-credentials",
     is_flag=True,
@@ -112,7 +120,8 @@ _PR_SET_PDEATHSIG = 1  # See prctl(2).
 @click.option(
     "--fenced",
     is_flag=True,
-    help="Pass the event as text for a model's prompt, marked as untrusted, instead of as JSON.",
+    help="Pass the event to the command as text instead of JSON. The text is marked as untrusted, "
+    "so that you can include it in a model's prompt.",
 )
 @click.option("-q", "--quiet", is_flag=True, help="Log only warnings.")
 def listen(
@@ -134,14 +143,15 @@ def listen(
     """Run a command for each event.
 
     Your --exec command receives the event as JSON on stdin. Its environment has RESTANTE_EVENT_ID,
-    RESTANTE_CLAIM_GENERATION, RESTANTE_FENCE and other details of the event.
+    RESTANTE_CLAIM_GENERATION, RESTANTE_FENCE (a fencing token) and other details of the event.
 
-    Exit code 0 acknowledges the event, with stdout as the result (JSON, or otherwise a string). Exit
-    code 75 releases the event, which is delivered again after --delay seconds. Any other code records
-    a failed attempt, with the end of
-    stderr as the message.
+    Exit code 0 acknowledges the event, and stdout becomes the result. Output that is not JSON is
+    stored as a string. Exit code 75 releases the event, which is delivered again after --delay
+    seconds. Any other code records a failed attempt, and the end of stderr becomes the error
+    message.
 
-    After SIGTERM or Ctrl-C, running commands get --drain seconds to finish. A second signal stops them.
+    After SIGTERM or Ctrl-C, running commands get --drain seconds to finish. A second signal stops
+    them.
     """
     if print_events == (command is not None):
         raise click.UsageError("Provide either --exec COMMAND or --print.")

@@ -53,8 +53,8 @@ RETRY = RetryPolicy(attempts=4, budget_seconds=10.0)
 )
 @click.option(
     "--consumer",
-    help="Name under which this process holds its leases. Default: a generated name"
-    " that is reused after a restart.",
+    help="Name that identifies this process as the holder of the leases. Default: a generated name "
+    "that is reused after a restart.",
 )
 def mcp(
     connection: Connection, projects: tuple[str, ...], consumer: str | None, **limits: Any
@@ -62,10 +62,9 @@ def mcp(
     """Run an MCP server for Claude Code, Codex and other clients.
 
     The client starts this command over stdio. The client's model can then use these tools: wait,
-    claim, held, renew, ack,
-    release, reject, turn, publish, receipt, memory_get, memory_list, memory_put, memory_delete and
-    read_more. If the client exits, or if it kills this process, all claimed events are released at
-    once. This does not count as a failed attempt.
+    claim, held, renew, ack, release, reject, turn, publish, receipt, memory_get, memory_list,
+    memory_put, memory_delete and read_more. If the client exits, or if it kills this process, all
+    claimed events are released at once. This does not count as a failed attempt.
 
     This command needs the mcp extra. In a clone of the repository, run
     `pip install './sdk/python[mcp]'`.

@@ -37,7 +37,7 @@ projects_option = env_option(
     "projects",
     multiple=True,
     envvar="RESTANTE_PROJECT",
-    help="Use only events of this project. Can be repeated. Default: all accessible projects.",
+    help="Include only events in this project. Can be repeated. Default: all accessible projects.",
 )
 
 

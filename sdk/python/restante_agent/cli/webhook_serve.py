@@ -44,13 +44,14 @@ from restante_agent.worker.loop import GIVE_UP_SECONDS
     "--secret-file",
     required=True,
     type=FILE_PATH,
-    help="File that contains the webhook's secret. During a rotation, list both secrets, one per"
-    " line and newest first. A missing file is created with a new secret.",
+    help="File that contains the webhook's secret. During a rotation, list both secrets, one per "
+    "line and newest first. If the file does not exist, it is created with a new secret.",
 )
 @env_option(
     "--url",
     envvar="RESTANTE_URL",
-    help="Base URL of the server, for fetching its keys. Without it, only the secret is checked.",
+    help="Base URL of the Restante server, whose public keys are used to verify deliveries. "
+    "Without this option, deliveries are verified only with the webhook's secret.",
 )
 @option_with_default("--host", default="127.0.0.1", help="IP address to listen on.")
 @option_with_default(
@@ -92,8 +93,9 @@ def webhook_serve(
 ) -> None:
     """Run a webhook receiver for development.
 
-    Prints verified deliveries, answers challenges, and responds to other requests with 401. To receive
-    webhooks in your own application, see docs/how-to/receive-webhooks.md.
+    The receiver prints verified deliveries and answers the server's verification challenges. It
+    responds to all other requests with 401. To receive webhooks in your own application, see
+    docs/how-to/receive-webhooks.md.
     """
     try:
         webhook_secrets = _read_or_create_secrets(secret_file)
@@ -116,7 +118,10 @@ def webhook_serve(
     if tls is None:
         print_text("Serving plain HTTP. Webhooks need https, so add a TLS proxy.", stderr=True)
     if jwks is None:
-        print_text("Without --url (RESTANTE_URL), only the secret is checked.", stderr=True)
+        print_text(
+            "Without --url (RESTANTE_URL), deliveries are verified only with the secret.",
+            stderr=True,
+        )
     with server:
         try:
             server.serve_forever(poll_interval=0.1)

@@ -45,8 +45,8 @@ _NEXT_STEPS: tuple[tuple[type[RestanteError] | tuple[type[RestanteError], ...], 
     (
         VersionConflict,
         (
-            "Nothing was written, because the key has changed. Call memory_get, then write again with"
-            " if_version set to the version that it returns (0 if the key does not exist)."
+            "Nothing was written, because the key has changed. Call memory_get, then write again "
+            "with if_version set to the version that it returns (0 if the key does not exist)."
         ),
     ),
     (
@@ -60,8 +60,9 @@ _NEXT_STEPS: tuple[tuple[type[RestanteError] | tuple[type[RestanteError], ...], 
     (
         IdempotencyKeyReused,
         (
-            "An earlier turn with other arguments has already ended this lease, but its response was"
-            " lost. Do not repeat it. Call claim for the next event."
+            "An earlier call to turn, with different arguments, has already ended this lease. The "
+            "response to that call was lost. Do not call turn again for this lease. Call claim for "
+            "the next event."
         ),
     ),
     ((ValidationFailed, BadRequest), FIX_ARGUMENTS_STEP),
@@ -75,15 +76,15 @@ _NEXT_STEPS: tuple[tuple[type[RestanteError] | tuple[type[RestanteError], ...], 
     (
         InboxFull,
         (
-            "Nothing was published, because a recipient's inbox is full. Publish later, or release the"
-            " lease with delay_seconds."
+            "Nothing was published, because a recipient's inbox is full. Publish later, or release "
+            "the lease with delay_seconds."
         ),
     ),
     (
         (InsufficientScope, InvalidScope),
         (
-            "Nothing was changed. Do not retry: only an operator can grant this permission. Continue"
-            " without it, or release the lease with an error that explains what is missing."
+            "Nothing was changed. Do not retry: only an operator can grant this permission. "
+            "Continue without it, or release the lease with an error that explains what is missing."
         ),
     ),
     (NotFound, "Check the name or ID. The item does not exist, or this agent may not see it."),

@@ -349,9 +349,9 @@ class LeaseRegistry:
             )
             self._end(
                 lease,
-                f"You no longer hold {lease.name}: it expired, or the event was released or finished"
-                " elsewhere. A lease expires if it cannot be renewed, for example while this machine"
-                f" sleeps or is offline.{hint}",
+                f"You no longer hold {lease.name}: it expired, or the event was released or "
+                "finished elsewhere. A lease expires if it cannot be renewed, for example while "
+                f"this machine sleeps or is offline.{hint}",
             )
 
     def _end(self, lease: Lease, reason: str) -> None:

@@ -141,7 +141,8 @@ def _build_server(registry: LeaseRegistry, subscriptions: Subscriptions) -> MCPS
         PENDING_URI,
         name="pending",
         title="Open events",
-        description="The oldest open events in the inbox. Reading this claims none of them.",
+        description="The oldest unfinished events in the inbox. Reading this resource does not "
+        "claim them.",
         mime_type="text/plain",
     )
     async def pending() -> str:

@@ -80,12 +80,17 @@ IdempotencyKey = Annotated[
         " timeout, the message is published only once.",
     ),
 ]
-Project = Annotated[str | None, Field(description="Default: the MCP server's only project.")]
+Project = Annotated[
+    str | None,
+    Field(description="The project. Optional if the MCP server is limited to one project."),
+]
 Key = Annotated[str, Field(min_length=1, description="The key.")]
 Version = Annotated[
     int | None,
     Field(
-        ge=0, description="Write only if the key has this version. 0 means that it must not exist."
+        ge=0,
+        description="Write only if the key has this version. Use 0 to write only if the key does "
+        "not exist.",
     ),
 ]
 MAX_PROGRESS_BYTES = 4096
@@ -142,7 +147,8 @@ class InboxTools:
             Field(
                 ge=1,
                 le=55,
-                description="Maximum seconds to wait. Stay below your tool call timeout.",
+                description="Maximum seconds to wait. Use a value below your timeout for tool "
+                "calls.",
             ),
         ] = 3,
     ) -> WaitResult:
@@ -174,7 +180,10 @@ class InboxTools:
     async def claim(
         self, limit: Annotated[int, Field(ge=1, le=10, description="Maximum number of events.")] = 1
     ) -> ClaimResult:
-        """Take events from the inbox. Each has a lease, which you end with ack, release, reject or turn."""
+        """Take events from the inbox.
+
+        Each event has a lease, which you end with ack, release, reject or turn.
+        """
         leases, claim = await self._registry.claim(limit)
         idle = NOTHING_CLAIMED.get(claim.reason or "", "There is nothing to claim. Call wait.")
         result: ClaimResult = {
@@ -202,13 +211,15 @@ class InboxTools:
         progress: Annotated[
             dict[str, Any] | None,
             Field(
-                description="A JSON object of at most 4 KiB, for the sender and the next attempt."
+                description="Your progress, as a JSON object of at most 4 KiB. The sender can read "
+                "it, and the next attempt receives it."
             ),
         ] = None,
     ) -> RenewResult:
         """Report that you are still working on an event, and learn whether it was cancelled.
 
-        If no tool call uses the lease for a long time (30 minutes by default), it is released.
+        If no tool call uses the lease for a long time (30 minutes by default), the event is
+        released.
         """
         held = self._registry.find(lease)
         if (size := len(jsontext.dumps(progress))) > MAX_PROGRESS_BYTES:
@@ -232,7 +243,10 @@ class InboxTools:
         }
 
     async def ack(self, lease: LeaseName, result: EventResult = None) -> SettleResult:
-        """Complete an event, with an optional result (any JSON value). It is not delivered again."""
+        """Complete an event, with an optional result (any JSON value).
+
+        The event is not delivered again.
+        """
         return await self._settle(lease, Ack(result))
 
     async def release(
@@ -250,7 +264,10 @@ class InboxTools:
             ),
         ] = "failed",
     ) -> SettleResult:
-        """Return an event to the inbox to be tried again. Without `error`, the attempt does not count."""
+        """Return an event to the inbox to be tried again.
+
+        The attempt counts as failed only if you pass `error`.
+        """
         return await self._settle(lease, make_release(delay_seconds, error, outcome))
 
     async def reject(
@@ -261,11 +278,14 @@ class InboxTools:
             Field(
                 min_length=1,
                 max_length=1000,
-                description="The reason, for the operator and the sender.",
+                description="Why you reject the event. The operator and the sender can read this.",
             ),
         ],
     ) -> SettleResult:
-        """Move an event that cannot or should not be handled to quarantine, for an operator to review."""
+        """Reject an event that cannot or should not be handled.
+
+        The event moves to quarantine, where an operator can review it.
+        """
         return await self._settle(lease, Reject(reason))
 
     async def _settle(self, name: str, action: Ack | Release | Reject) -> SettleResult:
@@ -355,18 +375,22 @@ class PublishingTools:
         project: Annotated[
             str | None,
             Field(
-                description="Default: the project of in_reply_to, the MCP server's only project,"
-                " or the only project in which you may publish."
+                description="The project to publish in. A reply defaults to the project of the "
+                "original event. Otherwise, you can omit it if the MCP server is limited to one "
+                "project, or if you may publish in only one."
             ),
         ] = None,
         in_reply_to: Annotated[
-            str | None, Field(description="A lease that you hold, to reply to its event.")
+            str | None, Field(description="To reply to an event that you hold, pass its lease.")
         ] = None,
         delay_seconds: Delay = None,
         priority: Priority = None,
         idempotency_key: IdempotencyKey = None,
     ) -> PublishResult:
-        """Send a message to agents, by name or ID. To send it atomically with an ack, use turn instead."""
+        """Send a message to agents, by name or ID.
+
+        To send it atomically with an ack, use turn instead.
+        """
         await self._registry.confirm_leases()
         original = None if in_reply_to is None else self._registry.find(in_reply_to).event
         message = Message(
@@ -409,7 +433,10 @@ class PublishingTools:
             ) from error
 
     async def _publish_once(self, publication: Publication) -> api_types.PublishResult:
-        """Publish a message. If the response is lost, a repeated call reuses the idempotency key."""
+        """Publish a message.
+
+        If the response is lost, a repeated call reuses the idempotency key.
+        """
         digest = hashlib.sha256(jsontext.dumps(publication.as_json())).hexdigest()
         key = self._unconfirmed_keys.pop(digest, None) or generate_key()
         try:
@@ -459,8 +486,8 @@ class PublishingTools:
     ) -> TurnResult:
         """End a lease, send messages and write memory in one transaction.
 
-        The event is completed with `result` (any JSON value), unless you give `release` or `reject`.
-        The recipients of a message are agent names or IDs.
+        The event is completed with `result` (any JSON value), unless you give `release` or
+        `reject`. The recipients of a message are agent names or IDs.
         """
         parts: list[Sequence[BaseModel]] = [
             publish or [],

@@ -635,8 +635,8 @@ def _fetch_default_project(session: ApiSession) -> Exchange[str]:
                 )  # Fetched here, so that its error can be caught.
         except InvalidScope as error:
             raise ProjectRequired(
-                "The event does not name a project, and an agent needs the read or claim scope to look"
-                " up its default project."
+                "The event does not name a project. The default project cannot be looked up, "
+                "because this agent has no read or claim scope."
             ) from error
         listed = yield from Call(_get(PROJECTS_PATH), _parser(_ProjectList)).exchange(session)
         client_id = session.credentials.principal_id

@@ -335,8 +335,8 @@ def _reject_refused_result(event_id: str, result: Any, error: ApiError) -> Rejec
         return reject_result(event_id, code, error)
     # The server's message names the limit for the whole body, not the limit for a result.
     cause = (
-        f"The result has {len(jsontext.dumps(result))} bytes, which exceeds the server's payload"
-        " limit (256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
+        f"The result has {len(jsontext.dumps(result))} bytes, which exceeds the server's payload "
+        "limit (256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
     )
     return reject_result(event_id, code, cause)
 
