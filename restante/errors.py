@@ -17,12 +17,12 @@ MAX_ITEM_CHARACTERS = 200
 # What happened, for each `reason` of a StaleClaim.
 _STALE_CLAIM_DETAILS = {
     "lease_expired": (
-        "The lease of claim_generation {current} has expired. Stop working on the event and claim "
-        "again. To keep a lease longer, renew it before it expires."
+        "The lease of claim_generation {current} has expired. Stop working on the event, and send "
+        "a new claim request. To keep a lease longer, renew it before it expires."
     ),
     "released": (
-        "The event was already released under claim_generation {current}. Claim it again before "
-        "you settle or renew it."
+        "The event was already released under claim_generation {current}. Claim the event again "
+        "before you settle it or renew its lease."
     ),
     "reclaimed": (
         "The request has claim_generation {sent}, but the event was claimed again and is now at "

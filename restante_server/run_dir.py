@@ -48,7 +48,7 @@ def run_folder(database_url: str) -> Path:
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
         raise RunFolderError(
             f"The runtime folder {folder} must be owned by this user and closed to all others "
-            "(mode 700). Delete it, or set XDG_RUNTIME_DIR to a private folder."
+            "(mode 700). Delete the folder, or set XDG_RUNTIME_DIR to a private folder."
         )
     return folder
 

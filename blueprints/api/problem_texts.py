@@ -108,7 +108,7 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "10,000 memory keys per project. `detail` says which limit was reached.",
         "Revoke a credential or delete a memory key, then retry. Expired A2A push tokens and "
         "signing keys do not count toward the limit. One push token can serve many tasks, so reuse "
-        "it or request a shorter `expires_in_seconds`. Revoke a push token with `POST "
+        "your tokens or request a shorter `expires_in_seconds`. Revoke a push token with `POST "
         "/oauth/revoke`.",
     ),
     "turn-conflict": ProblemText(
@@ -258,8 +258,8 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "while there are too many pending events. `recipients` lists the full inboxes. No events "
         "were published to any recipient.",
         "Publish more slowly and retry later. If the agent cannot keep up, run more consumers or "
-        "ask an administrator to raise its `max_pending`. If the agent is no longer in use, stop "
-        "publishing to it.",
+        "ask an administrator to raise the agent's `max_pending`. If the agent is no longer in "
+        "use, stop publishing to it.",
         {"recipients": ["agt_0198c5a1f3de7c51a0b2c4d6e8f01234"]},
     ),
     "internal-error": ProblemText(

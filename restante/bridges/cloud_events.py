@@ -103,7 +103,8 @@ def _check_attribute(name: str, value: Any) -> str | None:
         return "is not a valid attribute name. Use 1 to 64 lowercase letters and digits."
     if name.startswith(RESERVED_PREFIX) and name not in INPUT_ATTRIBUTES:
         return (
-            f"is not a known attribute. The prefix {RESERVED_PREFIX!r} is reserved, so rename it."
+            f"is not a known attribute. The prefix {RESERVED_PREFIX!r} is reserved, so rename the "
+            "attribute."
         )
     if name in _STRING_ATTRIBUTES:
         return _check_required(value) or _check_format(name, value)

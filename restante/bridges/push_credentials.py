@@ -65,8 +65,8 @@ def create_push_credential(
     )
     if connection.execute(live).scalar_one() >= MAX_LIVE:
         raise TooManyKeys(
-            f"The {owner.kind} has reached the limit of {MAX_LIVE} active A2A push tokens. Reuse "
-            "a token for several tasks, revoke one, or choose a shorter expires_in_seconds."
+            f"The {owner.kind} has reached the limit of {MAX_LIVE} active A2A push tokens. Reuse a "
+            "token for several tasks, revoke a token, or choose a shorter expires_in_seconds."
         )
     credential_id = new_id()
     expires_at = now.replace(microsecond=0) + timedelta(seconds=lifetime_seconds)

@@ -154,7 +154,7 @@ def _mark_target(source: Session, session: Session) -> None:
         raise CopyError(
             "The target database is not empty. It has rows in "
             f"{', '.join(filled[:5])}{', …' if filled[5:] else ''}. Choose another target, or "
-            "empty this one and run `restante db upgrade` on it."
+            "empty this database and run `restante db upgrade` on it."
         )
     connection.execute(delete(incarnation))
     connection.execute(insert(incarnation), {**old, "incarnation_id": mark})

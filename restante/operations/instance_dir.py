@@ -98,7 +98,7 @@ def lock_for_serving(database_file: Path) -> int:
         os.close(descriptor)
         raise InstanceError(
             f"Another `restante serve` (process {holder}) has locked {file}. SQLite supports only "
-            "one server. Stop the other one first, or use MySQL or MariaDB."
+            "one server. Stop the running server first, or use MySQL or MariaDB."
         )
     os.ftruncate(descriptor, 0)
     os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)

@@ -28,7 +28,7 @@ from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import archived_event
 
-_ASK_PRODUCER = "If the work is needed, ask its producer to publish a new event."
+_ASK_PRODUCER = "If the work is needed, ask the producer to publish a new event."
 REMEDIES = {
     Status.SCHEDULED: "This event is scheduled. Its agent can claim it when it is due.",
     Status.PENDING: "This event is pending, so its agent can still claim it.",
@@ -138,8 +138,8 @@ def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent
                 reason="recipient_gone",
             )
         raise RepublishRefused(
-            f"The recipient no longer has access to the project {envelope['project']}. Grant it "
-            "the read or claim scope for that project and retry, or publish the payload to another "
-            "agent.",
+            f"The recipient no longer has access to the project {envelope['project']}. Grant the "
+            "recipient the read or claim scope for that project and retry, or publish the payload "
+            "to another agent.",
             reason="recipient_gone",
         )

@@ -29,11 +29,12 @@ MAX_JOB_EVENTS = 50_000
 CHUNK_SIZE = 1_000
 _ABSENT = "is not in quarantine. It may already have been redriven or discarded."
 _SUPERSEDED = (
-    "was replaced by the event in `superseded_by` and cannot be redriven. Discard it instead."
+    "was replaced by the event in `superseded_by` and cannot be redriven. Discard the replaced "
+    "event instead."
 )
-_IS_REMOVED = "belongs to an agent that was removed. Discard it instead."
+_IS_REMOVED = "belongs to an agent that was removed. Discard the event instead."
 _IS_ASSIGNED = (
-    "belongs to an assignment and cannot be amended. Redrive it or reassign the assignment."
+    "belongs to an assignment and cannot be amended. Redrive the event or reassign the assignment."
 )
 _OrderingKeyId = tuple[bytes, bytes, bytes]
 

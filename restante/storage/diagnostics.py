@@ -50,9 +50,9 @@ def check_durability(variables: Mapping[str, str]) -> Iterator[Finding]:
         yield Finding(
             Severity.WARNING,
             "innodb_doublewrite",
-            "innodb_doublewrite is OFF, so a power failure can corrupt the database. Set it to ON "
-            "in the database server's configuration, unless the file system guarantees atomic "
-            "page writes.",
+            "innodb_doublewrite is OFF, so a power failure can corrupt the database. Set the "
+            "variable to ON in the database server's configuration, unless the file system "
+            "guarantees atomic page writes.",
         )
     if int(variables.get("max_allowed_packet", MIN_PACKET_BYTES)) < MIN_PACKET_BYTES:
         yield Finding(
@@ -67,7 +67,7 @@ def check_durability(variables: Mapping[str, str]) -> Iterator[Finding]:
             Severity.NOTE,
             "binlog_row_image",
             "binlog_row_image is FULL, so every claim and ack logs whole rows. If no other tool "
-            "needs full rows, set it to MINIMAL to shrink the binary log by two thirds.",
+            "needs full rows, set the variable to MINIMAL to shrink the binary log by two thirds.",
         )
 
 

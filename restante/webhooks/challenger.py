@@ -64,7 +64,7 @@ _FAILURE_MESSAGES = {
     ChallengeFailure.UNREACHABLE: "The server could not reach the webhook endpoint. Check its DNS "
     "records, TLS certificate and firewall.",
     ChallengeFailure.STATUS: "The webhook endpoint did not return HTTP 200 for the challenge. "
-    "Make sure that it handles callback_challenge requests without redirecting.",
+    "Make sure that the endpoint handles callback_challenge requests without redirecting.",
     ChallengeFailure.BODY: "The webhook endpoint returned an invalid challenge response. Return a "
     "JSON object of at most 4 KiB with a challenge_response string.",
     ChallengeFailure.SIGNATURE: "The webhook endpoint returned the wrong challenge_response. "

@@ -45,7 +45,7 @@ def pagination_options(command: Command) -> Command:
         "--page-token",
         "token",
         metavar="TOKEN",
-        help="Continue from the token that the previous page printed.",
+        help="Show the next page. Pass the token that was printed after the previous page.",
     )
     return limit(token(command))
 

@@ -127,8 +127,8 @@ def db_restored(*, as_json: bool) -> None:
         f"Recovered {settings.redacted_database_url}.\nInboxes with a new epoch: {inboxes}. Their "
         f"agents will be told to reload their state.\nDevice logins revoked: {ended.logins}. Those "
         f"devices must sign in again.\nConsole sessions closed: {ended.sessions}. Create new "
-        "sign-in links for operators who need them.\nIf you revoked or disabled anything after "
-        "the backup was taken, do so again now.",
+        "sign-in links for operators who need them.\nIf you revoked or disabled anything after the "
+        "backup was taken, revoke or disable it again now.",
         as_json=as_json,
     )
 
@@ -222,7 +222,8 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
         if revision != newest:
             raise CopyError(
                 f"The {label} database is at schema revision {revision or 'none'}, but this "
-                f"release needs {newest}. Run `restante db upgrade` on it with this release."
+                f"release needs {newest}. Use this release to run `restante db upgrade` on that "
+                "database."
             )
         if settings.embedded:
             lock_for_serving(settings.database_file)  # Held until the command exits.

@@ -75,7 +75,7 @@ def check_settings(settings: Settings) -> Iterator[Finding]:
             "heartbeat_seconds",
             f"RESTANTE_HEARTBEAT_SECONDS is {settings.heartbeat_seconds:g}, but most proxies close "
             f"a stream that is idle for {TYPICAL_PROXY_TIMEOUT_SECONDS} s. A client whose access "
-            "was revoked also stays connected until the next heartbeat. Set it to 30.",
+            "was revoked also stays connected until the next heartbeat. Set the variable to 30.",
         )
     wide = [
         str(network)
@@ -168,7 +168,8 @@ def check_timer_lag(
         remedy = (
             "RESTANTE_MAINTENANCE is off, so start `restante maintain`."
             if off
-            else "Start `restante serve` or `restante maintain`. If one is running, check its log."
+            else "Start `restante serve` or `restante maintain`. If either is already running, "
+            "check its log."
         )
         yield _warning(
             "maintenance",
@@ -253,8 +254,8 @@ class Doctor:
         if missing := migrate.find_missing(engine):
             message = (
                 f"The database lacks {', '.join(missing)}, although its migrations are up to date. "
-                "Check that the database user can see all tables. If they were dropped, restore a "
-                "backup and run `restante db restored`."
+                "Check that the database user can see all tables. If the missing tables were "
+                "dropped, restore a backup and run `restante db restored`."
             )
             self.findings.append(_fatal("schema", message))
             return
@@ -315,7 +316,7 @@ def check_clock(database: Database) -> Iterator[Finding]:
             Severity.WARNING,
             "clock",
             f"The database's clock differs from this machine's by {difference:+.0f} s. Restante "
-            "uses the database's clock, so it can reject valid signed requests. Run NTP on both "
+            "uses the database's clock, so valid signed requests may be rejected. Run NTP on both "
             "machines.",
         )
 

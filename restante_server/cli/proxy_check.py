@@ -133,9 +133,9 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
         yield Finding(
             Severity.WARNING,
             "paths",
-            "The proxy rewrites request paths, which breaks request signatures. It must not merge "
-            "slashes, resolve dot segments or decode paths (nginx: use proxy_pass without a path "
-            "or trailing slash).",
+            "The proxy rewrites request paths, which breaks request signatures. The proxy must not "
+            "merge slashes, resolve dot segments or decode paths (nginx: use proxy_pass without a "
+            "path or trailing slash).",
         )
     headers = {"Content-Type": "application/json"}
     try:

@@ -141,7 +141,7 @@ def create_sandbox(engine: Engine, migrations: Path, seed: int) -> Sandbox:
     if others := sorted(present - schema.TABLE_NAMES):
         raise NotDisposable(
             f"The database contains another application's tables ({', '.join(others[:3])}). The "
-            "leak test needs a disposable database. Create an empty one for it."
+            "leak test needs a disposable database. Create an empty database for the test."
         )
     if present:
         database.run(_require_unused)
@@ -160,7 +160,7 @@ def _require_unused(session: Session) -> None:
     if foreign_names or ("restante_node" in tables and count_live_nodes(session)):
         raise NotDisposable(
             f"The database is in use ({', '.join(foreign_names[:3]) or 'a server is running'}). "
-            "The leak test needs a disposable database. Create an empty one for it."
+            "The leak test needs a disposable database. Create an empty database for the test."
         )
 
 

@@ -164,15 +164,15 @@ _FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
     UnknownUserReason.TAKEN: FailurePage(
         403,
         _UNKNOWN_USER,
-        "This email address is linked to a different account at the identity provider. "
-        "Ask your server administrator to unlink it with restante operator unbind.",
+        "This email address is linked to a different account at the identity provider. Ask your "
+        "server administrator to unlink that account by running restante operator unbind.",
         shows_email=True,
     ),
     UnknownUserReason.NO_GROUP: FailurePage(
         403,
         _UNKNOWN_USER,
         "You are not in a group that has access to Restante. Ask your identity provider's "
-        "administrator to add you to one.",
+        "administrator to add you to such a group.",
         shows_email=True,
     ),
     UnknownUserReason.UNVERIFIED: FailurePage(

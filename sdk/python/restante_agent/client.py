@@ -508,7 +508,8 @@ def _build_credentials(
         return ClientCredentials(client_id, client_secret, scope)
     if client_secret or scope is not None:
         raise ConfigurationError(
-            "login cannot be combined with client_secret or scope. A saved login has its own scopes."
+            "The login argument cannot be combined with client_secret or scope. A saved login has "
+            "its own scopes."
         )
     return LoginCredentials(login, monotonic, wall)
 

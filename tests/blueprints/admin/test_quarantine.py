@@ -260,7 +260,7 @@ def test_assignment_event_cannot_be_amended(world: World, alice: Caller, triager
     assert response.status_code == 422
     (fault,) = response.json["errors"]
     assert fault["pointer"] == "/event_ids/0"
-    assert "Redrive it or reassign the assignment" in fault["detail"]
+    assert "Redrive the event or reassign the assignment" in fault["detail"]
     patch = {"filter": {}, "merge_patch": {"n": 2}, "dry_run": True}
     counted = triager.post(f"{ADMIN}/quarantine/redrive", patch).json
     assert (counted["matched"], counted["assigned"], counted["total"]) == (1, 1, 0)

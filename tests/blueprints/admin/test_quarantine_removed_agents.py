@@ -21,6 +21,6 @@ def test_removed_agents_events_can_be_discarded_but_not_redriven(
     amend = {"event_ids": ids, "reason": "r", "amend": {"payload": {}}}
     response = triager.post(f"{ADMIN}/quarantine/redrive", amend)
     assert response.status_code == 422
-    assert "Discard it" in response.json["errors"][0]["detail"]
+    assert "Discard the event" in response.json["errors"][0]["detail"]
     counted = triager.post(f"{ADMIN}/quarantine/discard", {"filter": {}, "dry_run": True}).json
     assert (counted["total"], counted["removed"]) == (1, None)

@@ -291,5 +291,5 @@ def test_a_work_assignment_is_not_amended(mail: Mailbox) -> None:
         assert fault == {
             "pointer": "/event_ids/0",
             "detail": "belongs to an assignment and cannot be amended. "
-            "Redrive it or reassign the assignment.",
+            "Redrive the event or reassign the assignment.",
         }

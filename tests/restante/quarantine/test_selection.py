@@ -114,7 +114,7 @@ def test_events_of_removed_agent_are_not_redriven(mail: Mailbox) -> None:
     assert [mail.state(event_id) for event_id in (left, late[0])] == [State.QUARANTINED] * 2
     with pytest.raises(ValidationFailed) as refused:
         start(mail, order([left], TriageAction.AMEND, amended_payload=b"{}"))
-    assert "Discard it" in refused.value.members["errors"][0]["detail"]
+    assert "Discard the event" in refused.value.members["errors"][0]["detail"]
     discard = order(EVERYTHING, TriageAction.DISCARD)
     result = mail.run(lambda s: jobs.preview_job(s, admin_of(mail.tenant), discard))
     assert (result.matched, result.removed, result.total) == (2, None, 2)

@@ -56,7 +56,7 @@ def test_good_settings_have_no_findings(given: dict[str, object]) -> None:
             "to the number of proxies",
         ),
         ({"trusted_proxies": 1}, "trusted_proxies", "Unset RESTANTE_TRUSTED_PROXIES"),
-        ({"heartbeat_seconds": 60}, "heartbeat_seconds", "Set it to 30"),
+        ({"heartbeat_seconds": 60}, "heartbeat_seconds", "Set the variable to 30"),
         ({"egress_allow": "0.0.0.0/0"}, "egress_allow", "List only the networks"),
         ({"egress_allow": "::/0"}, "egress_allow", "List only the networks"),
     ],

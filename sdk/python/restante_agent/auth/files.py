@@ -58,8 +58,8 @@ def read_private(path: Path) -> bytes | None:
             raise ConfigurationError(f"{path} is not a regular file. Delete it and log in again.")
         if _POSIX and (info.st_uid != os.geteuid() or info.st_mode & 0o077):
             raise ConfigurationError(
-                f"{path} is accessible to other users. Run `chmod 600 {path}`. If someone may"
-                " have read it, also log out and log in again."
+                f"{path} is accessible to other users. Run `chmod 600 {path}`. If someone may have "
+                "read the file, also log out and log in again."
             )
         return file.read()
 

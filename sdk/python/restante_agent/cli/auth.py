@@ -36,13 +36,14 @@ T = TypeVar("T")
     " and claim scopes.",
 )
 def login(connection: Connection, scopes: tuple[str, ...]) -> None:
-    """Log this machine in as an agent, without a client secret.
+    """Log in as an agent on this machine, without a client secret.
 
     The command prints a code and a URL. A tenant admin opens the URL and enters the code to approve
     the login. With --json, the code and the URL go to stderr. Without --agent, the admin chooses
     the agent.
 
-    All processes of this user share the saved login. They use it when no client secret is set.
+    The saved login is shared by all processes that run as the current user. A process uses the
+    login when no client secret is set.
     """
     client_id = connection.client_id or ANY_AGENT
     if client_id != ANY_AGENT and not client_id.startswith("agt_"):
@@ -119,7 +120,7 @@ def logout(connection: Connection, *, local: bool) -> None:
 @pass_connection
 @json_option
 def whoami(connection: Connection) -> None:
-    """Show which credentials the commands use. This does not contact the server."""
+    """Show which credentials the commands use. The server is not contacted."""
     identity = {"url": connection.url, "client_id": connection.client_id, "credential": "secret"}
     if not connection.has_secret:
         store = connection.find_login()

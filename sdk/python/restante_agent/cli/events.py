@@ -54,7 +54,7 @@ generation_option = click.option(
 @env_option(
     "--project",
     envvar="RESTANTE_PROJECT",
-    help="Project of the event. Default: the only project in which you may publish.",
+    help="Project to publish in. Optional if you may publish in only one project.",
 )
 @click.option("--type", help="Event type. Default: the payload's `type` field.")
 @click.option(
@@ -90,8 +90,8 @@ generation_option = click.option(
 @click.option("--supersedes-key", help="Cancel older unclaimed events that have this key.")
 @click.option(
     "--corrects",
-    help="ID of the event (evt_…) that this event corrects. You must have published the earlier "
-    "event. It is not cancelled.",
+    help="ID of an earlier event (evt_…) that the new event corrects. You must have published the "
+    "earlier event. The correction does not cancel it.",
 )
 @click.option(
     "--report",

@@ -61,10 +61,11 @@ def mcp(
 ) -> None:
     """Run an MCP server for Claude Code, Codex and other clients.
 
-    The client starts this command over stdio. The client's model can then use these tools: wait,
-    claim, held, renew, ack, release, reject, turn, publish, receipt, memory_get, memory_list,
-    memory_put, memory_delete and read_more. If the client exits, or if it kills this process, all
-    claimed events are released at once. This does not count as a failed attempt.
+    The client starts this command and communicates with it over stdio. The client's model can then
+    use these tools: wait, claim, held, renew, ack, release, reject, turn, publish, receipt,
+    memory_get, memory_list, memory_put, memory_delete and read_more. If the client exits, or if it
+    kills this process, all claimed events are released immediately. These releases do not count as
+    failed attempts.
 
     This command needs the mcp extra. In a clone of the repository, run
     `pip install './sdk/python[mcp]'`.

@@ -17,7 +17,7 @@ from restante_agent.cli.options import (
 from restante_agent.cli.output import preview, print_json, print_table
 
 project_option = env_option(
-    "--project", envvar="RESTANTE_PROJECT", required=True, help="Project of the key."
+    "--project", envvar="RESTANTE_PROJECT", required=True, help="Project that the key belongs to."
 )
 if_version_option = click.option(
     "--if-version", type=int, help="Fail unless the key has this version. Use 0 for a new key."

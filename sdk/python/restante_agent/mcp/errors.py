@@ -30,7 +30,7 @@ from restante_agent.errors import (
 )
 
 LEASE_LOST_STEP = (
-    "Stop working on this event, because you no longer hold it. Call claim for the next one."
+    "Stop working on this event, because you no longer hold it. Call claim for the next event."
 )
 FIX_ARGUMENTS_STEP = "Nothing was changed. Correct the arguments and call the same tool again."
 RETRY_STEP = "Repeat the same call, unchanged, in {wait}. It takes effect only once."
@@ -84,7 +84,8 @@ _NEXT_STEPS: tuple[tuple[type[RestanteError] | tuple[type[RestanteError], ...], 
         (InsufficientScope, InvalidScope),
         (
             "Nothing was changed. Do not retry: only an operator can grant this permission. "
-            "Continue without it, or release the lease with an error that explains what is missing."
+            "Continue without the permission, or release the lease with an error that explains "
+            "what is missing."
         ),
     ),
     (NotFound, "Check the name or ID. The item does not exist, or this agent may not see it."),

@@ -138,11 +138,11 @@ def describe_lease(lease: Lease) -> LeaseInfo:
     if event.fence is not None:
         info["fence"] = event.fence
         notes.append(
-            "The fence field is a fencing token. If the system that you write to accepts one,"
-            " pass it along."
+            "The fence field is a fencing token. If the system that you write to accepts fencing "
+            "tokens, send this value with each write."
         )
     if lease.cancel_requested:
-        notes.append("The sender has cancelled this event. Stop and release it.")
+        notes.append("The sender has cancelled this event. Stop working and release the event.")
     if event.expires_at is not None:
         info["expires_at"] = jsontext.format_timestamp(event.expires_at)
     if event.redriven is not None:
@@ -157,7 +157,7 @@ def describe_open_events(page: Page) -> OpenEvents:
     return {
         "events": [describe_event(event) for event in page.events],
         "has_more": page.has_more,
-        "next": "Reading does not claim an event. Call claim before you work on one."
+        "next": "Reading does not claim an event. Call claim before you work on an event."
         if page.events
         else "There are no open events. Call wait.",
     }

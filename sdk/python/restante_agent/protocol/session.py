@@ -96,9 +96,9 @@ class ApiSession:
         """Return the ID of the inbox's agent. Raises ConfigurationError if there is none."""
         if self.agent_id is None:
             raise ConfigurationError(
-                f"The client ID {self.credentials.principal_id} is not an agent ID (agt_…), so it"
-                " has no inbox. Use an agent's credentials. For the demo server, run"
-                " `source instance/demo-agent.env`."
+                f"The client ID {self.credentials.principal_id} is not an agent ID (agt_…), and "
+                "only agents have an inbox. Use an agent's credentials. For the demo server, run "
+                "`source instance/demo-agent.env`."
             )
         return self.agent_id
 
