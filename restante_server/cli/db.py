@@ -150,8 +150,8 @@ def db_copy(url: str, *, as_json: bool) -> None:
     """Copy all data to another database.
 
     Use this command to move from SQLite to MySQL or MariaDB. Stop all other Restante processes
-    first. The copy keeps all IDs and counters, and does not change the source database. If it is
-    interrupted, run the command again to resume it.
+    first. The copy keeps all IDs and counters, and does not change the source database. If the
+    copy is interrupted, run the command again to resume it.
     """
     settings = load_settings()
     try:

@@ -401,9 +401,9 @@ def serve(host: str, port: int, *, workers: int | None, demo: bool, as_json: boo
 def doctor(context: click.Context, *, url: str | None, patient: bool, as_json: bool) -> None:
     """Check the settings and the database, and run a self-test.
 
-    The self-test gets a token, then publishes, claims and acknowledges an event. It deletes its
-    data afterwards. The command exits with status 1 if the server would not start or the self-test
-    fails.
+    The self-test gets a token, then publishes, claims and acknowledges an event. The test data is
+    deleted afterwards. The command exits with status 1 if the server would not start or the
+    self-test fails.
     """
     # SIGTERM acts like Ctrl-C, so that the test data is deleted.
     previous = signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -75,7 +75,7 @@ def delete_key(connection: Connection, key: str, project: str, if_version: int |
     "--project",
     "projects",
     multiple=True,
-    help="List only this project. Can be repeated. Default: all projects.",
+    help="List only the keys in this project. Can be repeated. Default: all projects.",
 )
 def list_keys(connection: Connection, projects: tuple[str, ...]) -> None:
     """List the keys in the order in which they were last written."""
