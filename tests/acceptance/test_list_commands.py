@@ -88,7 +88,7 @@ def test_operator_list_is_per_tenant_and_omits_sign_in_links(here: RestanteComma
     )
     assert [o["operator_id"] for o in rest["operators"]] == [bob]
     assert (
-        "page token"
+        "page_token"
         in here.run("operator", "list", "--page-token", first["next_page_token"]).stderr
     )
 
@@ -108,8 +108,8 @@ def test_lists_paginate_and_validate_options(here: RestanteCommand) -> None:
     for words, code, expected in (
         (("tenant", "list", "--limit", "0"), 2, "--limit"),
         (("tenant", "list", "--limit", "1001"), 2, "--limit"),
-        (("tenant", "list", "--page-token", "x"), 1, "page token"),
-        (("project", "list", "--tenant", "a", "--page-token", token), 1, "page token"),
+        (("tenant", "list", "--page-token", "x"), 1, "page_token"),
+        (("project", "list", "--tenant", "a", "--page-token", token), 1, "page_token"),
         (("agent", "list", "--tenant", "nobody"), 1, "No tenant"),
         (("agent", "list"), 2, "--tenant"),
         (("operator", "list", "--tenant", "nobody"), 1, "No tenant"),

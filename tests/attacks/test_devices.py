@@ -78,7 +78,7 @@ def test_jo_076_expired_code_is_rejected(bob: Attacker, boss: Operator) -> None:
     assert poll(bob, begun["device_code"]).error == "400 expired_token"
     page = boss.approve(begun["user_code"])
     assert page.status == 404
-    assert b"No device waits with this code" in page.body
+    assert b"Code not found" in page.body
     assert row_of(bob, begun["device_code"]).status == "pending"
     approved = begin(bob)
     assert boss.approve(approved["user_code"]).status == 200

@@ -82,7 +82,7 @@ def test_systemd_unit_has_required_settings(path: Path) -> None:
 def test_systemd_analyze_accepts_unit(path: Path, tmp_path: Path) -> None:
     if shutil.which("systemd-analyze") is None:
         pytest.skip(
-            "left out: systemd-analyze is not on this machine; the test above reads the units"
+            "systemd-analyze is not installed. The previous test checks the unit files without it."
         )
     copy = tmp_path / path.name
     copy.write_text(path.read_text().replace("/opt/restante/bin/restante", "/bin/true"))

@@ -11,6 +11,7 @@ from sqlalchemy import Engine, event, text
 from sqlalchemy.orm import Session
 
 from restante.storage.transaction import Database
+from restante.storage.types import metadata
 
 LARGE = (
     "restante_agent_inbox",
@@ -61,6 +62,7 @@ def cost_of(database: Database, work: Callable[[Session], Any]) -> Cost:
     cost = Cost()
 
     def measured(session: Session) -> None:
+        _open_all_tables(session)
         own = _handled(session)
         own = _handled(session) - own
         before = _handled(session)
@@ -71,6 +73,12 @@ def cost_of(database: Database, work: Callable[[Session], Any]) -> Cost:
 
     database.run(measured)
     return cost
+
+
+def _open_all_tables(session: Session) -> None:
+    """Load every table's definition. MySQL would count these reads as rows of the first query."""
+    selects = (f"SELECT 1 FROM {name} WHERE 0" for name in metadata.tables)
+    session.connection().execute(text(" UNION ALL ".join(selects)))
 
 
 def _handled(session: Session) -> int:
