@@ -53,8 +53,9 @@ class RestanteError(Exception):
         return (cls.__doc__ or RestanteError.__doc__ or "").strip().splitlines()[0]
 
     def __str__(self) -> str:
-        """Return the detail, followed by the first few field errors."""
+        """Return the detail, followed by the first few field errors and recipients."""
         items = [f"{item['pointer']}: {item['detail']}" for item in self.members.get("errors", ())]
+        items += map(str, self.members.get("recipients", ()))
         if not items:
             return self.detail
         listed = "; ".join(item[:MAX_ITEM_CHARACTERS] for item in items[:MAX_LISTED_ITEMS])
@@ -196,20 +197,11 @@ class CursorGone(RestanteError):
 
 
 class RecipientRefused(RestanteError):
-    """A recipient is unknown, was removed or has no access to the project."""
+    """A recipient does not exist or has no access to the project. Check its name and its scopes.
 
-    def __init__(self, recipients: Sequence[str] = ()) -> None:
-        listed = ", ".join(
-            f'"{text[:MAX_ITEM_CHARACTERS]}"' for text in recipients[:MAX_LISTED_ITEMS]
-        )
-        if len(recipients) > MAX_LISTED_ITEMS:
-            listed += f" and {len(recipients) - MAX_LISTED_ITEMS} more"
-        detail = (
-            f"Cannot deliver to {listed}. A recipient must be an existing agent with the read or "
-            "claim scope for the project. Check the spelling, and the agent's scopes in the "
-            "console."
-        )
-        super().__init__(detail if recipients else None, recipients=list(recipients))
+    `recipients` lists the rejected names and ids. The detail is the same for every cause, so that
+    it reveals nothing about other agents.
+    """
 
 
 class InboxFull(RestanteError):

@@ -78,10 +78,11 @@ def scopes_for_token(
                     "such as agent:shop:read, separated by single spaces."
                 )
             if scope not in granted:
-                # An unknown project gets the same error, so that it reveals no project names.
+                # The response is identical for unknown projects and those of other tenants.
                 raise InvalidScope(
-                    f"The scope {scope} is not granted to this client. Check the scope, or ask an "
-                    "administrator to grant it."
+                    "A requested scope is not granted to this client. Check its spelling, or ask an "
+                    "administrator to grant it.",
+                    ungranted=str(scope),
                 )
             scopes.append(scope)
     if len(scopes) > MAX_SCOPES:

@@ -174,7 +174,7 @@ def test_jo_062_project_of_another_tenant_looks_nonexistent(alice: Attacker) -> 
     greedy = alice.tenant.agent("agent:*:read")
     foreign, nobody = greedy.ask("agent:theirs:read"), greedy.ask("agent:nowhere:read")
     assert foreign.error == nobody.error == "400 invalid_scope"
-    assert foreign.body.replace(b"theirs", b"nowhere") == nobody.body
+    assert foreign.body == nobody.body
 
 
 def test_jo_063_default_scope_is_granted_read_and_claim(acme: Tenant) -> None:

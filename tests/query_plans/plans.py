@@ -10,8 +10,8 @@ from typing import Any
 from sqlalchemy import Engine, event, text
 from sqlalchemy.orm import Session
 
+from restante.storage.tables import metadata
 from restante.storage.transaction import Database
-from restante.storage.types import metadata
 
 LARGE = (
     "restante_agent_inbox",

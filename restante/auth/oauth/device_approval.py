@@ -437,6 +437,8 @@ def review_device(
             )
         except InvalidScope as error:
             blocked_reason = error.detail
+            if scope := error.members.get("ungranted"):
+                blocked_reason = f"The scope {scope} is not granted to this client."
     logins, seen_at = _count_logins(session, principal_id)
     return DeviceReview(
         agent_id=encode_id(Prefix.AGENT, principal_id),

@@ -91,7 +91,11 @@ export class TokenCache {
 
   /** Request all scopes. If that is denied, try again without the optional ones, which end in "?". */
   async #fetch(core, scope, fresh) {
-    const request = (names) => core.credentials.fetchToken(core, { scope: names, fresh });
+    const request = (names) =>
+      core.credentials.fetchToken(core, { scope: names, fresh }).catch((error) => {
+        if (!(error instanceof errors.InvalidScope && names)) throw error;
+        throw new errors.InvalidScope(error.error, `${error.description} Requested: ${names}.`);
+      });
     const token = await request(scope?.replaceAll("?", "") ?? null).catch((error) => {
       if (!(error instanceof errors.InvalidScope && scope?.includes("?"))) throw error;
       return request(

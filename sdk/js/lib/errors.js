@@ -40,12 +40,16 @@ export class OAuthError extends RestanteError {
 export class InvalidClient extends OAuthError {}
 export class InvalidScope extends OAuthError {}
 
-/** Return a sentence for each invalid field, and for each failed part of a turn. */
-function describeCauses({ errors, failures } = {}) {
+/** Return a sentence for each invalid field, for the rejected recipients, and for each failed part of a turn. */
+function describeCauses({ errors, recipients, failures } = {}) {
   const objects = (list) => (Array.isArray(list) ? list.filter(Boolean) : []);
   return [
     ...objects(errors).map(({ pointer = "", detail = "" }) => `${pointer} ${detail}`.trim().replace(/\.?$/, ".")),
-    ...objects(failures).map(({ part, index, problem }) => `${part}[${index}]: ${problem?.detail ?? ""}`),
+    ...(objects(recipients).length ? [`Recipients: ${recipients.join(", ")}.`] : []),
+    ...objects(failures).flatMap(({ part, index, problem }) => [
+      `${part}[${index}]: ${problem?.detail ?? ""}`,
+      ...describeCauses({ recipients: problem?.recipients }),
+    ]),
   ];
 }
 

@@ -182,6 +182,9 @@ class RecipientRefused(ValidationFailed):
         """The names or IDs of the rejected recipients."""
         return tuple(map(str, self._get("recipients", list) or ()))
 
+    def _format_details(self) -> str:
+        return f"Recipients: {', '.join(self.recipients)}." if self.recipients else ""
+
 
 class IdempotencyKeyReused(ValidationFailed):
     """422: The idempotency key was already used with a different body."""
@@ -260,6 +263,8 @@ class TurnConflict(Conflict):
             problem = item.get("problem")
             detail = problem.get("detail") if isinstance(problem, Mapping) else None
             parts.append(f"{item.get('part')}[{item.get('index')}]: {detail or ''}")
+            if isinstance(problem, Mapping) and problem.get("recipients"):
+                parts.append(f"Recipients: {', '.join(map(str, problem['recipients']))}.")
         return " ".join(parts)
 
 

@@ -70,9 +70,8 @@ def test_ungranted_scope_is_rejected_not_narrowed(
     server.tenant("other").project("theirs")
     bob = tenant.agent("bob", "agent:*:read", "agent:p1:claim")
     response = server.ask(bob, scope)
-    # The text depends only on the request, so it does not reveal which projects exist.
     description = (
-        f"The scope {ungranted} is not granted to this client. Check the scope, or ask an "
+        "A requested scope is not granted to this client. Check its spelling, or ask an "
         "administrator to grant it."
         if ungranted
         else "The scope parameter contains an invalid scope. Use scopes without wildcards, such as "

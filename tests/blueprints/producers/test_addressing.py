@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from restante.errors import RecipientRefused
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import TestDatabase
 
@@ -52,7 +53,7 @@ def test_unreachable_names_get_the_same_error_without_an_id(
     world.service("shop", "service", ["tenant:events:publish"])
     response = mailer.post("events", message("mailer", name))
     assert (response.status_code, response.json["recipients"]) == (422, [name])
-    assert response.json["detail"].startswith(f'Cannot deliver to "{name}".')
+    assert response.json["detail"] == RecipientRefused.default_detail()
     assert "agt_" not in response.text
     turn = mailer.post("A/inbox/turn", {"publish": [message(name)]}, headers=ONCE)
     assert turn.json["failures"][0]["problem"]["recipients"] == [name]

@@ -18,7 +18,11 @@ from restante_agent.errors import (
     ("kind", "fields", "message"),
     [
         (StaleClaim, {"reason": "reclaimed", "current_generation": 2}, "No. [slug]"),
-        (RecipientRefused, {"recipients": ["agt_1", "agt_2"]}, "No. [slug]"),
+        (
+            RecipientRefused,
+            {"recipients": ["agt_1", "agt_2"]},
+            "No. Recipients: agt_1, agt_2. [slug]",
+        ),
         (ValidationFailed, {}, "No. [slug]"),
         (
             ValidationFailed,

@@ -186,6 +186,8 @@ class ApiSession:
             error = parse_oauth_error(reply) if isinstance(reply, Response) else _to_error(reply)
             if isinstance(error, InvalidScope) and "?" in requested:
                 requested = " ".join(item for item in requested.split() if not item.endswith("?"))
+            elif isinstance(error, InvalidScope) and requested:
+                raise InvalidScope(error.error, f"{error.description} Requested: {requested}.")
             else:
                 yield backoff.pause_or_raise(error)
 
