@@ -67,7 +67,7 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
         (NotFound(), f"restante.errors.NotFound: {NotFound().detail}"),
         (
             RecipientRefused(recipients=["planted"]),
-            f"restante.errors.RecipientRefused: {RecipientRefused.__doc__}",
+            f"restante.errors.RecipientRefused: {RecipientRefused.default_detail()}",
         ),
         (OSError("GET /a?ticket=planted failed"), "builtins.OSError: GET /a?[removed] failed"),
         (TypeError("unhashable type"), "builtins.TypeError: unhashable type"),

@@ -72,7 +72,7 @@ def test_position_only_advances_within_an_epoch(moves: list[tuple[int, str]]) ->
 def test_corrupt_journal_raises_configuration_error(tmp_path: Path) -> None:
     path = tmp_path / "r"
     path.write_bytes(b"not a database, surely not" * 100)
-    with pytest.raises(ConfigurationError, match="move it away"):
+    with pytest.raises(ConfigurationError, match="Repair or delete the file"):
         Journal(path)
 
 

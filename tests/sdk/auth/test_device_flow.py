@@ -188,7 +188,7 @@ def test_foreign_issuer_or_endpoint_is_refused(
 def test_token_for_another_agent_is_refused(device: Device) -> None:
     device.server.subject = "agt_0190000000007000800000000000000b"
     device.approve_after(0)
-    with pytest.raises(UnexpectedResponse, match=r"logged in agt_.*b instead of"):
+    with pytest.raises(UnexpectedResponse, match=r"issued a login for agt_.*b, but you requested"):
         device.log_in()
 
 

@@ -318,6 +318,6 @@ def test_republish_form_says_whether_the_deadline_is_kept(
         forms.append(browser.page.one("form", action=f"/events/{event}/republish").text)
         browser.send(f"/events/{event}/republish", why="The agent is back.")
     assert "deadline" not in forms[0]
-    assert "keeps the deadline" in forms[1]
+    assert "has the same deadline" in forms[1]
     assert "will have no deadline" in forms[2]
     assert [copy["expires_at"] is None for copy in alice.claim()] == [True, False, True]

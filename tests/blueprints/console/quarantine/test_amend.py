@@ -195,7 +195,10 @@ def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Cal
     browser.send(path)
     browser.send(path, step="check", payload='{"n": 2}')
     browser.send(path, step="go", why="w")
-    assert (browser.answer.status_code, "could run out of order" in browser.page.text) == (
+    assert (
+        browser.answer.status_code,
+        "might run twice or in the wrong order" in browser.page.text,
+    ) == (
         422,
         True,
     )

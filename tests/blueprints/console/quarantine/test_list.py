@@ -30,7 +30,7 @@ def test_empty_quarantine_shows_an_explanation(world: World) -> None:
     browser = signed_in(world)
     browser.get("/quarantine")
     assert "Quarantine is empty" in browser.page.text
-    assert "reaches its attempt limit" in browser.page.text
+    assert "fails too many times" in browser.page.text
     assert links(browser, REDRIVE) == []
     browser.get("/quarantine?code=E_NONE")
     assert "No events match error code “E_NONE”" in browser.page.text

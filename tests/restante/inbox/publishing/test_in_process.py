@@ -72,7 +72,7 @@ def test_extra_payloads_create_one_event_each(mail: Mailbox, session: Session) -
     assert [one.sequence_number for one in published] == [1, 2, 3, 4]
     assert [event.told["payload"] for event in mail.take()] == [{"n": 1}, {"n": 2}, {"n": 3}, {}]
     keyed = mail.publication(extra_payloads=(b"{}",), idempotency_key="k")
-    with pytest.raises(ValueError, match="idempotency_key applies to one message"):
+    with pytest.raises(ValueError, match="several payloads cannot have an idempotency_key"):
         publish(session, mail.tenant.service, [keyed])
 
 
