@@ -182,7 +182,7 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "that is not allowed. `status` means that the response status was not 200. `body` means "
         "that the response was too long, or was not a JSON object with `challenge_response`. "
         "`signature` means that `challenge_response` was not the HMAC of the challenge with the "
-        "newest secret. The webhook is saved under `callback_id`, but it receives no deliveries.",
+        "newest secret. The webhook is saved, but it receives no deliveries. `callback_id` is its ID.",
         "Fix the endpoint, then retry the challenge with `POST "
         "/api/v1/agents/{agent_id}/callbacks/{callback_id}/challenge`.",
         {"reason": "signature", "callback_id": "cb_0198c5a1f3f67d4082a4b6c8dae1f359"},
@@ -254,10 +254,11 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
     ),
     "inbox-full": ProblemText(
         "A recipient or the tenant has reached its limit of pending or scheduled events. Pending "
-        "and scheduled events are counted separately. However, you also cannot schedule events "
-        "while there are too many pending events. `recipients` lists the full inboxes. No events "
+        "and scheduled events are counted separately. If the number of pending events is "
+        "over the limit, new scheduled events are rejected too. `recipients` lists the full "
+        "inboxes. No events "
         "were published to any recipient.",
-        "Publish more slowly and retry later. If the agent cannot keep up, run more consumers or "
+        "Publish more slowly and retry later. If the agent cannot keep up, run more workers or "
         "ask an administrator to raise the agent's `max_pending`. If the agent is no longer in "
         "use, stop publishing to it.",
         {"recipients": ["agt_0198c5a1f3de7c51a0b2c4d6e8f01234"]},

@@ -441,8 +441,9 @@ def doctor(context: click.Context, *, url: str | None, patient: bool, as_json: b
 def maintain(*, once: bool, as_json: bool) -> None:
     """Run background maintenance in a separate process.
 
-    Maintenance expires leases, applies retention and samples metrics. `restante serve` already does
-    this unless RESTANTE_MAINTENANCE is off. It is safe to run several of these processes at once.
+    Maintenance jobs end expired leases, archive old events and record metrics. `restante serve`
+    already runs them unless RESTANTE_MAINTENANCE is off. It is safe to run several of these
+    processes at once.
     """
     settings = load_settings()
     with open_database():

@@ -199,7 +199,7 @@ def test_project_defaults_to_the_only_served_project(real_server: Server, tmp_pa
             await model.call_error("memory_get", key="k", project="other")
             await model.call_ok("memory_delete", key="k")
         async with connect(agent, tmp_path, projects=[PROJECT, "other"]) as model:
-            assert "with project" in await model.call_error("memory_get", key="k")
+            assert "project argument" in await model.call_error("memory_get", key="k")
 
     anyio.run(main)
 
@@ -227,7 +227,7 @@ def test_publish_asks_for_the_project_if_there_is_no_default(
             error = await model.call_error(
                 "publish", payload={"type": "t"}, recipients=[agent.client_id]
             )
-        assert "The event has no project" in error
+        assert "The event does not name a project" in error
         assert "Call publish again with the project argument." in error
         assert "--project" not in error
 

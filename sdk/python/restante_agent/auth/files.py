@@ -56,7 +56,9 @@ def read_private(path: Path) -> bytes | None:
         info = os.fstat(descriptor)
         if not stat.S_ISREG(info.st_mode):
             raise ConfigurationError(f"{path} is not a regular file. Delete it and log in again.")
-        if _POSIX and (info.st_uid != os.geteuid() or info.st_mode & 0o077):
+        if _POSIX and info.st_uid != os.geteuid():
+            raise ConfigurationError(f"{path} belongs to another user. Delete it and log in again.")
+        if _POSIX and info.st_mode & 0o077:
             raise ConfigurationError(
                 f"{path} is accessible to other users. Run `chmod 600 {path}`. If someone may have "
                 "read the file, also log out and log in again."

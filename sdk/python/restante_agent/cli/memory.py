@@ -20,7 +20,9 @@ project_option = env_option(
     "--project", envvar="RESTANTE_PROJECT", required=True, help="Project that the key belongs to."
 )
 if_version_option = click.option(
-    "--if-version", type=int, help="Fail unless the key has this version. Use 0 for a new key."
+    "--if-version",
+    type=int,
+    help="Fail unless the key has this version. Version 0 means that the key does not exist.",
 )
 
 
