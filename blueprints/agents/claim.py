@@ -14,8 +14,10 @@ from orjson import Fragment
 from pydantic import Field
 
 from blueprints.agents.blueprint import agents, resolve_projects
+from blueprints.agents.settle import SettleRequest, SettleResult, apply_settlements
 from blueprints.api import schemas
 from blueprints.api.auth import own_agent
+from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
 from blueprints.api.fields import (
@@ -44,11 +46,11 @@ from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
 from restante.permissions.scopes import ScopeAction
 from restante.storage.mysql.group_commit import GroupingKey, RequestKind
-from restante.storage.transaction import Session
+from restante.storage.transaction import Session, after_commit
 
 
-class ClaimRequest(RequestModel):
-    """A request to claim up to `limit` events for `lease_seconds`."""
+class ClaimRequest(SettleRequest):
+    """A request to claim up to `limit` events, optionally after settling earlier ones."""
 
     limit: Limit = 10
     lease_seconds: LeaseSeconds | None = Field(
@@ -87,6 +89,11 @@ class ClaimResponse(ResponseModel):
     """The claimed events, and when to poll again."""
 
     events: list[ClaimedEvent]
+    results: list[SettleResult] | None = Field(
+        default=None,
+        description="Present if the request had `ack`, `release`, `reject` or `renew`. It has one "
+        "result per event, in that order.",
+    )
     claim_id: str = Field(description="The idempotency key of this claim.")
     claimable: int = Field(description="The number of events that are still claimable, up to 100.")
     next_poll_ms: int = Field(description="How long to wait before the next poll, in milliseconds.")
@@ -131,8 +138,10 @@ class ReleaseClaimsResponse(ResponseModel):
     released: int
 
 
-def _grouping_key(call: ApiRequest) -> GroupingKey:
+def _grouping_key(call: ApiRequest) -> GroupingKey | None:
     """Return the key that lets concurrent claims share one transaction (group commit)."""
+    if call.body.settlements():
+        return None
     return GroupingKey(kind=RequestKind.CLAIM, order=call.principal.id, events=call.body.limit)
 
 
@@ -177,6 +186,7 @@ def _grouping_key(call: ApiRequest) -> GroupingKey:
     traced=True,
     grouping_key=_grouping_key,
     cloud_events=True,
+    body_limit=BodyLimit.BATCH,
 ).route(agents, "/inbox/claim", changes=Affects.EVENTS)
 def claim_events(session: Session, call: ApiRequest) -> ApiResponse:
     """Claim events from the caller's inbox.
@@ -185,6 +195,11 @@ def claim_events(session: Session, call: ApiRequest) -> ApiResponse:
     in-flight limit and a spent `claim_id` are reported at once instead.
     """
     body: ClaimRequest = call.body
+    environ = call.http_request.environ
+    results = environ.get("restante.results")
+    if results is None and body.settlements():
+        results = apply_settlements(session, call)
+        after_commit(session, lambda: environ.update({"restante.results": results}))
     result = claim(
         session,
         call.principal,
@@ -206,6 +221,8 @@ def claim_events(session: Session, call: ApiRequest) -> ApiResponse:
         "claimable": result.claimable,
         "next_poll_ms": result.next_poll_ms,
     }
+    if results is not None:
+        content["results"] = results
     if result.reason is not None:
         content["reason"] = result.reason
     if result.spent:

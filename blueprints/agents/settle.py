@@ -479,10 +479,12 @@ def renew_event(session: Session, call: ApiRequest) -> ApiResponse:
     body_limit=BodyLimit.BATCH,
 ).route(agents, "/inbox/settle", changes=Affects.EVENTS)
 def settle_events(session: Session, call: ApiRequest) -> ApiResponse:
-    """Apply a batch of settlements, each of which succeeds or fails independently.
+    """Apply a batch of settlements, each of which succeeds or fails independently."""
+    return ApiResponse({"results": apply_settlements(session, call)})
 
-    A malformed event ID does not fail the request. Its result is a `NotFound` problem.
-    """
+
+def apply_settlements(session: Session, call: ApiRequest) -> list[dict[str, Any]]:
+    """Apply the body's settlements. The result for a malformed event ID is a `NotFound` problem."""
     items = call.body.settlements()
     event_ids = [decode_id(Prefix.EVENT, item.event_id) for item in items]
     settlements: list[Settlement] = [
@@ -496,7 +498,7 @@ def settle_events(session: Session, call: ApiRequest) -> ApiResponse:
     for index, (item, event_id) in enumerate(zip(items, event_ids, strict=True)):
         outcome = NotFound() if event_id is None else next(outcomes)
         results.append(_serialize_outcome(index, item.event_id, outcome))
-    return ApiResponse({"results": results})
+    return results
 
 
 def _serialize_outcome(
