@@ -183,24 +183,23 @@ def prune_with_retention(session: Session, column: Column[Any]) -> int:
     return prune(session, column, timedelta(seconds=context(session).limits.retention_seconds))
 
 
-_FIRST_ABOVE_CURSOR = (
+# A correlated subquery gets no range scan. With a condition such as `<= oldest_cursor`, it would
+# read the inbox's whole history, so one subquery is a key lookup and the other stops at once.
+_NEXT_AFTER_CURSOR = (
     select(agent_inbox.c.available_at)
     .where(
         agent_inbox.c.recipient_id == inbox.c.recipient_id,
-        agent_inbox.c.sequence_number > inbox.c.oldest_cursor,
+        agent_inbox.c.sequence_number == inbox.c.oldest_cursor + 1,
     )
-    .order_by(agent_inbox.c.sequence_number)
-    .limit(1)
     .scalar_subquery()
 )
-_FIRST_BELOW_CURSOR = (
-    select(agent_inbox.c.available_at)
+_FIRST_NOT_QUARANTINED = (
+    select_by_pk(agent_inbox.c.available_at)
     .where(
         agent_inbox.c.recipient_id == inbox.c.recipient_id,
-        agent_inbox.c.sequence_number <= inbox.c.oldest_cursor,
         agent_inbox.c.state != State.QUARANTINED.value,
     )
-    .order_by(agent_inbox.c.sequence_number)
+    .order_by(agent_inbox.c.recipient_id, agent_inbox.c.sequence_number)
     .limit(1)
     .scalar_subquery()
 )
@@ -208,7 +207,7 @@ _DUE_INBOXES = CompiledStatement(
     select(inbox.c.recipient_id)
     .where(
         inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)),
-        or_(bindparam("cutoff") > _FIRST_ABOVE_CURSOR, bindparam("cutoff") > _FIRST_BELOW_CURSOR),
+        or_(bindparam("cutoff") > _NEXT_AFTER_CURSOR, bindparam("cutoff") > _FIRST_NOT_QUARANTINED),
     )
     .order_by(inbox.c.recipient_id),
     RetentionDueRow,

@@ -132,6 +132,8 @@ def counts(large: Large) -> Iterator[Guard]:
 def retentions(large: Large) -> Iterator[Guard]:
     """Return budgets for retention with no old events and with twenty."""
     mail = large.mail
+    due = partial(retention.inboxes_due_for_retention, recipient_ids=[mail.id, mail.id[::-1]])
+    yield Guard("inboxes due for retention, none", due, 10)
     yield Guard(
         "raise the floor, nothing old", lambda s: retention.advance_oldest_cursor(s, mail.id), 510
     )
@@ -143,6 +145,7 @@ def retentions(large: Large) -> Iterator[Guard]:
     mail.run(lambda s: s.connection().execute(old, {"r": mail.id}))
     yield Guard("raise the floor", lambda s: retention.advance_oldest_cursor(s, mail.id), 510)
     yield Guard("archive 20", lambda s: retention.archive(s, mail.id), 20 * 12 + 50)
+    yield Guard("inboxes due for retention, after archiving", due, 10)
 
 
 def listings(large: Large) -> Iterator[Guard]:
