@@ -6,7 +6,6 @@ See bench/README.md for what each scenario measures.
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import platform
 import sys
@@ -16,7 +15,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from bench import history
+from bench import results
 from bench.harness.scenario import Context, Target
 from bench.harness.servers import database_settings
 from bench.peers import PEERS
@@ -27,17 +26,14 @@ from bench.scenarios import (
     fanout,
     growth,
     herd,
-    peers,
     polls,
-    requests,
     throughput,
     webhooks,
 )
 from tests.support import servers
 
-DEFAULT_SCENARIOS = {
+SCENARIOS = {
     "throughput": throughput.run,
-    "requests": requests.run,
     "growth": growth.run,
     "fanout": fanout.run,
     "doorbell": doorbell.run,
@@ -46,8 +42,6 @@ DEFAULT_SCENARIOS = {
     "webhooks": webhooks.run,
     "console": console.run,
 }
-# `peers` runs only on request, because it needs extra servers and libraries.
-SCENARIOS = {**DEFAULT_SCENARIOS, "peers": peers.run}
 RESULTS_FOLDER = Path(__file__).with_name("results")
 
 
@@ -55,25 +49,26 @@ def main() -> None:
     sys.stdout.reconfigure(line_buffering=True)  # Show progress when the output is redirected.
     args = _parse_arguments()
     start = time.monotonic()
-    results: dict[str, Any] = {"machine": _machine(), "arguments": vars(args) | {"out": None}}
     targets: list[Target] = []
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=args.folder)))
+        folder.chmod(0o711)  # PostgreSQL may run as another user.
         databases = [_start(kind, folder, args.pool_gib, stack) for kind in args.kinds.split(",")]
-        results["servers"] = {server.kind: database_settings(server) for server in databases}
+        conditions = {
+            "machine": _machine(),
+            "servers": {server.kind: database_settings(server) for server in databases},
+            "short": args.short,
+        }
         for name in args.scenarios.split(","):
             print(f"\n{name}")
-            outcome = SCENARIOS[name](Context(databases, folder, args))
-            results[name] = outcome.results
+            (folder / name).mkdir()
+            outcome = SCENARIOS[name](Context(databases, folder / name, args))
+            results.save(args.out, name, outcome, conditions)
             targets += outcome.targets
-            _save(results, args.out)
     print(f"\nTargets (the run took {time.monotonic() - start:.0f} s):")
     for target in targets:
         print(target)
-    results["promises"] = [target.to_dict() for target in targets]
-    print(f"\nSaved the results in {_save(results, args.out)}")
-    if args.keep_history:
-        print(f"Saved the summary in {history.save(args.keep_history, results)}")
+    print(f"\nSaved the results in {args.out}")
     if args.strict and not all(target.met for target in targets):
         sys.exit(1)
 
@@ -84,7 +79,7 @@ def _parse_arguments() -> argparse.Namespace:
     add("--short", action="store_true", help="use smaller sizes (about 15 minutes)")
     add(
         "--scenarios",
-        default=",".join(DEFAULT_SCENARIOS),
+        default=",".join(SCENARIOS),
         help=f"comma-separated scenarios to run, from: {', '.join(SCENARIOS)}",
     )
     add(
@@ -93,22 +88,24 @@ def _parse_arguments() -> argparse.Namespace:
     add(
         "--batches",
         default="1,10,100",
-        help="batch sizes for the throughput and peers scenarios (default: %(default)s)",
+        help="batch sizes for the throughput scenario (default: %(default)s)",
     )
     add(
         "--rounds",
         type=int,
-        help="rounds for the throughput and peers scenarios (default: 5, or 1 with --short)",
+        help="rounds for the throughput scenario (default: 5, or 1 with --short)",
     )
     add(
         "--seconds",
         type=float,
-        help=(
-            "length of each phase in the throughput and peers scenarios (default: 1.5, or 1 with "
-            "--short)"
-        ),
+        default=1.2,
+        help="length of each phase in the throughput scenario (default: %(default)s)",
     )
-    add("--peers", default=",".join(PEERS), help="other queues to measure in the peers scenario")
+    add(
+        "--peers",
+        help=f"other queues to compare with, from: {', '.join(PEERS)} (default: "
+        f"{throughput.DEFAULT_PEERS} for throughput)",
+    )
     add(
         "--rows",
         default="100000,1000000",
@@ -139,12 +136,16 @@ def _parse_arguments() -> argparse.Namespace:
         help="buffer pool size of each database server, in GiB (default: %(default)s)",
     )
     add("--folder", help="parent folder for the servers' data (use a real disk)")
-    add("--out", type=Path, help="result file (default: bench/results/DATE.json)")
-    add("--keep-history", metavar="VERSION", help="also write bench/history/VERSION.json")
+    add(
+        "--out",
+        type=Path,
+        default=RESULTS_FOLDER / time.strftime("%Y-%m-%dT%H%M%SZ.json", time.gmtime()),
+        help="result file, which keeps the scenarios that this run does not repeat (default: "
+        "bench/results/DATE.json)",
+    )
     add("--strict", action="store_true", help="exit with status 1 if a target is missed")
     args = parser.parse_args()
     args.rounds = args.rounds or (1 if args.short else 5)
-    args.seconds = args.seconds or (1.0 if args.short else 1.5)
     return args
 
 
@@ -164,16 +165,7 @@ def _machine() -> dict[str, Any]:
         "memory_gib": round(memory / 2**30, 1),
         "python": platform.python_version(),
         "kernel": platform.release(),
-        "began": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
     }
-
-
-def _save(results: dict[str, Any], path: Path | None) -> Path:
-    if path is None:
-        RESULTS_FOLDER.mkdir(exist_ok=True)
-        path = RESULTS_FOLDER / f"{results['machine']['began'].replace(':', '')}.json"
-    path.write_text(json.dumps(results, indent=1, default=str) + "\n")
-    return path
 
 
 if __name__ == "__main__":

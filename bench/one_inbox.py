@@ -47,7 +47,7 @@ def main() -> None:
         print(f"{'':42}{'events/s':>10}{'p99 ms':>9}   CPU µs per event: database, web")
         for batch in map(int, filter(None, args.batches.split(","))):
             for inboxes in (CLIENTS, 1):
-                _print_throughput(server, app, inboxes, batch, args.seconds)
+                _print_throughput(app, inboxes, batch, args.seconds)
 
 
 def _start_database(kind: str, folder: Path, options: list[str], stack: ExitStack) -> Server:
@@ -61,22 +61,20 @@ def _start_database(kind: str, folder: Path, options: list[str], stack: ExitStac
     return server
 
 
-def _print_throughput(
-    server: Server, app: RestanteServer, inboxes: int, batch: int, seconds: float
-) -> None:
+def _print_throughput(app: RestanteServer, inboxes: int, batch: int, seconds: float) -> None:
     load, agents = MachineLoad(), app.create_agents(inboxes)
     trial = run_trial(
         lambda index: HTTPClient(app.port, agents[index % inboxes]),
         batch=batch,
         seconds=seconds,
-        server_pids=[server.pid, *app.worker_pids()],
+        server_pids=app.server_pids(),
     )
     for name, label in PHASES.items():
         phase = getattr(trial, name)
-        _, database_us, *web_us = (1e6 * cpu / phase.events for cpu in phase.spent)
+        database_us, web_us = phase.cpu_us["database"], phase.cpu_us["web"]
         print(
             f"  {CLIENTS} clients, {inboxes:>2} inboxes, {label:>11} b{batch:<4}{phase.rate:>10,.0f}"
-            f"{phase.p99_ms:>9.0f}   {database_us:,.0f}, {sum(web_us):,.0f}   {load.to_dict()}"
+            f"{phase.p99_ms:>9.0f}   {database_us:,.0f}, {web_us:,.0f}   {load.to_dict()}"
         )
 
 

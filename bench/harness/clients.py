@@ -1,9 +1,10 @@
-"""Clients that publish, claim and ack: over HTTP, through the engine, or with raw SQL."""
+"""Clients that publish, claim and ack: over HTTP or through the engine."""
 
 from __future__ import annotations
 
 import http.client
 import itertools
+import secrets
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -11,7 +12,6 @@ from typing import Any, Protocol
 
 import orjson
 
-from bench.baselines import sql
 from bench.baselines.sql import PROJECT
 from restante.errors import RestanteError
 from restante.inbox.leasing.claim import ClaimRequest, claim
@@ -22,6 +22,7 @@ from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Database
+from tests.blueprints.support.signer import Signer
 
 PAYLOAD_BYTES = 300
 MAX_IDLE_SECONDS = 1.5
@@ -58,6 +59,7 @@ class Agent:
     raw_id: bytes
     token: str | None = None
     producer_token: str | None = None
+    client_secret: str = ""
 
     @property
     def id(self) -> str:
@@ -101,11 +103,12 @@ class HTTPConnection:
 
 
 class HTTPClient:
-    """Uses the HTTP API of Restante or of the Flask baseline."""
+    """Uses the HTTP API, with one request for each operation."""
 
     def __init__(self, port: int, agent: Agent) -> None:
         self._connection = HTTPConnection(port)
         self._agent, self._agent_id = agent, agent.id
+        self._signer: Signer | None = None
 
     def publish(self, bodies: Sequence[bytes]) -> None:
         events = [
@@ -122,18 +125,11 @@ class HTTPClient:
             raise RuntimeError("Some events were not published.")
 
     def claim(self, limit: int) -> Sequence[Any]:
-        body = {"limit": limit, "lease_seconds": 60, "consumer": "bench"}
-        path = f"/api/v1/agents/{self._agent_id}/inbox/claim"
-        return self._post(path, body, self._agent.token)["events"]
+        return self._claim({"limit": limit})["events"]
 
     def ack(self, claimed: Sequence[Any]) -> None:
-        acks = [
-            {"event_id": e["event_id"], "claim_generation": e["claim_generation"]} for e in claimed
-        ]
-        path = f"/api/v1/agents/{self._agent_id}/inbox/settle"
-        results = self._post(path, {"ack": acks}, self._agent.token)["results"]
-        if any(result.get("status") != "completed" for result in results):
-            raise RuntimeError(f"An ack was rejected: {results[:2]}")
+        response = self._post_as_agent("inbox/settle", {"ack": _build_acks(claimed)})
+        _check_acks(response, len(claimed))
 
     def payloads(self, claimed: Sequence[Any]) -> list[Any]:
         return [event["payload"] for event in claimed]
@@ -141,11 +137,69 @@ class HTTPClient:
     def close(self) -> None:
         self._connection.close()
 
-    def _post(self, path: str, body: dict[str, Any], token: str | None) -> Any:
-        headers = {"Content-Type": "application/json"}
-        if token:
-            headers["Authorization"] = f"Bearer {token}"
-        return orjson.loads(self._connection.fetch("POST", path, orjson.dumps(body), headers))
+    def _claim(self, fields: dict[str, Any]) -> Any:
+        body = {"lease_seconds": 60, "consumer": "bench", **fields}
+        return self._post_as_agent("inbox/claim", body)
+
+    def _post_as_agent(self, path: str, body: dict[str, Any]) -> Any:
+        path = f"/api/v1/agents/{self._agent_id}/{path}"
+        return self._post(path, body, self._agent.token, self._signer)
+
+    def _post(
+        self, path: str, body: dict[str, Any], token: str | None, signer: Signer | None = None
+    ) -> Any:
+        content = orjson.dumps(body)
+        headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
+        if signer:
+            headers |= signer.fields("POST", path, content)
+        return orjson.loads(self._connection.fetch("POST", path, content, headers))
+
+
+class SettleAndClaimClient(HTTPClient):
+    """Sends its acks inside the next claim, as the SDK workers do.
+
+    Args:
+        port: The server's port.
+        agent: The owner of the inbox.
+        signed: Sign each claim, and give it a `claim_id`.
+
+    """
+
+    def __init__(self, port: int, agent: Agent, *, signed: bool = False) -> None:
+        super().__init__(port, agent)
+        self._finished: Sequence[Any] = ()
+        if signed:
+            key = self._post_as_agent("signing-keys", {})
+            self._signer = Signer(key["key_id"], key["secret"], f"127.0.0.1:{port}")
+
+    def claim(self, limit: int) -> Sequence[Any]:
+        finished, self._finished = self._finished, ()
+        fields: dict[str, Any] = {"limit": limit}
+        if finished:
+            fields["ack"] = _build_acks(finished)
+        if self._signer:
+            fields["claim_id"] = secrets.token_hex(16)
+        response = self._claim(fields)
+        _check_acks(response, len(finished))
+        return response["events"]
+
+    def ack(self, claimed: Sequence[Any]) -> None:
+        self._finished = claimed
+
+    def close(self) -> None:
+        if self._finished:
+            super().ack(self._finished)
+        super().close()
+
+
+def _build_acks(claimed: Sequence[Any]) -> list[dict[str, Any]]:
+    return [{"event_id": e["event_id"], "claim_generation": e["claim_generation"]} for e in claimed]
+
+
+def _check_acks(response: Mapping[str, Any], count: int) -> None:
+    results = response.get("results", [])
+    if [result.get("status") for result in results] != ["completed"] * count:
+        raise RuntimeError(f"An ack was rejected: {results[:2]}")
 
 
 class EngineClient:
@@ -193,27 +247,3 @@ def build_producer(
     """Build the principal of a service that may publish to every project of a tenant."""
     scopes = frozenset({TenantScope.EVENTS_PUBLISH})
     return Principal(tenant_id, PrincipalKind.SERVICE, service_id, "producer", scopes, projects)
-
-
-class RawClient:
-    """Sends the statements of the SQL baseline."""
-
-    def __init__(self, url: str, recipient: bytes) -> None:
-        self._connection, self._recipient = sql.connect(url), recipient
-
-    def publish(self, bodies: Sequence[bytes]) -> None:
-        sql.publish(self._connection, self._recipient, bodies)
-
-    def claim(self, limit: int) -> Sequence[Any]:
-        return sql.claim(self._connection, self._recipient, limit)
-
-    def ack(self, claimed: Sequence[Any]) -> None:
-        leases = [(event_id, generation) for event_id, _, generation, _ in claimed]
-        if sql.ack(self._connection, self._recipient, leases) != len(leases):
-            raise RuntimeError("An ack was rejected because its lease had expired.")
-
-    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
-        return [body for _, _, _, body in claimed]
-
-    def close(self) -> None:
-        self._connection.close()

@@ -1,17 +1,14 @@
-"""Generate load from forked client processes.
-
-`run_trial` publishes and consumes for a fixed time. `ClientPool` runs a fixed list of tasks.
-"""
+"""Generate load from forked client processes."""
 
 from __future__ import annotations
 
 import multiprocessing
 import time
 import traceback
-from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
-from itertools import islice, pairwise
+from itertools import islice
 from multiprocessing.connection import Connection
 from threading import Barrier
 from typing import Any, NamedTuple
@@ -19,12 +16,13 @@ from typing import Any, NamedTuple
 import orjson
 
 from bench.harness.clients import Client, generate_payloads
-from bench.harness.scenario import Result, percentile
-from bench.harness.system import cpu_seconds
+from bench.harness.scenario import percentile
+from bench.harness.system import CPUMeter
 
 CLIENTS = 16
 PHASES = {"publish": "publish", "consume": "claim + ack"}
 """The phases of a trial, and their labels in reports."""
+WARMUP_SECONDS = 0.2
 MAX_REFILL_SECONDS = 20.0
 BARRIER_TIMEOUT_SECONDS = 60.0
 RESULT_TIMEOUT_SECONDS = 240.0
@@ -88,15 +86,14 @@ class Phase:
 
     Attributes:
         seconds: From the first client's start to the last client's end.
-        spent: CPU seconds of all clients together, followed by those of each server process.
+        cpu_seconds: The CPU time of all clients together ("client"), and of each kind of server.
 
     """
 
     events: int
     seconds: float
-    p50_ms: float
     p99_ms: float
-    spent: tuple[float, ...]
+    cpu_seconds: Mapping[str, float]
 
     @property
     def rate(self) -> float:
@@ -104,9 +101,9 @@ class Phase:
         return self.events / self.seconds
 
     @property
-    def cpu_us(self) -> float:
-        """CPU microseconds per event, for clients and servers together."""
-        return 1e6 * sum(self.spent) / self.events
+    def cpu_us(self) -> dict[str, float]:
+        """CPU microseconds per event, for the clients and for each kind of server."""
+        return {name: 1e6 * seconds / self.events for name, seconds in self.cpu_seconds.items()}
 
 
 @dataclass(frozen=True)
@@ -114,18 +111,15 @@ class Trial:
     """The result of `run_trial`.
 
     Attributes:
-        dry: Whether an inbox became empty before the consume phase ended.
-        twice: The number of duplicate deliveries.
+        ran_empty: Whether an inbox became empty before the consume phase ended.
+        duplicates: The number of duplicate deliveries.
 
     """
 
     publish: Phase
     consume: Phase
-    dry: bool
-    twice: int
-
-    def to_dict(self) -> Result:
-        return {"cell": asdict(self), "publish": self.publish.rate, "consume": self.consume.rate}
+    ran_empty: bool
+    duplicates: int
 
 
 class _ClientPhase(NamedTuple):
@@ -134,7 +128,7 @@ class _ClientPhase(NamedTuple):
     events: int
     latencies: list[float]
     ran_empty: bool
-    cpu: list[float]
+    cpu_seconds: dict[str, float]
 
 
 def run_trial(
@@ -142,7 +136,7 @@ def run_trial(
     *,
     batch: int,
     seconds: float,
-    server_pids: Sequence[int],
+    server_pids: Mapping[str, Sequence[int]],
     before_consume: Callable[[], None] = lambda: None,
 ) -> Trial:
     """Have CLIENTS processes publish for `seconds`, then claim and ack for `seconds`.
@@ -151,14 +145,14 @@ def run_trial(
         open_client: Opens each process's client.
         batch: Events per operation.
         seconds: The length of each phase.
-        server_pids: Processes whose CPU time is measured in addition to the clients'.
-        before_consume: Called once between the two phases.
+        server_pids: The processes of each kind of server, whose CPU time is measured.
+        before_consume: Called after events were published, before they are consumed.
 
     """
 
     def client_main(index: int, barrier: Barrier, pipe: Connection) -> None:
         client, payloads = open_client(index), generate_payloads(index)
-        pids = server_pids if index == 0 else ()
+        pids = server_pids if index == 0 else {}
         sync = partial(barrier.wait, BARRIER_TIMEOUT_SECONDS)
         seen_ids: list[int] = []
 
@@ -175,22 +169,26 @@ def run_trial(
                     seen_ids.append(parsed["id"])
             return len(claimed)
 
-        # Warm up, and estimate the consume rate.
-        backlog = publish() + publish() + publish()
-        start = time.monotonic()
-        consumed = consume() + consume()
-        consume_rate = consumed / (time.monotonic() - start)
+        def prepare_to_consume() -> None:
+            sync()
+            if index == 0:
+                before_consume()
+            sync()
+
+        sync()
+        backlog = _run_phase(publish, WARMUP_SECONDS, {}).events
         sync()
         publish_phase = _run_phase(publish, seconds, pids)
-        backlog += publish_phase.events - consumed
+        prepare_to_consume()
+        warmup = _run_phase(consume, WARMUP_SECONDS, {})
+        backlog += publish_phase.events - warmup.events
         sync()
         # Refill the inbox so that it lasts through the consume phase. This is not measured.
+        needed = 2 * seconds * warmup.events / (warmup.end - warmup.start) + 3 * batch
         deadline = time.monotonic() + MAX_REFILL_SECONDS
-        while backlog < consume_rate * seconds * 2 + 3 * batch and time.monotonic() < deadline:
+        while backlog < needed and time.monotonic() < deadline:
             backlog += publish(100)
-        if index == 0:
-            before_consume()
-        sync()
+        prepare_to_consume()
         consume_phase = _run_phase(consume, seconds, pids)
         sync()
         client.close()
@@ -206,11 +204,13 @@ def run_trial(
     return Trial(_combine(publishes), _combine(consumes), ran_empty, len(ids) - len(set(ids)))
 
 
-def _run_phase(operation: Callable[[], int], seconds: float, pids: Sequence[int]) -> _ClientPhase:
+def _run_phase(
+    operation: Callable[[], int], seconds: float, pids: Mapping[str, Sequence[int]]
+) -> _ClientPhase:
     """Repeat an operation in a closed loop. One that handles no events ends it and is not timed."""
     latencies: list[float] = []
     events, ran_empty = 0, False
-    cpu_before = (time.process_time(), *map(cpu_seconds, pids))
+    servers, own_cpu = CPUMeter(pids), time.process_time()
     start = now = time.monotonic()
     while now < start + seconds:
         count = operation()
@@ -220,61 +220,26 @@ def _run_phase(operation: Callable[[], int], seconds: float, pids: Sequence[int]
         previous, now = now, time.monotonic()
         events += count
         latencies.append(now - previous)
-    cpu_after = (time.process_time(), *map(cpu_seconds, pids))
-    cpu = [after - before for before, after in zip(cpu_before, cpu_after, strict=True)]
+    cpu = {"client": time.process_time() - own_cpu, **servers.read()}
     return _ClientPhase(start, now, events, latencies, ran_empty, cpu)
 
 
 def _combine(phases: Sequence[_ClientPhase]) -> Phase:
     latencies = [latency for phase in phases for latency in phase.latencies]
+    client_cpu = sum(phase.cpu_seconds["client"] for phase in phases)
     return Phase(
         events=sum(phase.events for phase in phases),
         seconds=max(phase.end for phase in phases) - min(phase.start for phase in phases),
-        p50_ms=1000 * percentile(latencies, 0.5),
         p99_ms=1000 * percentile(latencies, 0.99),
         # Only the first client measures the servers.
-        spent=(sum(phase.cpu[0] for phase in phases), *phases[0].cpu[1:]),
+        cpu_seconds=phases[0].cpu_seconds | {"client": client_cpu},
     )
 
 
-class Timing(NamedTuple):
-    """Tasks per second over all clients, and the seconds that each task took."""
-
-    rate: float
-    latencies: list[float]
-
-
-class ClientPool:
-    """Long-lived client processes that start their tasks at the same moment.
-
-    Args:
-        open_handler: Called once in each process. Returns the function that runs one task.
-        count: The number of processes.
-
-    """
-
-    def __init__(self, open_handler: Callable[[], Callable[[Any], object]], count: int) -> None:
-        def client_main(_index: int, barrier: Barrier, pipe: Connection) -> None:
-            handle = open_handler()
-            while True:
-                tasks = pipe.recv()
-                barrier.wait(BARRIER_TIMEOUT_SECONDS)
-                times = [time.monotonic()]
-                for task in tasks:
-                    handle(task)
-                    times.append(time.monotonic())
-                pipe.send(times)
-
-        self._processes = _Processes(client_main, count)
-
-    def run(self, task_lists: Sequence[Sequence[Any]]) -> Timing:
-        """Run one list of tasks in each process, and wait for all of them."""
-        for pipe, tasks in zip(self._processes.pipes, task_lists, strict=True):
-            pipe.send(tasks)
-        replies = self._processes.collect()
-        seconds = max(times[-1] for times in replies) - min(times[0] for times in replies)
-        latencies = [end - start for times in replies for start, end in pairwise(times)]
-        return Timing(len(latencies) / seconds, latencies)
-
-    def close(self) -> None:
-        self._processes.stop(grace_seconds=0)
+def run_in_process(work: Callable[[], Any]) -> Any:
+    """Call a function in a forked process, and return its result, which must not be a string."""
+    processes = _Processes(lambda _index, _barrier, pipe: pipe.send(work()), 1)
+    try:
+        return processes.collect()[0]
+    finally:
+        processes.stop(grace_seconds=0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -37,20 +37,13 @@ class Target:
         return self.value >= self.bound if self.at_least else self.value <= self.bound
 
     def to_dict(self) -> Result:
-        return {
-            "what": self.name,
-            "figure": self.value,
-            "bound": self.bound,
-            "at_least": self.at_least,
-            "detail": self.detail,
-            "kept": self.met,
-        }
+        return {**asdict(self), "value": round(self.value, 4), "met": self.met}
 
     def __str__(self) -> str:
         status = "met" if self.met else "MISSED"
         sign = ">=" if self.at_least else "<="
         detail = f"  ({self.detail})" if self.detail else ""
-        return f"  {status:<6}  {self.name:<58} {self.value:8.2f}  {sign} {self.bound:g}{detail}"
+        return f"  {status:<6}  {self.name:<72} {self.value:8.2f}  {sign} {self.bound:g}{detail}"
 
 
 class Outcome(NamedTuple):
@@ -71,6 +64,11 @@ class Context:
     @property
     def batches(self) -> list[int]:
         return [int(batch) for batch in self.args.batches.split(",")]
+
+    def peer_names(self, default: str) -> list[str]:
+        """Return the peers of the --peers option, or else the scenario's default peers."""
+        names = default if self.args.peers is None else self.args.peers
+        return [name for name in names.split(",") if name]
 
     def size(self, full: Any, *, short: Any) -> Any:
         """Return `short` if the run has the --short option, and `full` otherwise."""

@@ -1,4 +1,4 @@
-"""Start and observe the servers under test: Restante and the Flask baselines."""
+"""Start and observe the servers under test: Restante and the Flask baseline."""
 
 from __future__ import annotations
 
@@ -47,7 +47,9 @@ class IdleCost(NamedTuple):
 class RestanteServer:
     """`restante serve --workers 2` on a new database with one tenant, project and producer."""
 
-    def __init__(self, server: Server, database_name: str, folder: Path) -> None:
+    def __init__(
+        self, server: Server, database_name: str, folder: Path, *, require_signatures: bool = False
+    ) -> None:
         self._server = server
         self.url = server.create_database(database_name)
         RestanteCommand(self.url).upgrade()
@@ -56,7 +58,9 @@ class RestanteServer:
         self.served.wait_until_ready()
         self.port = self.served.port
         self._agent_count = 0
-        self.tenant_id, self.producer = self.database.run(_create_tenant)
+        self.tenant_id, self.producer = self.database.run(
+            lambda session: _create_tenant(session, require_signatures=require_signatures)
+        )
 
     def create_agents(self, count: int) -> list[Agent]:
         """Create agents with empty inboxes. Their access tokens are valid for ten minutes."""
@@ -67,12 +71,20 @@ class RestanteServer:
         )
         producer_token = self._fetch_token(Prefix.SERVICE, self.producer, PRODUCER_SCOPES)
         return [
-            Agent(agent.id, self._fetch_token(Prefix.AGENT, agent, AGENT_SCOPES), producer_token)
+            Agent(
+                agent.id,
+                self._fetch_token(Prefix.AGENT, agent, AGENT_SCOPES),
+                producer_token,
+                agent.client_secret,
+            )
             for agent in agents
         ]
 
     def worker_pids(self) -> list[int]:
         return self.served.worker_pids()
+
+    def server_pids(self) -> dict[str, list[int]]:
+        return {"web": self.worker_pids(), "database": [self._server.pid]}
 
     def measure_idle_cost(self, seconds: float, wait: Callable[[float], None]) -> IdleCost:
         """Measure the load on the servers while nothing is published.
@@ -109,8 +121,8 @@ class RestanteServer:
         return json.loads(content)["access_token"]
 
 
-def _create_tenant(session: Session) -> tuple[bytes, EnrolledClient]:
-    tenant = create_tenant(session, "bench", require_signatures=False)
+def _create_tenant(session: Session, *, require_signatures: bool) -> tuple[bytes, EnrolledClient]:
+    tenant = create_tenant(session, "bench", require_signatures=require_signatures)
     create_project(session, tenant.id, PROJECT)
     scopes = list(PRODUCER_SCOPES)
     return tenant.id, create_service(session, tenant.id, name="producer", scopes=scopes)

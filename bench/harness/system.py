@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -44,6 +45,18 @@ def cpu_seconds(*pids: int) -> float:
                 total += int((task / "schedstat").read_text().split()[0]) / 1e9
                 total += cpu_seconds(*map(int, (task / "children").read_text().split()))
     return total
+
+
+class CPUMeter:
+    """Measures the CPU time of named groups of processes, starting when the object is created."""
+
+    def __init__(self, groups: Mapping[str, Sequence[int]]) -> None:
+        self._groups = groups
+        self._start = {name: cpu_seconds(*pids) for name, pids in groups.items()}
+
+    def read(self) -> dict[str, float]:
+        """Return the seconds that each group has used."""
+        return {name: cpu_seconds(*pids) - self._start[name] for name, pids in self._groups.items()}
 
 
 def rss_kib(*pids: int) -> int:

@@ -1,4 +1,4 @@
-"""Adapters for the queues that the `peers` scenario compares Restante with.
+"""Adapters for the queues that Restante is compared with.
 
 Their libraries are not project dependencies. They are installed in a separate virtual environment,
 and each adapter is imported only when it is needed.
@@ -26,8 +26,6 @@ PEERS = {
     "celery": "bench.peers.celery_rabbitmq:CeleryRabbitMQ",
     "nats": "bench.peers.jetstream:JetStream",
     "redis": "bench.peers.redis_streams:RedisStreams",
-    "beanstalkd": "bench.peers.beanstalk:Beanstalkd",
-    "moto-sqs": "bench.peers.sqs:MotoSQS",
 }
 REQUIREMENTS = Path(__file__).with_name("requirements.txt")
 
@@ -36,6 +34,8 @@ def start_peers(
     names: Sequence[str], folder: Path, stack: ExitStack
 ) -> tuple[list[Peer], dict[str, str]]:
     """Start the named peers. Return those that started, and the reason for each that did not."""
+    if not names:
+        return [], {}
     try:
         workspace = Workspace(folder, stack, install_libraries())
     except Unavailable as error:

@@ -17,12 +17,16 @@ from tests.support.waiting import wait_until
 
 START_TIMEOUT_SECONDS = 120.0
 _trial_numbers = itertools.count(1)
+REFERENCE = "PGQueuer"
+"""The title of the peer that all rates are compared with."""
 
 
 class Peer:
     """A queue system under comparison. Its constructor takes a `Workspace` and starts the server.
 
     Attributes:
+        name: Identifies the peer on the command line.
+        title: Identifies the peer in results.
         libraries: Python distributions whose versions appear in the report.
         durable: Whether the server's settings put an event on disk before a publish returns.
         settings: The version and durability settings, as the server reports them.
@@ -30,7 +34,7 @@ class Peer:
 
     """
 
-    name = ""
+    name = title = ""
     libraries: tuple[str, ...] = ()
     max_publish_batch = max_claim_batch = 1_000_000
     durable = True
@@ -42,9 +46,9 @@ class Peer:
         """Create an empty queue for each client of a trial."""
         raise NotImplementedError
 
-    def server_pids(self) -> list[int]:
-        """Return the processes whose CPU time, with their children's, counts as the server's."""
-        return [self.process.pid]
+    def server_pids(self) -> dict[str, list[int]]:
+        """Return the processes of each kind of server. A broker counts as a database."""
+        return {"database": [self.process.pid]}
 
     def before_consume(self) -> None:
         """Run any maintenance that the server would soon run by itself."""

@@ -41,7 +41,7 @@ SETTINGS = {
 class CeleryRabbitMQ(Peer):
     """Uses one durable queue per client, with persistent messages. Celery has no batches."""
 
-    name = "celery"
+    name, title = "celery", "Celery on RabbitMQ"
     libraries = ("celery", "kombu", "amqp")
     max_publish_batch = max_claim_batch = 1
     caveat = "RabbitMQ does not confirm or sync acks, so a crash can redeliver acked tasks"

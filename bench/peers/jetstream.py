@@ -31,7 +31,7 @@ TIMEOUT_SECONDS = 20.0
 class JetStream(Peer):
     """Waits for every publish to be confirmed, and for the last ack of each batch."""
 
-    name = "nats"
+    name, title = "nats", "NATS JetStream"
     libraries = ("nats-py",)
 
     def __init__(self, workspace: Workspace) -> None:

@@ -114,7 +114,7 @@ def _execute(url: str, statement: str) -> list[Any]:
 class PGQueuer(PostgresPeer):
     """Calls PGQueuer's `Queries` through asyncpg, with one entrypoint per client."""
 
-    name = "pgqueuer"
+    name, title = "pgqueuer", "PGQueuer"
     libraries = ("pgqueuer", "asyncpg")
     jobs_table = "pgqueuer"
 
@@ -179,7 +179,7 @@ class PGQueuerClient:
 class Procrastinate(PostgresPeer):
     """Calls procrastinate's job manager through psycopg. Finished jobs are kept, its default."""
 
-    name = "procrastinate"
+    name, title = "procrastinate", "Procrastinate"
     libraries = ("procrastinate", "psycopg")
     max_claim_batch = 1
     jobs_table = "procrastinate_jobs"
@@ -252,7 +252,7 @@ def _noop(**_: object) -> None: ...
 class PGMQ(PostgresPeer):
     """Calls pgmq's SQL functions through psycopg, with one queue (table) per client."""
 
-    name = "pgmq"
+    name, title = "pgmq", "pgmq"
     libraries = ("psycopg",)
 
     def __init__(self, workspace: Workspace) -> None:

@@ -20,7 +20,7 @@ REPORTED = ("appendonly", "appendfsync", "no-appendfsync-on-rewrite")
 class RedisStreams(Peer):
     """Uses one stream and consumer group per client. A batch is one MULTI transaction."""
 
-    name = "redis"
+    name, title = "redis", "Redis Streams"
     libraries = ("redis",)
 
     def __init__(self, workspace: Workspace) -> None:

@@ -23,10 +23,8 @@ from bench.harness.servers import AGENT_SCOPES
 from bench.harness.tables import CONTENT, EVENTS
 from restante.accounts.projects import create_project, load_projects
 from restante.accounts.tenants import create_tenant
-from restante.context import EngineContext
 from restante.coordination.posts import add_post
 from restante.coordination.rooms import MAX_MEMBERS, create_room
-from restante.inbox.publishing.recipients import RecipientCache
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
@@ -107,9 +105,7 @@ class Room:
 
     def __init__(self, server: Server) -> None:
         url = sql.create_tables(server.create_database("bench_room"))
-        self._database = Database(
-            make_engine(url, slots=2), context=EngineContext(recipients=RecipientCache())
-        )
+        self._database = Database(make_engine(url, slots=2))
         self._author, members = self._database.run(_create_author_and_members)
         self._id = self._database.run(
             lambda s: create_room(s, self._author, project=PROJECT, name="bench", members=members)

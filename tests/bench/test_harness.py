@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Iterator
-from contextlib import closing
 
 import pytest
 
-from bench.harness.load import ClientPool
+from bench.harness.load import run_in_process
 from bench.harness.tables import EVENTS
 from bench.scenarios.doorbell import find_publish_commits
 from bench.scenarios.herd import Attempt
@@ -16,20 +16,13 @@ from bench.scenarios.herd import Attempt
 Sockets = tuple[socket.socket, socket.socket]
 
 
-def test_client_pool_times_every_task_and_can_be_reused() -> None:
-    with closing(ClientPool(lambda: str, 2)) as pool:
-        timing = pool.run([["a", "b", "c"], ["d"]])
-        assert len(timing.latencies) == 4
-        assert timing.rate > 0
-        assert len(pool.run([["e"], ["f"]]).latencies) == 2
+def test_run_in_process_returns_the_result_of_another_process() -> None:
+    assert run_in_process(os.getppid) == os.getpid()
 
 
-def test_client_pool_raises_the_error_of_a_failed_task() -> None:
-    with (
-        closing(ClientPool(lambda: int, 2)) as pool,
-        pytest.raises(RuntimeError, match="invalid literal"),
-    ):
-        pool.run([["1"], ["not a number"]])
+def test_run_in_process_raises_the_error_of_the_function() -> None:
+    with pytest.raises(RuntimeError, match="invalid literal"):
+        run_in_process(lambda: int("not a number"))
 
 
 @pytest.fixture

@@ -1,7 +1,4 @@
-"""Builders for the most frequent requests, independent of the transport.
-
-Used by test_documented_costs.py and bench/scenarios/requests.py.
-"""
+"""Builders for the most frequent requests, independent of the transport."""
 
 from __future__ import annotations
 

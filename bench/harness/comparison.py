@@ -1,0 +1,77 @@
+"""Run interleaved trials on several queue systems, and summarize them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from statistics import median
+from typing import Any, Protocol
+
+from bench.harness.scenario import Result
+from bench.peers.base import Peer
+
+
+class Sample(Protocol):
+    """One measurement of events per second, and of CPU microseconds per event by process."""
+
+    @property
+    def rate(self) -> float: ...
+
+    @property
+    def cpu_us(self) -> Mapping[str, float]: ...
+
+
+class Comparison:
+    """Runs trials, and records those that fail so that one peer cannot end the run.
+
+    Args:
+        peers: The systems that started.
+        skipped: The reason for each system that did not start.
+        before_trial: Waits for a quiet machine.
+
+    """
+
+    def __init__(
+        self, peers: Sequence[Peer], skipped: Mapping[str, str], before_trial: Callable[[], None]
+    ) -> None:
+        self.peers, self._before_trial = peers, before_trial
+        self.failures = [f"{name} did not start: {reason}" for name, reason in skipped.items()]
+
+    def run_round(
+        self, number: int, trial: Callable[[Peer], Any], batch: int = 1
+    ) -> Iterator[tuple[Peer, Any]]:
+        """Run a trial on each peer that supports `batch`. Odd rounds run in reverse order."""
+        eligible = [peer for peer in self.peers if batch <= peer.max_publish_batch]
+        for peer in reversed(eligible) if number % 2 else eligible:
+            self._before_trial()
+            try:
+                result = trial(peer)
+            except Exception as error:  # noqa: BLE001 - reported as a missed target
+                message = str(error).strip() or type(error).__name__
+                print(f"\n{peer.title}: {message}")
+                self.failures.append(f"{peer.title} failed a trial: {message.splitlines()[-1]}")
+            else:
+                print(".", end="", flush=True)
+                yield peer, result
+
+    def describe(self) -> Result:
+        """Return the settings of all systems, and what a reader must know about the results."""
+        notes = [f"{peer.title} is not durable" for peer in self.peers if not peer.durable]
+        notes += [f"{peer.title}: {peer.caveat}" for peer in self.peers if peer.caveat]
+        settings = {peer.title: peer.settings for peer in self.peers}
+        return {"settings": settings, "notes": notes + self.failures}
+
+
+def summarize(samples: Sequence[Sample], reference: Sequence[Sample]) -> Result:
+    """Return the medians of all rounds. `share` compares the rate with that of `reference`."""
+    rate = median(sample.rate for sample in samples)
+    cpu_us = defaultdict(list)
+    for sample in samples:
+        for name, value in sample.cpu_us.items():
+            cpu_us[name].append(value)
+    return {
+        "rate": round(rate, 1),
+        "rates": [round(sample.rate) for sample in samples],
+        "share": round(rate / median(each.rate for each in reference), 4) if reference else None,
+        "cpu_us": {name: round(median(values), 1) for name, values in cpu_us.items()},
+    }
