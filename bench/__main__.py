@@ -27,16 +27,21 @@ from bench.scenarios import (
     growth,
     herd,
     polls,
+    streams,
     throughput,
     webhooks,
+    worker,
 )
 from tests.support import servers
 
 SCENARIOS = {
+    "worker": worker.run,
     "throughput": throughput.run,
-    "growth": growth.run,
-    "fanout": fanout.run,
     "doorbell": doorbell.run,
+    "snapshot": growth.run_snapshot,
+    "growth": growth.run,
+    "streams": streams.run,
+    "fanout": fanout.run,
     "polls": polls.run,
     "herd": herd.run,
     "webhooks": webhooks.run,
@@ -93,18 +98,19 @@ def _parse_arguments() -> argparse.Namespace:
     add(
         "--rounds",
         type=int,
-        help="rounds for the throughput scenario (default: 5, or 1 with --short)",
+        help="rounds for the worker and throughput scenarios (default: 5, or 1 with --short)",
     )
     add(
         "--seconds",
         type=float,
         default=1.2,
-        help="length of each phase in the throughput scenario (default: %(default)s)",
+        help="length of each phase in the throughput scenario, and half the length of a worker "
+        "trial (default: %(default)s)",
     )
     add(
         "--peers",
         help=f"other queues to compare with, from: {', '.join(PEERS)} (default: "
-        f"{throughput.DEFAULT_PEERS} for throughput)",
+        f"{worker.DEFAULT_PEERS} for worker, {throughput.DEFAULT_PEERS} for throughput)",
     )
     add(
         "--rows",

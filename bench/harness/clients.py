@@ -36,10 +36,16 @@ def generate_payloads(series: int) -> Iterator[bytes]:
         yield head + b"x" * (PAYLOAD_BYTES - len(head) - 2) + b'"}'
 
 
-class Client(Protocol):
+class Publisher(Protocol):
     """One connection to one inbox or queue. Methods raise if an operation succeeds only partly."""
 
     def publish(self, bodies: Sequence[bytes]) -> None: ...
+
+    def close(self) -> None: ...
+
+
+class Client(Publisher, Protocol):
+    """A connection that can also consume events."""
 
     def claim(self, limit: int) -> Sequence[Any]:
         """Claim up to `limit` events, in the form that `ack` and `payloads` accept."""
@@ -48,8 +54,6 @@ class Client(Protocol):
 
     def payloads(self, claimed: Sequence[Any]) -> list[Any]:
         """Return each claimed event's payload, as JSON bytes or as a parsed dict."""
-
-    def close(self) -> None: ...
 
 
 @dataclass(frozen=True)

@@ -50,7 +50,7 @@ class RestanteServer:
     def __init__(
         self, server: Server, database_name: str, folder: Path, *, require_signatures: bool = False
     ) -> None:
-        self._server = server
+        self._server, self.folder = server, folder
         self.url = server.create_database(database_name)
         RestanteCommand(self.url).upgrade()
         self.database = Database(make_engine(self.url, slots=2))

@@ -7,8 +7,9 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack
 from functools import wraps
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
+from bench.harness.clients import Publisher
 from bench.harness.load import CLIENTS, ClientFactory
 from bench.harness.servers import is_listening
 from tests.support.processes import Process
@@ -19,6 +20,24 @@ START_TIMEOUT_SECONDS = 120.0
 _trial_numbers = itertools.count(1)
 REFERENCE = "PGQueuer"
 """The title of the peer that all rates are compared with."""
+
+Handler = Callable[[dict[str, Any]], None]
+"""Receives the parsed payload of an event."""
+
+
+class WorkerQueue(NamedTuple):
+    """An empty queue for one trial of the worker scenario.
+
+    Attributes:
+        open_publisher: Connects to the queue. It is called in the publisher's process.
+        run_worker: Runs the system's own worker with default settings, until SIGTERM.
+        count_unacked: Asks the server how many events have no committed ack.
+
+    """
+
+    open_publisher: Callable[[], Publisher]
+    run_worker: Callable[[Handler], object]
+    count_unacked: Callable[[], int]
 
 
 class Peer:
@@ -45,6 +64,10 @@ class Peer:
     def prepare(self) -> ClientFactory:
         """Create an empty queue for each client of a trial."""
         raise NotImplementedError
+
+    def prepare_worker(self) -> WorkerQueue:
+        """Create an empty queue for one worker."""
+        raise NotImplementedError(f"{self.title} has no worker.")
 
     def server_pids(self) -> dict[str, list[int]]:
         """Return the processes of each kind of server. A broker counts as a database."""

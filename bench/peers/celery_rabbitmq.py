@@ -1,6 +1,7 @@
 """Celery on RabbitMQ, with publisher confirms and late acks.
 
-Each client process runs a Celery worker with the solo pool, which is Celery's shortest path for a task.
+In the throughput scenario, each client process runs a Celery worker with the solo pool, which is
+Celery's shortest path for a task. The worker scenario uses the default prefork pool.
 """
 
 from __future__ import annotations
@@ -8,16 +9,25 @@ from __future__ import annotations
 import os
 import queue
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import amqp
+import orjson
 from celery import Celery
 from celery.contrib.testing.worker import start_worker
 
 from bench.harness.load import ClientFactory
-from bench.peers.base import START_TIMEOUT_SECONDS, Peer, Workspace, new_queue_names
+from bench.peers.base import (
+    START_TIMEOUT_SECONDS,
+    Handler,
+    Peer,
+    WorkerQueue,
+    Workspace,
+    new_queue_names,
+)
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.unavailable import Unavailable
@@ -60,16 +70,37 @@ class CeleryRabbitMQ(Peer):
         )
 
     def prepare(self) -> ClientFactory:
-        port, old = self.port, self._names
-        names = self._names = new_queue_names()
-        connection = _connect(port)
-        with connection.channel() as channel:
+        names = self._reset()
+        return lambda number: CeleryClient(self.port, names[number])
+
+    def prepare_worker(self) -> WorkerQueue:
+        name = self._reset()[0]
+
+        def run_worker(handle: Handler) -> None:
+            app = _build_app(self.port)
+
+            @app.task(name="bench")
+            def run_task(text: str) -> None:
+                handle(orjson.loads(text))
+
+            # "Mingle" only delays the start, by waiting for other workers.
+            app.worker_main(["worker", "--queues", name, "--without-mingle"])
+
+        def count_unacked() -> int:
+            """Count waiting messages. Delivered ones count again if the worker exits without an ack."""
+            with closing(_connect(self.port)) as connection, connection.channel() as channel:
+                return channel.queue_declare(name, passive=True).message_count
+
+        return WorkerQueue(partial(CeleryPublisher, self.port, name), run_worker, count_unacked)
+
+    def _reset(self) -> list[str]:
+        old, self._names = self._names, new_queue_names()
+        with closing(_connect(self.port)) as connection, connection.channel() as channel:
             for name in old:
                 channel.queue_delete(name)
-            for name in names:  # This fails if a non-durable queue has the same name.
+            for name in self._names:  # This fails if a non-durable queue has the same name.
                 channel.queue_declare(name, durable=True, auto_delete=False)
-        connection.close()
-        return lambda number: CeleryClient(port, names[number])
+        return self._names
 
     def _is_ready(self) -> bool:
         if not self.process.is_running():
@@ -81,12 +112,29 @@ class CeleryRabbitMQ(Peer):
         return True
 
 
+class CeleryPublisher:
+    """Waits for the confirm of a single task. A batch only fills a backlog, so it does not wait."""
+
+    def __init__(self, port: int, name: str) -> None:
+        self._name = name
+        self._confirmed, self._unconfirmed = _build_app(port), _build_app(port)
+        self._unconfirmed.conf.broker_transport_options = {}
+
+    def publish(self, bodies: Sequence[bytes]) -> None:
+        app = self._confirmed if len(bodies) == 1 else self._unconfirmed
+        for body in bodies:
+            app.send_task("bench", (body.decode(),), queue=self._name, ignore_result=True)
+
+    def close(self) -> None:
+        for app in (self._confirmed, self._unconfirmed):
+            app.pool.force_close_all()
+
+
 class CeleryClient:
     """Runs a worker whose task passes its argument to `claim` through a one-item queue."""
 
     def __init__(self, port: int, name: str) -> None:
-        self.app = Celery(broker=f"amqp://guest:guest@127.0.0.1:{port}//")
-        self.app.conf.update(SETTINGS)
+        self.app = _build_app(port)
         self.received: queue.Queue[str] = queue.Queue(maxsize=1)
 
         def receive(text: str) -> None:  # A bound method cannot be a task.
@@ -117,6 +165,12 @@ class CeleryClient:
 
     def close(self) -> None:
         self.stack.close()
+
+
+def _build_app(port: int) -> Celery:
+    app = Celery(broker=f"amqp://guest:guest@127.0.0.1:{port}//")
+    app.conf.update(SETTINGS)
+    return app
 
 
 def _connect(port: int) -> amqp.Connection:

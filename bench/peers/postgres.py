@@ -1,6 +1,6 @@
 """Queues that run on PostgreSQL: PGQueuer, procrastinate and pgmq.
 
-PGQueuer and procrastinate are called below their workers, which favours them.
+The throughput scenario calls PGQueuer and procrastinate below their workers, which favors them.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import urllib.request
 import uuid
 from collections.abc import Sequence
 from datetime import timedelta
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -25,12 +25,21 @@ import procrastinate
 import psycopg
 import uvloop
 from pgqueuer.adapters.drivers.asyncpg import AsyncpgDriver
+from pgqueuer.core.qm import QueueManager
 from pgqueuer.ports.repository import EntrypointExecutionParameter
 from pgqueuer.queries import Queries
 from procrastinate.jobs import Status
 
 from bench.harness.load import ClientFactory
-from bench.peers.base import START_TIMEOUT_SECONDS, Peer, Workspace, blocking, new_queue_names
+from bench.peers.base import (
+    START_TIMEOUT_SECONDS,
+    Handler,
+    Peer,
+    WorkerQueue,
+    Workspace,
+    blocking,
+    new_queue_names,
+)
 from tests.support import debian
 from tests.support.ports import free_port
 from tests.support.processes import Process
@@ -56,9 +65,15 @@ class PostgresPeer(Peer):
         self.process, server_url = _start_postgres(workspace)
         _execute(f"{server_url}/postgres", f"CREATE DATABASE {self.name}")
         self.url = f"{server_url}/{self.name}"
+        connection = psycopg.connect(self.url, autocommit=True)
+        self._connection = workspace.stack.enter_context(connection)
         settings = {name: _execute(self.url, f"SHOW {name}")[0][0] for name in REPORTED}
         self.durable = settings["fsync"] == settings["synchronous_commit"] == "on"
         self.settings = " ".join(f"{name}={value}" for name, value in settings.items())
+
+    def count_rows(self, condition: str = "true") -> int:
+        query = f"SELECT count(*) FROM {self.jobs_table} WHERE {condition}"
+        return self._connection.execute(query).fetchone()[0]
 
     def before_consume(self) -> None:
         """Analyze as autovacuum would. Otherwise the planner assumes that the table is empty."""
@@ -128,9 +143,27 @@ class PGQueuer(PostgresPeer):
         await connection.close()
 
     def prepare(self) -> ClientFactory:
-        _execute(self.url, "TRUNCATE pgqueuer, pgqueuer_log")
-        names = new_queue_names()
+        names = self._reset()
         return lambda number: PGQueuerClient(self.url, names[number])
+
+    def prepare_worker(self) -> WorkerQueue:
+        name = self._reset()[0]
+
+        async def work(handle: Handler) -> None:
+            manager = QueueManager(Queries(AsyncpgDriver(await asyncpg.connect(self.url))))
+
+            @manager.entrypoint(name)
+            async def run_job(job: Any) -> None:
+                handle(orjson.loads(job.payload))
+
+            await manager.run()
+
+        open_publisher = partial(PGQueuerClient, self.url, name)
+        return WorkerQueue(open_publisher, lambda handle: uvloop.run(work(handle)), self.count_rows)
+
+    def _reset(self) -> list[str]:
+        _execute(self.url, "TRUNCATE pgqueuer, pgqueuer_log")
+        return new_queue_names()
 
 
 class PGQueuerClient:
@@ -194,10 +227,28 @@ class Procrastinate(PostgresPeer):
             await app.schema_manager.apply_schema_async()
 
     def prepare(self) -> ClientFactory:
+        names = self._reset()
+        return lambda number: ProcrastinateClient(self.url, names[number])
+
+    def prepare_worker(self) -> WorkerQueue:
+        name = self._reset()[0]
+
+        def run_worker(handle: Handler) -> None:
+            app = procrastinate.App(connector=procrastinate.PsycopgConnector(conninfo=self.url))
+
+            @app.task(name="bench")
+            async def run_job(event: dict[str, Any]) -> None:
+                handle(event)
+
+            app.run_worker(queues=[name])
+
+        count_unacked = partial(self.count_rows, "status != 'succeeded'")
+        return WorkerQueue(partial(ProcrastinateClient, self.url, name), run_worker, count_unacked)
+
+    def _reset(self) -> list[str]:
         tables = "procrastinate_jobs, procrastinate_events, procrastinate_workers"
         _execute(self.url, f"TRUNCATE {tables} RESTART IDENTITY CASCADE")
-        names = new_queue_names()
-        return lambda number: ProcrastinateClient(self.url, names[number])
+        return new_queue_names()
 
 
 class ProcrastinateClient:

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
-from bench.harness.clients import SettleAndClaimClient
+from functools import partial
+
+from sqlalchemy import func, select
+
+import restante_agent
+from bench.harness.clients import HTTPClient, SettleAndClaimClient
 from bench.harness.load import CLIENTS, ClientFactory
 from bench.harness.servers import RestanteServer, database_settings
-from bench.peers.base import Peer
+from bench.peers.base import Handler, Peer, WorkerQueue
+from restante.lifecycle import State
+from restante.storage.tables.inbox import agent_inbox
 from tests.support.servers import Server
 
 TITLES = {"mariadb": "Restante on MariaDB", "mysql": "Restante on MySQL"}
@@ -16,7 +23,7 @@ class RestantePeer(Peer):
     """Uses the HTTP API, with one inbox per client."""
 
     def __init__(self, server: Server, app: RestanteServer) -> None:
-        self.server, self.app = server, app
+        self.app = app
         self.title = TITLES[server.kind]
         settings = database_settings(server)
         self.durable = settings["innodb_flush_log_at_trx_commit"] == "1" and (
@@ -27,6 +34,25 @@ class RestantePeer(Peer):
     def prepare(self) -> ClientFactory:
         agents = self.app.create_agents(CLIENTS)
         return lambda index: SettleAndClaimClient(self.app.port, agents[index])
+
+    def prepare_worker(self) -> WorkerQueue:
+        (agent,) = self.app.create_agents(1)
+        state_dir = self.app.folder / agent.id
+
+        def run_worker(handle: Handler) -> None:
+            credentials = (self.app.served.url, agent.id, agent.client_secret)
+            client = restante_agent.Client(*credentials, state_dir=state_dir)
+            restante_agent.Agent(
+                client, lambda delivery: handle(delivery.event.payload), state_dir=state_dir
+            ).run()
+
+        def count_unacked() -> int:
+            events = agent_inbox.c
+            unacked = (events.recipient_id == agent.raw_id, events.state != State.COMPLETED)
+            with self.app.database.engine.connect() as connection:
+                return connection.scalar(select(func.count()).where(*unacked))
+
+        return WorkerQueue(partial(HTTPClient, self.app.port, agent), run_worker, count_unacked)
 
     def server_pids(self) -> dict[str, list[int]]:
         return self.app.server_pids()

@@ -58,12 +58,12 @@ def run(context: Context) -> Outcome:
         for page in measure(server, events, context.args.console_agents, context.size(11, short=5)):
             print(
                 f"  {server.kind} {page['ratio']:.2f}: {page['small_ms']:.1f} ms small,"
-                f" {page['large_ms']:.1f} ms large, {page['address']}"
+                f" {page['large_ms']:.1f} ms large, {page['path']}"
             )
             pages.append(page)
         worst = max(pages, key=lambda page: page["ratio"])
         name = f"{server.kind}: slowdown of the worst console page"
-        targets.append(Target(name, worst["ratio"], MAX_SLOWDOWN, detail=worst["address"]))
+        targets.append(Target(name, worst["ratio"], MAX_SLOWDOWN, detail=worst["path"]))
         name = f"{server.kind}: console pages over the slowdown limit"
         too_slow = sum(page["ratio"] > MAX_SLOWDOWN for page in pages)
         targets.append(Target(name, too_slow, 0, detail=f"of {len(pages)}"))
@@ -129,7 +129,7 @@ def measure(server: Server, events: int, agents: int, samples: int) -> Iterator[
             pairs = [(small.time_page(small_url), large.time_page(url)) for _ in range(samples + 1)]
             small_ms, large_ms = (1000 * median(times) for times in zip(*pairs[1:], strict=True))
             timing = {"small_ms": small_ms, "large_ms": large_ms, "ratio": large_ms / small_ms}
-            yield {"kind": server.kind, "address": template, **timing}
+            yield {"kind": server.kind, "path": template, **timing}
 
 
 def _discover_pages(console: Console) -> dict[str, str]:

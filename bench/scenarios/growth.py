@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from statistics import median
 
@@ -39,6 +40,7 @@ from tests.query_plans.row_budgets import GUARDS
 from tests.support.servers import Server
 
 MAX_SLOWDOWN = 1.3
+MAX_SNAPSHOT_SLOWDOWN = 3.0
 OPERATIONS = ("publish", "claim", "settle", "read")
 BATCH = 10
 WARMUP_SAMPLES = 5
@@ -59,19 +61,43 @@ def run(context: Context) -> Outcome:
     timings, guards, targets = [], [], []
     for server in context.servers:
         server_timings, server_guards = measure(server, sizes, context.size(200, short=60))
-        for timing in server_timings:
-            name = f"{server.kind}: {timing['verb']}, {timing['case']}"
-            detail = f"{timing['many_ms']:.2f} vs {timing['few_ms']:.2f} ms"
-            print(f"  {name}: {timing['ratio']:.2f} ({detail})")
-            targets.append(Target(name, timing["ratio"], MAX_SLOWDOWN, detail=detail))
+        targets += _check_timings(server_timings, MAX_SLOWDOWN)
         for guard in server_guards:
             print(f"  {server.kind} {guard['case']}: {guard['rows']} rows, limit {guard['bound']}")
-            for plan in guard["faults"]:
+            for plan in guard["bad_plans"]:
                 print(f"    {plan}")
         targets += _check_guards(server.kind, server_guards)
         timings += server_timings
         guards += server_guards
-    return Outcome({"compared": timings, "touched": guards}, targets)
+    return Outcome({"timings": timings, "guards": guards}, targets)
+
+
+def run_snapshot(context: Context) -> Outcome:
+    """Time one inbox without an open snapshot, and then with one.
+
+    The two cannot alternate, because a snapshot stops InnoDB's purge in all databases of a server.
+    """
+    events, samples = context.size(SNAPSHOT_EVENTS, short=1_000), context.size(100, short=20)
+    timings = []
+    for server in context.servers:
+        with ExitStack() as stack:
+            inbox = _create_inbox(server, stack, "snapshot", SMALL)
+            context.wait_for_idle_cpu()
+            (baseline,) = _time_in_rotation([inbox], samples)
+            with _open_snapshot(inbox.url):
+                inbox.process(events)
+                context.wait_for_idle_cpu()
+                (held,) = _time_in_rotation([inbox], samples)
+        timings += _compare(server.kind, f"a snapshot open for {events:,} events", held, baseline)
+    return Outcome({"timings": timings}, list(_check_timings(timings, MAX_SNAPSHOT_SLOWDOWN)))
+
+
+def _check_timings(timings: Sequence[Result], bound: float) -> Iterator[Target]:
+    for timing in timings:
+        name = f"{timing['kind']}: {timing['operation']}, {timing['case']}"
+        detail = f"{timing['ms']:.2f} vs {timing['baseline_ms']:.2f} ms"
+        print(f"  {name}: {timing['ratio']:.2f} ({detail})")
+        yield Target(name, timing["ratio"], bound, detail=detail)
 
 
 class Inbox:
@@ -141,39 +167,45 @@ def measure(
     """Return the timings for all cases, and the guard results for the last inbox in `sizes`."""
     _check_disk_space(server, sizes)
     with ExitStack() as stack:
-
-        def create(name: str, amounts: Amounts, agents: int = 1) -> Inbox:
-            with without_fsync(server):
-                inbox = Inbox(server.create_database(f"bench_{name}"), amounts, agents)
-            stack.callback(inbox.client.close)
-            return inbox
-
+        create = partial(_create_inbox, server, stack)
         small = create("small", SMALL)
         large = {f"{s.completed:,} events": create(f"large_{s.completed}", s) for s in sizes}
         crowded = {f"{n:,} agents": create(f"agents_{n}", SMALL, n) for n in AGENT_COUNTS}
-        timings = list(_compare(server.kind, small, large | crowded, samples))
-        unpurged = create("snapshot", SMALL)
-        with _open_snapshot(unpurged.url):
-            unpurged.process(SNAPSHOT_EVENTS)
-            case = f"a snapshot open for {SNAPSHOT_EVENTS:,} events"
-            timings += _compare(server.kind, small, {case: unpurged}, samples)
+        cases = large | crowded
+        baseline, *medians = _time_in_rotation([small, *cases.values()], samples)
+        timings = []
+        for case, case_ms in zip(cases, medians, strict=True):
+            timings += _compare(server.kind, case, case_ms, baseline)
         return timings, list(_run_guards(server.kind, list(large.values())[-1]))
 
 
-def _compare(kind: str, small: Inbox, cases: dict[str, Inbox], samples: int) -> Iterator[Result]:
-    """Time all inboxes in rotation, and yield each operation's median against the small inbox."""
-    timings = {inbox: [] for inbox in (small, *cases.values())}
-    for _ in range(WARMUP_SAMPLES + samples):
-        for inbox, inbox_timings in timings.items():
-            inbox_timings.append(inbox.time_operations())
-    for case, inbox in cases.items():
-        for operation in OPERATIONS:
-            small_ms, large_ms = (
-                1000 * median(timing[operation] for timing in timings[each][WARMUP_SAMPLES:])
-                for each in (small, inbox)
-            )
-            labels = {"kind": kind, "verb": operation, "case": case}
-            yield {**labels, "few_ms": small_ms, "many_ms": large_ms, "ratio": large_ms / small_ms}
+def _create_inbox(
+    server: Server, stack: ExitStack, name: str, amounts: Amounts, agents: int = 1
+) -> Inbox:
+    with without_fsync(server):
+        inbox = Inbox(server.create_database(f"bench_{name}"), amounts, agents)
+    stack.callback(inbox.client.close)
+    return inbox
+
+
+def _time_in_rotation(inboxes: Sequence[Inbox], samples: int) -> list[dict[str, float]]:
+    """Return each inbox's median milliseconds per operation."""
+    rounds = [
+        [inbox.time_operations() for inbox in inboxes] for _ in range(WARMUP_SAMPLES + samples)
+    ]
+    return [
+        {name: 1000 * median(timing[name] for timing in timings) for name in OPERATIONS}
+        for timings in zip(*rounds[WARMUP_SAMPLES:], strict=True)
+    ]
+
+
+def _compare(
+    kind: str, case: str, case_ms: dict[str, float], baseline_ms: dict[str, float]
+) -> Iterator[Result]:
+    for operation in OPERATIONS:
+        ms, baseline = case_ms[operation], baseline_ms[operation]
+        labels = {"kind": kind, "operation": operation, "case": case}
+        yield {**labels, "baseline_ms": baseline, "ms": ms, "ratio": ms / baseline}
 
 
 def _run_guards(kind: str, inbox: Inbox) -> Iterator[Result]:
@@ -186,24 +218,24 @@ def _run_guards(kind: str, inbox: Inbox) -> Iterator[Result]:
             bad_steps = faults(database.engine, cost, sorts=guard.sorts)
             yield {
                 "kind": kind,
-                "verb": operation,
+                "operation": operation,
                 "case": guard.case,
                 "rows": cost.rows,
                 "bound": guard.rows,
-                "faults": [f"{s.access} of {s.table}: {s.statement}" for s in bad_steps],
+                "bad_plans": [f"{s.access} of {s.table}: {s.statement}" for s in bad_steps],
             }
 
 
 def _check_guards(kind: str, results: Sequence[Result]) -> Iterator[Target]:
     """Yield two targets per operation: its worst row count, and its number of bad query plans."""
-    for operation in dict.fromkeys(result["verb"] for result in results):
-        guards = [result for result in results if result["verb"] == operation]
+    for operation in dict.fromkeys(result["operation"] for result in results):
+        guards = [result for result in results if result["operation"] == operation]
         worst = max(guards, key=lambda guard: guard["rows"] / guard["bound"])
         name = f"{kind}: rows touched by {operation} vs its bound"
         detail = f"{worst['case']}: {worst['rows']} of {worst['bound']}"
         yield Target(name, worst["rows"] / worst["bound"], 1, detail=detail)
         name = f"{kind}: plans of {operation} that scan, merge or sort"
-        yield Target(name, sum(len(guard["faults"]) for guard in guards), 0)
+        yield Target(name, sum(len(guard["bad_plans"]) for guard in guards), 0)
 
 
 @contextmanager

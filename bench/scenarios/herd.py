@@ -30,8 +30,10 @@ def run(context: Context) -> Outcome:
 
 def check(result: Result) -> Iterator[Target]:
     name = f"{result['kind']}: reconnecting {result['streams']:,} streams vs plain Flask"
-    times = f"{result['back_seconds']:.1f} vs {result['flask_seconds']:.1f} s"
-    yield Target(name, result["ratio"], MAX_RATIO, detail=f"{times}, responses {result['answers']}")
+    times = f"{result['seconds']:.1f} vs {result['flask_seconds']:.1f} s"
+    yield Target(
+        name, result["ratio"], MAX_RATIO, detail=f"{times}, responses {result['statuses']}"
+    )
 
 
 def _measure(context: Context, server: Server) -> Result:
@@ -54,10 +56,10 @@ def _measure(context: Context, server: Server) -> Result:
                 statuses += round_statuses
     return {
         "streams": streams,
-        "back_seconds": median(seconds for seconds, _ in pairs),
+        "seconds": median(seconds for seconds, _ in pairs),
         "flask_seconds": median(baseline for _, baseline in pairs),
         "ratio": median(seconds / baseline for seconds, baseline in pairs),
-        "answers": dict(statuses),
+        "statuses": dict(statuses),
     }
 
 

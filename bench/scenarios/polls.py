@@ -36,11 +36,11 @@ def run(context: Context) -> Outcome:
             with closing(IdlePolls(app.port, agents)) as polls:
                 loaded = app.measure_idle_cost(WAIT_SECONDS, polls.renew)
         return wake | {
-            "held": IDLE_POLLS,
-            "alone_statements": alone.statements,
+            "polls": IDLE_POLLS,
+            "baseline_statements": alone.statements,
             "statements": loaded.statements,
-            "alone_percent": alone.cpu_percent,
-            "percent": loaded.cpu_percent,
+            "baseline_cpu_percent": alone.cpu_percent,
+            "cpu_percent": loaded.cpu_percent,
             "poll_statements": (loaded.statements - alone.statements) * WAIT_SECONDS / IDLE_POLLS,
         }
 
@@ -64,7 +64,7 @@ def _measure_wake(port: int, agents: list[Agent], samples: int) -> Result:
     return {
         "wake_p50_ms": 1000 * median(wakes),
         "wake_p99_ms": 1000 * quantiles(wakes, n=100)[-1],
-        "calls_p50_ms": 1000 * median(baselines),
+        "baseline_p50_ms": 1000 * median(baselines),
         "wake_ratio": median(wake / baseline for wake, baseline in pairs),
     }
 

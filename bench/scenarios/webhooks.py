@@ -79,10 +79,10 @@ def measure(server: Server, folder: Path, seconds: float) -> Result:
             degraded += _time_deliveries(log, healthy, failing, seconds)
     return {
         "events": len(baseline) + len(degraded),
-        "alone_p50_ms": percentile(baseline, 0.5),
-        "alone_p99_ms": percentile(baseline, 0.99),
-        "beside_p50_ms": percentile(degraded, 0.5),
-        "beside_p99_ms": percentile(degraded, 0.99),
+        "baseline_p50_ms": percentile(baseline, 0.5),
+        "baseline_p99_ms": percentile(baseline, 0.99),
+        "degraded_p50_ms": percentile(degraded, 0.5),
+        "degraded_p99_ms": percentile(degraded, 0.99),
         "ratio": percentile(degraded, 0.99) / percentile(baseline, 0.99),
     }
 

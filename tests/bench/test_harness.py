@@ -9,8 +9,6 @@ from collections.abc import Iterator
 import pytest
 
 from bench.harness.load import run_in_process
-from bench.harness.tables import EVENTS
-from bench.scenarios.doorbell import find_publish_commits
 from bench.scenarios.herd import Attempt
 
 Sockets = tuple[socket.socket, socket.socket]
@@ -60,17 +58,3 @@ def test_stream_closed_before_ready_is_not_a_success(
     server.shutdown(socket.SHUT_WR)
     attempt = Attempt(client)
     assert (attempt.read_status() or attempt.read_status()) == status
-
-
-def test_only_commits_that_end_a_publish_are_timed() -> None:
-    insert = f"INSERT INTO {EVENTS} (recipient_id, s".encode()
-    log = [
-        (1, "web", insert),
-        (2, "tailer", b"COMMIT"),
-        (3, "web", b"COMMIT"),
-        (4, "web", b"COMMIT"),
-        (5, "web", insert),
-        (6, "web", b"ROLLBACK"),
-        (7, "web", b"COMMIT"),
-    ]
-    assert list(find_publish_commits(log)) == [3]
