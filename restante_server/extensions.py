@@ -33,7 +33,7 @@ from restante.auth.oauth.device_approval import UserCodes
 from restante.auth.oauth.refresh_tokens import RefreshTokens
 from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import TokenKeys
-from restante.auth.signatures.signing_keys import SigningKeyCache, SigningKeys
+from restante.auth.signatures.signing_keys import SigningKeys
 from restante.cache import LRUCache
 from restante.context import EngineContext, KeySchedule, Limits
 from restante.coordination.rerouting import handle_finished_events
@@ -113,7 +113,6 @@ class AppState:
 
     Attributes:
         signing_keys: The keys with which clients sign their requests.
-        signers: A cache for verifying request signatures.
         denials: Writes denied requests to the audit log.
         hub: Delivers notifications to the subscribers in this process.
         streams: The open doorbell (SSE) streams of agents.
@@ -133,7 +132,6 @@ class AppState:
     refresh_tokens: RefreshTokens
     authenticator: Authenticator
     signing_keys: SigningKeys
-    signers: SigningKeyCache
     origins: AllowedOrigins
     rate_limiter: RateLimiter
     denials: DenialRecorder
@@ -180,9 +178,8 @@ def install(app: Flask, settings: Settings) -> AppState:
         database=database,
         token_keys=token_keys,
         refresh_tokens=RefreshTokens(settings.secret_keys),
-        authenticator=Authenticator(database, token_keys),
+        authenticator=Authenticator(database, token_keys, signing_keys),
         signing_keys=signing_keys,
-        signers=SigningKeyCache(database, signing_keys),
         origins=AllowedOrigins(database),
         rate_limiter=RateLimiter(settings.rate_limit_per_second),
         denials=DenialRecorder(database),

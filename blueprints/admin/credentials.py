@@ -203,7 +203,7 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
             tag=TAG,
             summary=f"Revoke {noun}'s credential",
             description="Revokes a credential, together with its access tokens, signing keys, "
-            "A2A push tokens and device login. The change takes effect within one second. You "
+            "A2A push tokens and device login. The change takes effect immediately. You "
             "can safely retry this request.",
             response=RevokeCredentialResponse,
             response_examples={

@@ -192,10 +192,6 @@ _WRITE_DESCRIPTION = (
 _WRITE_PROBLEMS = (VersionConflict, RecipientRefused, PayloadTooLarge, TooManyKeys, InboxFull)
 
 
-def _project_from_path(call: ApiRequest) -> list[str]:
-    return [call.path["project"]]
-
-
 def _apply_change(session: Session, call: ApiRequest, change: Put | Merge | Delete) -> ApiResponse:
     agent_id = decode_id(Prefix.AGENT, call.path["agent_id"])
     project = require_writable_project(call.principal, agent_id, call.path["project"])
@@ -240,7 +236,6 @@ def _entry_response(
     problems=_WRITE_PROBLEMS,
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
-    projects=_project_from_path,
 ).route(agents, _KEY_RULE, changes=Affects.MEMORY)
 def set_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     """Set a key's value."""
@@ -264,7 +259,6 @@ def set_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     problems=_WRITE_PROBLEMS,
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
-    projects=_project_from_path,
 ).route(agents, _KEY_RULE, changes=Affects.MEMORY)
 def merge_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     """Apply a JSON Merge Patch (RFC 7396) to a key's value."""
@@ -284,7 +278,6 @@ def merge_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     response_examples={"deleted": TOMBSTONE_EXAMPLE},
     problems=_WRITE_PROBLEMS,
     conditional=True,
-    projects=_project_from_path,
 ).route(agents, _KEY_RULE, changes=Affects.MEMORY)
 def delete_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     """Delete a key, leaving a tombstone."""

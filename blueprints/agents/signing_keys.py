@@ -174,7 +174,7 @@ def list_signing_keys(session: Session, call: ApiRequest) -> ApiResponse:
     access=ANY_SCOPE,
     tag="Signing keys",
     summary="Revoke a signing key",
-    description="Revokes a signing key. All servers reject its signatures within one second. You "
+    description="Revokes a signing key. All servers reject its signatures immediately. You "
     "can safely retry this request.",
     response=RevokeSigningKeyResponse,
     response_examples={"revoked": {"key_id": schemas.KEY_ID, "revoked_at": schemas.LATER}},

@@ -22,9 +22,10 @@ from pydantic import Field
 
 from blueprints.agents.blueprint import agents
 from blueprints.api.auth import (
-    authenticate,
     authenticate_claims,
     check_signature,
+    confirm_now,
+    identify,
     is_signed,
     own_agent,
     requires,
@@ -34,7 +35,7 @@ from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, reject_idempotency_key
 from blueprints.api.fields import EmptyRequest, QueryCursor, QueryModel, ResponseModel
 from blueprints.api.parsing import read_content, read_query
-from restante.auth.access_tokens import Claims
+from restante.auth.authenticator import Caller
 from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket
 from restante.errors import AmbiguousCredentials, Overloaded, Unauthenticated
 from restante.inbox.summary import InitialState, load_initial_state
@@ -96,13 +97,11 @@ def create_stream_ticket(session: Session, call: ApiRequest) -> ApiResponse:
     return ApiResponse({"ticket": ticket, "expires_in_seconds": TICKET_SECONDS}, 201)
 
 
-def _authenticate_subscriber(
-    http_request: Request, agent_id: str
-) -> tuple[Claims, Principal, str | None]:
+def _authenticate_subscriber(http_request: Request, agent_id: str) -> tuple[Caller, str | None]:
     """Authenticate a subscriber by access token or by ticket, without consuming the ticket.
 
     Returns:
-        The token's claims, the principal, and the ticket if the request used one.
+        The caller, and the ticket if the request used one.
 
     Raises:
         Unauthenticated: The credentials are invalid. The error is the same for a ticket that is
@@ -115,7 +114,7 @@ def _authenticate_subscriber(
         else None
     )
     if ticket is None:
-        return *authenticate(http_request), None
+        return identify(http_request), None
     if (
         http_request.environ.get("HTTP_AUTHORIZATION", "").strip()
         or "access_token" in http_request.args
@@ -128,8 +127,7 @@ def _authenticate_subscriber(
     claims = state.database.run(lambda session: find_ticket(session, recipient_id, ticket))
     if claims is None:
         raise Unauthenticated("ticket", presented=True)
-    state.authenticator.check_claims(claims)
-    return *authenticate_claims(http_request, claims), ticket
+    return authenticate_claims(http_request, claims), ticket
 
 
 class SubscribeQuery(QueryModel):
@@ -238,12 +236,12 @@ class FrameIterator(Generic[SubscriberT]):
 def subscribe(agent_id: str) -> Response:
     """Open an agent's SSE stream."""
     state = app_state()
-    claims, principal, ticket = _authenticate_subscriber(request, agent_id)
+    caller, ticket = _authenticate_subscriber(request, agent_id)
     if is_signed(request.environ):
         http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - This is Flask's documented way to unwrap the proxy.
-        check_signature(
-            http_request, principal, lambda: read_content(http_request, SMALL_BODY_BYTES)
-        )
+        check_signature(http_request, caller, lambda: read_content(http_request, SMALL_BODY_BYTES))
+    confirm_now(caller)
+    claims, principal = caller.claims, caller.principal
     ACCESS.authorize(principal, {"agent_id": agent_id})
     query = read_query(request, SubscribeQuery)
     if request.method == "HEAD":

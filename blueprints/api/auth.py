@@ -21,9 +21,16 @@ from flask import Request
 from blueprints.api.call import build_audit_context, read_form, request_id
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import EXPIRED, Claims
+from restante.auth.authenticator import Caller
 from restante.auth.denials import DeniedRequest
 from restante.auth.signatures.base import RawRequest
-from restante.auth.signatures.errors import DigestError, SignatureError, SignatureMissing
+from restante.auth.signatures.errors import (
+    DigestError,
+    SignatureError,
+    SignatureExpired,
+    SignatureMissing,
+    SignatureNotYetValid,
+)
 from restante.auth.signatures.verify import record_nonce, verify
 from restante.errors import (
     AmbiguousCredentials,
@@ -45,7 +52,6 @@ _ACCESS_ATTRIBUTE = "restante_access"
 REALM = "restante"
 _TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
 _SCOPE_TOKEN = re.compile(r"[!#-\[\]-~]+")  # RFC 6749, section 3.3
-_TENANT_SCOPES = frozenset(TenantScope)
 _CALLER_KEY = "restante.caller"
 _FORM = "application/x-www-form-urlencoded"
 
@@ -145,46 +151,43 @@ def get_access(view: Callable[..., Any]) -> Access | None:
     return access
 
 
-def authenticate(request: Request, *, all_projects: bool = False) -> tuple[Claims, Principal]:
-    """Return the claims of the request's token, and the caller with its current permissions.
-
-    This opens a transaction unless the caller's state is cached.
-
-    Args:
-        request: The request, on which the caller is recorded for `get_caller`.
-        all_projects: Make `Principal.projects` include every project that the token covers, even
-            one that was created a moment ago.
+def identify(request: Request) -> Caller:
+    """Return the caller that the request's token names, which may still be unconfirmed.
 
     Raises:
         Unauthenticated: The token is missing or invalid.
         AmbiguousCredentials: The request has more than one token.
     """
-    claims = app_state().authenticator.verify_token(read_bearer_token(request))
-    # Only a tenant scope covers projects that are newer than the token.
-    reload = all_projects and not _TENANT_SCOPES.isdisjoint(claims.scopes)
-    return authenticate_claims(request, claims, reload=reload)
+    caller = app_state().authenticator.identify(read_bearer_token(request))
+    request.environ[_CALLER_KEY] = caller
+    return caller
 
 
-def authenticate_claims(
-    request: Request, claims: Claims, *, reload: bool = False
-) -> tuple[Claims, Principal]:
-    """Load the caller for already verified claims, and return both like `authenticate`."""
-    principal = request.environ[_CALLER_KEY] = app_state().authenticator.get_principal(
-        claims, reload=reload
-    )
-    return claims, principal
+def authenticate_claims(request: Request, claims: Claims) -> Caller:
+    """Return the confirmed caller of a stream ticket or a push token. Raises Unauthenticated."""
+    caller = request.environ[_CALLER_KEY] = app_state().authenticator.load_caller(claims)
+    return caller
+
+
+def confirm_now(caller: Caller) -> bool:
+    """Reload the caller unless it is confirmed, and return whether its permissions have changed.
+
+    Call this before any response that no transaction has confirmed, so that a revoked token always
+    gets 401 and a restored permission applies at once. Raises the errors of `Authenticator.reload`.
+    """
+    return not caller.confirmed and app_state().authenticator.reload(caller)
 
 
 def get_caller(request: Request) -> Principal | None:
-    """Return the authenticated caller, or None if the request is not authenticated yet."""
-    principal: Principal | None = request.environ.get(_CALLER_KEY)
-    return principal
+    """Return the request's principal, or None if the request is not authenticated yet."""
+    caller: Caller | None = request.environ.get(_CALLER_KEY)
+    return None if caller is None else caller.principal
 
 
 def read_bearer_token(request: Request) -> str:
     """Return the token from the Authorization header, without verifying it.
 
-    A token in the query string or a form is never accepted. Raises the errors of `authenticate`.
+    A token in the query string or a form is never accepted. Raises the errors of `identify`.
     """
     environ = request.environ
     header: str = environ.get("HTTP_AUTHORIZATION", "").strip()
@@ -229,50 +232,38 @@ def is_signed(environ: Environ) -> bool:
     return _SIGNATURE_HEADERS[0] in environ or _SIGNATURE_HEADERS[1] in environ
 
 
-def check_signature(
-    request: Request, principal: Principal, read_content: Callable[[], bytes]
-) -> Principal:
-    """Verify the request's signature, use up its nonce and return the principal marked as signer.
+def check_signature(request: Request, caller: Caller, read_content: Callable[[], bytes]) -> None:
+    """Verify the request's signature, use up its nonce and mark the caller as its signer.
 
     Raises a signature or digest error if the verification fails.
     """
-    try:
-        _verify(request.environ, principal, read_content)
-    except (SignatureError, DigestError) as error:
-        _audit_signature_failure(request, principal, error)
-        raise
-    return principal.as_signer()
-
-
-def check_unsigned(request: Request, principal: Principal) -> None:
-    """Raise SignatureMissing if the tenant requires this request to be signed."""
-    if principal.must_sign and request.method not in SAFE_METHODS:
-        error = SignatureMissing(
-            "This tenant requires signed write requests (RFC 9421). Create a key with "
-            f"POST /api/v1/agents/{principal.public_id}/signing-keys, then sign the request."
-        )
-        _audit_signature_failure(request, principal, error)
-        raise error
-
-
-def _audit_signature_failure(request: Request, principal: Principal, error: RestanteError) -> None:
-    """Audit a signature failure. The caller has a valid token, but may not have the key."""
-    reason = type(error).__name__
-    audit, principal_id = build_audit_context(request, principal), principal.public_id
-    app_state().denials.record(
-        DeniedRequest(audit, principal_id, reason, principal_id, reason, Action.SIGNATURE_REFUSE)
-    )
-
-
-def _verify(environ: Environ, principal: Principal, read_content: Callable[[], bytes]) -> None:
     state = app_state()
-    verify(
-        build_signature_message(environ, state.settings.public_url),
-        now=state.authenticator.database_time(),
-        find_key=partial(state.signers.find, principal.id),
+    verify_request = partial(
+        verify,
+        build_signature_message(request.environ, state.settings.public_url),
+        find_key=partial(state.authenticator.find_signing_key, caller),
         read_content=read_content,
         consume_nonce=partial(record_nonce, state.group_committers[RequestKind.NONCE].run),
     )
+    try:
+        try:
+            signature = verify_request(now=state.authenticator.estimate_time())
+        except (SignatureExpired, SignatureNotYetValid):
+            confirm_now(caller)  # This also corrects the estimate of the clock.
+            signature = verify_request(now=state.authenticator.estimate_time())
+    except RestanteError:
+        confirm_now(caller)
+        raise
+    caller.signed, caller.signature = True, signature
+
+
+def check_unsigned(request: Request, principal: Principal) -> None:
+    """Raise SignatureMissing if the request is unsigned although the tenant requires a signature."""
+    if principal.must_sign and not principal.signed and request.method not in SAFE_METHODS:
+        raise SignatureMissing(
+            "This tenant requires signed write requests (RFC 9421). Create a key with "
+            f"POST /api/v1/agents/{principal.public_id}/signing-keys, then sign the request."
+        )
 
 
 def build_signature_message(environ: Environ, origin: str) -> RawRequest:
@@ -334,6 +325,12 @@ def audit_denial(error: RestanteError, request: Request) -> None:
 
 
 def _build_denial(error: RestanteError, request: Request) -> DeniedRequest | None:
+    principal = get_caller(request)
+    if principal is not None and isinstance(error, SignatureError | DigestError):
+        # The caller has a valid token, but may not have the key.
+        audit, name = build_audit_context(request, principal), type(error).__name__
+        agent_id = principal.public_id
+        return DeniedRequest(audit, agent_id, name, agent_id, name, Action.SIGNATURE_REFUSE)
     if isinstance(error, Unauthenticated):
         from_doctor = request.headers.get("Authorization") == f"Bearer {INVALID_TOKEN}"
         if not error.presented or error.reason == EXPIRED or from_doctor:
@@ -347,7 +344,6 @@ def _build_denial(error: RestanteError, request: Request) -> DeniedRequest | Non
         kind = reason = "the URL belongs to another agent"
     else:
         return None
-    principal = get_caller(request)
     principal_id = error.bearer if isinstance(error, Unauthenticated) else None
     if principal_id is None and principal is not None:
         audit, principal_id = build_audit_context(request, principal), principal.public_id

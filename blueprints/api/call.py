@@ -21,6 +21,7 @@ from werkzeug.exceptions import BadRequest, HTTPException, RequestEntityTooLarge
 from blueprints.api.body_limits import SMALL_BODY_BYTES
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import Claims
+from restante.auth.authenticator import Caller
 from restante.errors import NotFound
 from restante.notifications.console_feed import Topic
 from restante.permissions.principal import Principal
@@ -45,26 +46,32 @@ class ApiRequest:
 
     Attributes:
         http_request: The underlying Flask request.
-        claims: The claims of the access token.
-        principal: The caller, with its current permissions.
+        caller: The sender, whose assumed state the request's transaction confirms.
         path: The variables of the URL rule.
         raw_body: The body as it was received.
     """
 
-    __slots__ = ("body", "claims", "http_request", "path", "principal", "query", "raw_body")
+    __slots__ = ("body", "caller", "http_request", "path", "query", "raw_body")
 
     # Instances of the endpoint's `body` and `query` models. Each handler knows their types.
     body: Any
     query: Any
 
-    def __init__(
-        self, http_request: Request, claims: Claims, principal: Principal, path: dict[str, str]
-    ) -> None:
+    def __init__(self, http_request: Request, caller: Caller, path: dict[str, str]) -> None:
         self.http_request = http_request
-        self.claims = claims
-        self.principal = principal
+        self.caller = caller
         self.path = path
         self.raw_body = b""
+
+    @property
+    def claims(self) -> Claims:
+        """The claims of the access token."""
+        return self.caller.claims
+
+    @property
+    def principal(self) -> Principal:
+        """The agent or service that sent the request, with its permissions."""
+        return self.caller.principal
 
     def event_id(self) -> bytes:
         """Return the event id from the path. Raises NotFound if it is malformed."""

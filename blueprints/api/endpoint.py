@@ -1,7 +1,8 @@
 """Declare an API endpoint: its route, access rule, models and examples.
 
 The OpenAPI document is generated from these declarations. Each request is authenticated, checked
-for a signature, authorized, rate limited and parsed. Its handler then runs in one transaction.
+for a signature, authorized, rate limited and parsed. Its handler then runs in one transaction,
+which also confirms that the caller's permissions are still as this process remembered them.
 Whatever can be computed when the route is registered is computed then, not per request.
 
 This module also implements long polling and the Idempotency-Key header.
@@ -10,22 +11,23 @@ This module also implements long polling and the Idempotency-Key header.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from time import perf_counter
 from typing import Any
 
-from flask import Blueprint, Request, Response, request
+from flask import Blueprint, Response, request
 from pydantic import BaseModel, ValidationError
 
 from blueprints.api.auth import (
     SAFE_METHODS,
     Access,
-    authenticate,
-    authenticate_claims,
     check_signature,
     check_unsigned,
+    confirm_now,
+    identify,
     is_signed,
     requires,
 )
@@ -44,14 +46,22 @@ from blueprints.api.parsing import (
     read_content,
     read_query,
 )
+from restante.auth.authenticator import CallerChanged
 from restante.coordination.memory import MAX_VALUE_BYTES
-from restante.errors import InsufficientScope, RestanteError, Unauthenticated, ValidationFailed
+from restante.errors import (
+    InsufficientScope,
+    OutcomeUnknown,
+    Overloaded,
+    RestanteError,
+    Unauthenticated,
+    ValidationFailed,
+)
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.notifications.console_feed import Topic
-from restante.permissions.principal import ActionNotAllowed, Principal, PrincipalKind
+from restante.permissions.principal import ActionNotAllowed
 from restante.permissions.scopes import ScopeAction
 from restante.storage.mysql.group_commit import GroupingKey
-from restante.storage.transaction import Session
+from restante.storage.transaction import MAX_ATTEMPTS, Session
 from restante_server.extensions import app_state, run_in_db_session
 
 Handler = Callable[[Session, ApiRequest], ApiResponse]
@@ -115,9 +125,6 @@ class Endpoint:
     conditional: bool = False
     # Accept unsigned requests even if the tenant requires signatures.
     signature_optional: bool = False
-    # Returns the slugs of all projects that a request uses. If given, a service's cached state is
-    # used as long as it has them all. Otherwise each request with a tenant scope reloads the state.
-    projects: Callable[[ApiRequest], Iterable[str]] | None = None
     # Returns the key under which the request may join a group commit, or None if it may not.
     grouping_key: Callable[[ApiRequest], GroupingKey | None] = _never_group
 
@@ -158,8 +165,13 @@ class Endpoint:
         def decorator(
             handler: Callable[[ApiRequest], ApiResponse],
         ) -> Callable[[ApiRequest], ApiResponse]:
+            def attempt(req: ApiRequest) -> ApiResponse:
+                state = app_state()
+                state.database.run(lambda s: state.authenticator.confirm(s, [req.caller]))
+                return handler(req)
+
             self._register(
-                blueprint, rule, handler.__name__, lambda req: lambda: handler(req), changes
+                blueprint, rule, handler.__name__, lambda req: partial(attempt, req), changes
             )
             return handler
 
@@ -198,33 +210,24 @@ def _build_view(
         http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
         http_request.environ[LATENCY_START_KEY] = perf_counter()
         state = app_state()
-        claims, principal = authenticate(http_request, all_projects=endpoint.projects is None)
+        req = ApiRequest(http_request, identify(http_request), path)
         if is_signed(http_request.environ):
             limit = endpoint.body_limit.size(state.settings)
-            principal = check_signature(
-                http_request, principal, lambda: read_content(http_request, limit)
-            )
-        elif (
-            principal.must_sign
-            and not endpoint.signature_optional
-            and http_request.method not in SAFE_METHODS
-        ):
-            # The tenant may have just made signatures optional.
-            _, principal = authenticate_claims(http_request, claims, reload=True)
-            check_unsigned(http_request, principal)
-        _authorize(http_request, access, principal, path)
-        state.rate_limiter.acquire(principal.id)
-        if access.own_agent_only:
-            state.presence.record(principal.id)
-        req = ApiRequest(http_request, claims, principal, path)
-        if defaults is None or http_request.environ.get("QUERY_STRING"):
-            req.query = read_query(http_request, query)
-        else:
-            req.query = defaults
-        _load_body(endpoint, req)
-        _reload_for_new_projects(endpoint, req)
+            check_signature(http_request, req.caller, lambda: read_content(http_request, limit))
+        _authorize(endpoint, req)
+        state.rate_limiter.acquire(req.principal.id)
+        try:
+            if defaults is None or http_request.environ.get("QUERY_STRING"):
+                req.query = read_query(http_request, query)
+            else:
+                req.query = defaults
+            _load_body(endpoint, req)
+        except RestanteError:
+            if confirm_now(req.caller):
+                _authorize(endpoint, req)
+            raise
 
-        attempt = prepare_attempt(req)
+        attempt = partial(_run_confirmed, endpoint, req, prepare_attempt)
         seconds = (
             wait_seconds(req) if wait_seconds is not None and http_request.method != "HEAD" else 0
         )
@@ -235,7 +238,7 @@ def _build_view(
         else:
             response = attempt()
         if topics:
-            state.console_changes.record(principal.tenant_id, topics)
+            state.console_changes.record(req.principal.tenant_id, topics)
         if endpoint.cloud_events:
             response = negotiate_cloud_events(response, http_request)
         return response.to_flask()
@@ -243,26 +246,41 @@ def _build_view(
     return view
 
 
-def _authorize(
-    http_request: Request, access: Access, principal: Principal, path: dict[str, str]
-) -> None:
+def _authorize(endpoint: Endpoint, req: ApiRequest) -> None:
     """Apply the access rule. A 403 names the scope for the request's project, if it has one."""
     try:
-        access.authorize(principal, path)
-    except ActionNotAllowed as error:
-        slug = peek_project(http_request)
-        if slug is None:
+        if not endpoint.signature_optional:
+            check_unsigned(req.http_request, req.principal)
+        endpoint.access.authorize(req.principal, req.path)
+    except RestanteError as error:
+        if confirm_now(req.caller):
+            _authorize(endpoint, req)
+        elif isinstance(error, ActionNotAllowed) and (slug := peek_project(req)):
+            raise InsufficientScope(f"agent:{slug}:{error.action}") from None
+        else:
             raise
-        raise InsufficientScope(f"agent:{slug}:{error.action}") from None
 
 
-def _reload_for_new_projects(endpoint: Endpoint, req: ApiRequest) -> None:
-    """Reload a service's state if the request names a project that its cached state lacks."""
-    principal = req.principal
-    if endpoint.projects is None or principal.kind is not PrincipalKind.SERVICE:
-        return
-    if any(slug not in principal.projects for slug in endpoint.projects(req)):
-        _, req.principal = authenticate_claims(req.http_request, req.claims, reload=True)
+def _run_confirmed(
+    endpoint: Endpoint, req: ApiRequest, prepare_attempt: Callable[[ApiRequest], HandlerAttempt]
+) -> ApiResponse:
+    """Run the handler. If the caller was not as assumed, authorize it and run the handler again."""
+    state, caller = app_state(), req.caller
+    for _ in range(MAX_ATTEMPTS):
+        try:
+            return prepare_attempt(req)()
+        except CallerChanged:
+            state.authenticator.reload(caller)
+        except (Overloaded, OutcomeUnknown):
+            raise
+        except RestanteError:
+            if not confirm_now(caller):
+                raise
+        finally:
+            if caller.confirmed and endpoint.access.own_agent_only:
+                state.presence.record(req.principal.id)
+        _authorize(endpoint, req)
+    raise Overloaded
 
 
 def _load_body(endpoint: Endpoint, req: ApiRequest) -> None:
@@ -293,6 +311,7 @@ def _prepare_attempt(endpoint: Endpoint, handler: Handler, req: ApiRequest) -> H
     state, key = app_state(), endpoint.grouping_key(req)
 
     def work(session: Session) -> ApiResponse:
+        state.authenticator.confirm(session, [req.caller])
         return handler(session, req)
 
     if key is None:
@@ -305,7 +324,12 @@ def _prepare_db_session_attempt(
     endpoint: Endpoint, handler: Handler, req: ApiRequest
 ) -> HandlerAttempt:
     """Return a function that runs the handler in a transaction of its own on `db.session`."""
-    return lambda: run_in_db_session(lambda session: handler(session, req))
+
+    def work(session: Session) -> ApiResponse:
+        app_state().authenticator.confirm(session, [req.caller])
+        return handler(session, req)
+
+    return lambda: run_in_db_session(work)
 
 
 def _parse_empty_query(query: type[BaseModel]) -> BaseModel | None:
@@ -322,8 +346,7 @@ def long_poll(
     """Run `attempt` until its response is not empty, the time is up or the server drains.
 
     Between attempts the request waits for a notification, without a database connection or a
-    transaction. The credential and grants are checked again before each further attempt, which
-    happens at least once per heartbeat.
+    transaction. Each attempt confirms the caller again, which happens at least once per heartbeat.
 
     Raises:
         Unauthenticated: The credential or a grant was withdrawn during the wait. A lost grant is
@@ -339,13 +362,15 @@ def long_poll(
             remaining = deadline - time.monotonic()
             if not response.empty or remaining <= 0 or hub.draining:
                 return response
-            subscription.wait(min(remaining, heartbeat_seconds))
+            project_ids = frozenset(_covered_project_ids(req, access))
+            if project_ids == subscription.project_ids:
+                subscription.wait(min(remaining, heartbeat_seconds))
+            else:  # Notifications for a project that the caller has just regained were missed.
+                subscription.project_ids = project_ids
             if hub.draining:
                 return response
+            req.caller.confirmed = False
             try:
-                _, req.principal = authenticate(req.http_request)
-                access.authorize(req.principal, req.path)
-                subscription.project_ids = frozenset(_covered_project_ids(req, access))
                 response = attempt()
             except InsufficientScope:
                 raise Unauthenticated("withdrawn", presented=True) from None

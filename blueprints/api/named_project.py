@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import orjson
-from flask import Request
 
 from blueprints.api.body_limits import SMALL_BODY_BYTES
+from blueprints.api.call import ApiRequest
 from blueprints.api.parsing import media_type, read_bytes
 from restante.errors import RestanteError
 from restante.permissions.scopes import SLUG
@@ -13,18 +13,21 @@ from restante.permissions.scopes import SLUG
 _PROJECT_FIELDS = ("project", "projects", "restanteproject")
 
 
-def peek_project(request: Request) -> str | None:
+def peek_project(req: ApiRequest) -> str | None:
     """Return the first project slug in the query string or JSON body, or None.
 
     The request is not validated and the project is not looked up, so the result reveals nothing.
     The caller is not authorized, so only a small body with a Content-Length is read.
     """
+    request = req.http_request
     query = {name: request.args.get(name, "").split(",") for name in _PROJECT_FIELDS}
     slug = _find_slug(query)
     if slug is not None or not request.content_length:
         return slug
     try:
-        body = orjson.loads(read_bytes(request, SMALL_BODY_BYTES, (media_type(request),)))
+        body = orjson.loads(
+            req.raw_body or read_bytes(request, SMALL_BODY_BYTES, (media_type(request),))
+        )
     except (RestanteError, orjson.JSONDecodeError):
         return None
     batch = body.get("events") if isinstance(body, dict) else None

@@ -20,7 +20,6 @@ from blueprints.oauth.clients import (
 from blueprints.oauth.server import AuthlibRequest, current_session, handle_oauth_request, server
 from restante.auth.oauth.revocation import ActiveToken, TokenHolder, introspect, revoke
 from restante.bridges.a2a import PushTokenCodec
-from restante.storage.transaction import after_commit
 from restante_server.extensions import app_state
 
 INTROSPECTION_PATH = "/oauth/introspect"
@@ -89,7 +88,7 @@ class _Revocation(RevocationEndpoint[OAuthClient, Any, Any]):
         """Revoke the token and return its principal's id. Another client's token counts as unknown."""
         session, state = current_session(), app_state()
         # `token_type_hint` is ignored, because the token itself shows its type.
-        principal_id = revoke(
+        return revoke(
             session,
             oauth_request.form["token"],
             holder=TokenHolder(client.name, client.authenticated),
@@ -97,11 +96,6 @@ class _Revocation(RevocationEndpoint[OAuthClient, Any, Any]):
             verify_push_token=PushTokenCodec(state.settings.secret_keys).read_claims,
             audit=client.audit_context(build_attempt(request)),
         )
-        if principal_id is not None:
-            # Expire the cached principal, so that the revocation takes effect in this process at
-            # once.
-            after_commit(session, lambda: state.authenticator.invalidate(principal_id))
-        return principal_id
 
     def revoke_token(self, token: bytes, oauth_request: AuthlibRequest) -> None:
         """Do nothing, because `authenticate_token` has already revoked the token."""

@@ -152,13 +152,11 @@ def receive_push_notification() -> Response:
     http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
     state = app_state()
     token = http_request.environ.get("HTTP_X_A2A_NOTIFICATION_TOKEN", "")
-    receiver = PushTokenCodec(state.settings.secret_keys).decode(
-        token, now=state.authenticator.database_time()
-    )
+    receiver = PushTokenCodec(state.settings.secret_keys).decode(token)
     if receiver is None:
         raise InvalidPushToken(TOKEN_HEADER, presented=bool(token))
     try:
-        _, publisher = authenticate_claims(http_request, receiver.claims)
+        publisher = authenticate_claims(http_request, receiver.claims).principal
     except Unauthenticated as error:
         raise InvalidPushToken(error.reason, presented=True, bearer=error.bearer) from None
     if publisher.must_sign:

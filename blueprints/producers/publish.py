@@ -184,15 +184,6 @@ def get_grouping_key(request: ApiRequest) -> GroupingKey | None:
     return GroupingKey(kind=RequestKind.PUBLISH, order=inbox.encode(), events=event_count)
 
 
-def get_project_slugs(request: ApiRequest) -> set[str]:
-    """Return the slugs of the projects that a publish request names."""
-    body = request.body
-    return {
-        message.project
-        for message in ([body] if isinstance(body, AgentPublication) else body.events)
-    }
-
-
 def handle_publish(
     session: Session, request: ApiRequest, *, path_agent_id: str | None = None
 ) -> ApiResponse:
@@ -431,7 +422,6 @@ READ_ACCESS = any_of(
     problems=PUBLISH_ERRORS,
     idempotent=True,
     traced=True,
-    projects=get_project_slugs,
     grouping_key=get_grouping_key,
     body_limit=BodyLimit.BATCH,
 ).route(blueprint, "", changes=Affects.EVENTS)
@@ -529,7 +519,6 @@ def cancel_event(session: Session, request: ApiRequest) -> ApiResponse:
     problems=PUBLISH_ERRORS,
     idempotent=True,
     traced=True,
-    projects=get_project_slugs,
     grouping_key=get_grouping_key,
     body_limit=BodyLimit.BATCH,
 ).route(agents, "/events", changes=Affects.EVENTS)

@@ -81,7 +81,7 @@ def revoke_approved_logins(
 ) -> list[ApprovedLogin]:
     """Revoke every live login that an operator approved, audit each, and return them.
 
-    Their refresh tokens stop working at once, and their access tokens within one second.
+    Their refresh tokens and access tokens stop working at once.
     """
     cancel_unused_approvals(session, operator_id)
     logins, now = list_approved_logins(session, operator_id), database_now(session)

@@ -123,7 +123,7 @@ def replace_grants(
 ) -> list[str]:
     """Replace all of an agent's grants, and return the new ones sorted and without duplicates.
 
-    A withdrawn scope stops working on every node within one second, even in tokens that are already
+    A withdrawn scope stops working on every node at once, even in tokens that are already
     issued. An added scope appears only in new tokens. A service's scopes cannot be changed after
     creation, so a service that assigns grants cannot escalate its own privileges.
 

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from math import inf
 from typing import NamedTuple
 
 import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.cache import CachedValue
 from restante.egress.errors import EgressRefused
 from restante.egress.url import Target, is_loopback_name, parse_url
 from restante.errors import ValidationFailed
@@ -20,6 +21,7 @@ from restante.storage.tables.accounts import tenant
 from restante.storage.transaction import Database
 
 MAX_ORIGINS = 50
+CACHE_SECONDS = 0.5
 _FORMAT_HINT = "Use a scheme, a host and an optional port, such as https://app.example.com"
 _NO_TENANTS: frozenset[bytes] = frozenset()
 
@@ -87,12 +89,17 @@ class AllowedOrigins:
     ) -> None:
         self._database = database
         self._monotonic = monotonic
-        self._lists: CachedValue[Mapping[str, frozenset[bytes]]] = CachedValue()
+        self._lock = threading.Lock()
+        self._lists: Mapping[str, frozenset[bytes]] = {}
+        self._loaded_at = -inf
 
     def tenants(self, origin: str) -> frozenset[bytes]:
         """Return the ids of the tenants that allow `origin`. Opens a transaction if the cache is stale."""
-        lists = self._lists.get(self._monotonic, lambda: self._database.run(_load_origins))
-        return lists.get(origin, _NO_TENANTS)
+        with self._lock:
+            now = self._monotonic()
+            if now - self._loaded_at >= CACHE_SECONDS:
+                self._lists, self._loaded_at = self._database.run(_load_origins), now
+            return self._lists.get(origin, _NO_TENANTS)
 
 
 def _load_origins(session: Session) -> dict[str, frozenset[bytes]]:

@@ -94,13 +94,6 @@ def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
     )
 
 
-def projects_revision(session: Session, tenant_id: bytes) -> bytes | None:
-    """Return the id of the last change to the tenant's projects, or None if none is recorded."""
-    query = select(tenant.c.projects_revision).where(tenant.c.tenant_id == tenant_id)
-    revision: bytes | None = session.connection().execute(query).scalar()
-    return revision
-
-
 _SELECT_TENANT_PROJECTS = CompiledStatement(
     select(project.c.project_id, project.c.slug, project.c.on_quarantine).where(
         project.c.tenant_id == bindparam("tenant")

@@ -62,6 +62,7 @@ LEEWAY_SECONDS = 5
 _TOKEN_TYPES = ("at+jwt", "application/at+jwt")  # RFC 9068, section 4
 EXPIRED = "expired"
 """The rejection reason for an expired token, which is routine and not a sign of abuse."""
+ISSUED_LATER = "issued_later"
 _MAX_TOKEN_LENGTH = 16 * 1024
 _SIGNATURE_BYTES = 64
 
@@ -137,15 +138,20 @@ def verify(token: str, *, issuer: str, keys: Mapping[str, OKPKey], now: float) -
         UnknownTokenKey: The token names a key that is not in `keys`.
         Unauthenticated: The token is invalid for any other reason.
     """
+    claims = read_claims(token, issuer=issuer, keys=keys)
+    check_time(claims, now)
+    return claims
+
+
+def read_claims(token: str, *, issuer: str, keys: Mapping[str, OKPKey]) -> Claims:
+    """Verify an access token like `verify`, but leave `check_time` to the caller."""
     try:
         kid, payload = _verify_signature(token, keys)
-        claims = _parse_claims(kid, payload, issuer)
+        return _parse_claims(kid, payload, issuer)
     except (ValueError, TypeError, KeyError, RecursionError, JoseError) as error:
         # Our own ValueError messages are safe to record. A library's message may echo the token.
         reason = str(error) if type(error) is ValueError else type(error).__name__
         raise Unauthenticated(reason, presented=True) from None
-    check_time(claims, now)
-    return claims
 
 
 def check_time(claims: Claims, now: float) -> None:
@@ -153,7 +159,7 @@ def check_time(claims: Claims, now: float) -> None:
     if claims.expires_at <= now:
         raise Unauthenticated(EXPIRED, presented=True)
     if claims.issued_at > now + LEEWAY_SECONDS:
-        raise Unauthenticated("issued_later", presented=True)
+        raise Unauthenticated(ISSUED_LATER, presented=True)
 
 
 def new_token_id() -> str:

@@ -1,9 +1,9 @@
 """Authenticate bearer tokens and work out what each caller may currently do.
 
-A token's signature is verified once. Its state (principal, credential and grants) is cached for
-half a second, so a revocation takes effect on every node within one second. A restriction that can
-be lifted is never served from the cache, so enabling a principal or restoring a grant takes effect
-at once.
+A process verifies a token's signature once, and remembers the principal that it last read for the
+token. That principal is only an assumption, like an ETag. Every API transaction confirms it in its
+first round trip, and is rolled back if anything has changed. A revocation therefore applies to the
+next request on every node, and a request needs no transaction other than its own.
 
 Requests use `Authenticator`. Open streams are checked in bulk by `reauthorize_streams`.
 """
@@ -13,256 +13,332 @@ from __future__ import annotations
 import hashlib
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
-from datetime import UTC
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
-from itertools import count, islice
 from math import inf
 from typing import NamedTuple
 
 from joserfc.jwk import OKPKey
-from sqlalchemy import bindparam, or_, select
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
-from restante.auth.access_tokens import Claims, UnknownTokenKey, check_time, verify
-from restante.auth.project_cache import ProjectCache
+from restante.auth.access_tokens import (
+    ISSUED_LATER,
+    Claims,
+    UnknownTokenKey,
+    check_time,
+    read_claims,
+)
 from restante.auth.server_keys import TokenKeys
-from restante.auth.token_state import TokenState, load_token_states
-from restante.cache import CACHE_TTL_SECONDS, CachedValue, CacheEntry, LRUCache
+from restante.auth.signatures.errors import SignatureError
+from restante.auth.signatures.jwk import VerifyingKey
+from restante.auth.signatures.signing_keys import SigningKeys, nonces_recorded_since
+from restante.auth.signatures.verify import (
+    SignatureParameters,
+    check_not_before,
+    check_window,
+    unknown_key_error,
+)
+from restante.auth.token_state import (
+    KEY_REMOVED,
+    PRINCIPAL_GONE,
+    Snapshot,
+    TokenLookup,
+    TokenState,
+    defer_snapshot,
+    load_snapshot,
+)
+from restante.cache import LRUCache
 from restante.errors import Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from restante.storage.clock import database_now
-from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.accounts import project, server_key
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.mysql.statements import CompiledStatement, not_null
+from restante.storage.tables.accounts import project
 from restante.storage.transaction import Database
 
-MAX_CACHED_TOKENS = 20_000
-MAX_CACHED_PRINCIPALS = 20_000
-MAX_BATCH_SIZE = 200
+MAX_CACHED = 20_000
+"""The maximum number of tokens, of signing keys and of tenants that a process remembers."""
 KEY_RELOAD_SECONDS = 0.1
 """The minimum time between key reloads, which bounds the cost of tokens with unknown key ids."""
 
 
-@dataclass(frozen=True, slots=True)
-class _KeySet:
-    """The public keys and a reading of the database's clock.
+class CallerChanged(Exception):
+    """A caller's state is not as assumed. Roll back, call `Authenticator.reload` and run again."""
 
-    `database_seconds` is the database's Unix time at the moment when the monotonic clock showed
-    `read_at`.
+
+@dataclass(frozen=True, slots=True)
+class _Assumption:
+    """A valid state of a token, and the principals for unsigned and signed requests in that state."""
+
+    state: TokenState
+    projects_revision: bytes | None
+    principal: Principal
+    signer: Principal
+
+
+@dataclass(slots=True)
+class _KnownToken:
+    """A verified token. `rejection` is set once the token is known to be invalid for good."""
+
+    lookup: TokenLookup
+    assumption: _Assumption | None = None
+    rejection: Callable[[], Unauthenticated] | None = None
+
+
+@dataclass(slots=True)
+class Caller:
+    """The sender of one request, as this process assumes it to be.
+
+    Attributes:
+        confirmed: Whether the assumption was checked against the database during this request.
+        signed: Whether the request's signature has been verified.
+        signing_key_id: The key that the request's signature names.
+        signature: A verified signature whose times were checked only against the estimated clock.
     """
 
-    keys: Mapping[str, OKPKey]
-    database_seconds: float
-    read_at: float
+    token: _KnownToken
+    assumption: _Assumption
+    confirmed: bool = False
+    signed: bool = False
+    signing_key_id: bytes | None = None
+    signature: SignatureParameters | None = None
 
+    @property
+    def claims(self) -> Claims:
+        """The verified claims of the token."""
+        return self.token.lookup.claims
 
-@dataclass(slots=True, eq=False)
-class _CachedToken:
-    """The cached state of a token, and the principal last built from a state."""
-
-    claims: Claims
-    state: CachedValue[TokenState] = field(default_factory=CachedValue)
-    built: tuple[TokenState, Principal] | None = None
+    @property
+    def principal(self) -> Principal:
+        """The agent or service, with the scopes that its grants cover."""
+        return self.assumption.signer if self.signed else self.assumption.principal
 
 
 class Authenticator:
-    """A per-process cache that turns access tokens into principals."""
+    """Turns access tokens into callers, and confirms the callers. Each process has one."""
 
     def __init__(
         self,
         database: Database,
         token_keys: TokenKeys,
+        signing_keys: SigningKeys,
         *,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         self._database = database
         self._token_keys = token_keys
+        self._signing_keys = signing_keys
         self._monotonic = monotonic
-        self._keys: CachedValue[_KeySet] = CachedValue()
-        self._keys_reloaded_at = -inf
-        self._claims: LRUCache[bytes, Claims] = LRUCache(MAX_CACHED_TOKENS)
-        self._states: LRUCache[tuple[Claims, int | None], _CachedToken] = LRUCache(
-            MAX_CACHED_TOKENS
+        self._clock_difference = 0.0
+        self._public_keys: Mapping[str, OKPKey] = {}
+        self._public_keys_loaded_at = -inf
+        self._public_keys_lock = threading.Lock()
+        self._tokens: LRUCache[bytes | Claims, _KnownToken] = LRUCache(MAX_CACHED)
+        self._verifying_keys: LRUCache[tuple[bytes, bytes], VerifyingKey] = LRUCache(MAX_CACHED)
+        self._projects: LRUCache[bytes, tuple[bytes | None, Mapping[str, Project]]] = LRUCache(
+            MAX_CACHED
         )
-        # `invalidate` gives a principal a new generation, which is part of its tokens' cache keys.
-        self._generations: LRUCache[bytes, int] = LRUCache(MAX_CACHED_PRINCIPALS)
-        self._next_generation = count()
-        self._projects = ProjectCache(database)
-        # Tokens used since their last load, oldest first. They are loaded in batches.
-        self._recently_used: dict[_CachedToken, None] = {}
-        self._batch_lock = threading.Lock()
 
-    def verify_token(self, token: str) -> Claims:
-        """Verify a token's signature, key and lifetime, and return its claims.
+    def identify(self, token: str) -> Caller:
+        """Return the caller of an access token. Pass it to `confirm` or `reload` before trusting it.
 
-        This does not check for revocation; `get_principal` does.
+        This opens a transaction only if the process has no valid state for the token.
 
         Raises:
-            Unauthenticated: The token is invalid or expired.
+            Unauthenticated: The token is invalid.
         """
-        key_set = self._keys.get(self._monotonic, self._load_keys)
-        now = self._estimate_time(key_set)
         digest = hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()
-        claims = self._claims.get(digest)
-        if claims is None:
-            claims = self._verify_uncached(token, key_set)
-            self._claims.put(digest, claims)
-        else:
-            _check_key_and_time(claims, key_set, now)
-        return claims
+        known = self._tokens.get(digest)
+        if known is None:
+            known = _KnownToken(TokenLookup(self._read_claims(token)))
+            self._tokens.put(digest, known)
+        if known.assumption is None:
+            return Caller(known, self._load(known)[0], confirmed=True)
+        return Caller(known, known.assumption)
 
-    def _verify_uncached(self, token: str, key_set: _KeySet) -> Claims:
-        """Verify a token that is not in the cache.
-
-        An unknown key may have just been created to replace a removed one, so the keys are reloaded
-        before the token is rejected.
-        """
-        issuer = self._token_keys.issuer
-        try:
-            return verify(token, issuer=issuer, keys=key_set.keys, now=self._estimate_time(key_set))
-        except UnknownTokenKey:
-            now = self._monotonic()
-            if now - max(key_set.read_at, self._keys_reloaded_at) >= KEY_RELOAD_SECONDS:
-                self._keys_reloaded_at = now
-                self._keys.expire()
-            reloaded = self._keys.get(self._monotonic, self._load_keys)
-            if reloaded is key_set:
-                raise
-        return verify(token, issuer=issuer, keys=reloaded.keys, now=self._estimate_time(reloaded))
-
-    def check_claims(self, claims: Claims) -> None:
-        """Raise Unauthenticated if verified claims have expired or their key has been removed."""
-        key_set = self._keys.get(self._monotonic, self._load_keys)
-        _check_key_and_time(claims, key_set, self._estimate_time(key_set))
-
-    def database_time(self) -> float:
-        """Return the database's clock as Unix time, without a query in most cases."""
-        return self._estimate_time(self._keys.get(self._monotonic, self._load_keys))
-
-    def _estimate_time(self, key_set: _KeySet) -> float:
-        return key_set.database_seconds + self._monotonic() - key_set.read_at
-
-    def get_principal(self, claims: Claims, *, reload: bool = False) -> Principal:
-        """Return the caller that the claims name, with the scopes that its grants still cover.
-
-        Args:
-            claims: The verified claims of a token.
-            reload: Read the state now instead of using one that is up to half a second old.
-                This costs two statements of bounded size.
-
-        Raises:
-            Unauthenticated: The principal is disabled or removed, or the token or its credential
-                is revoked.
-
-        """
-        key = (claims, self._generations.get(claims.principal_id))
-        token = self._states.get_or_add(key, partial(_CachedToken, claims))
-        state = self._get_state(token, reload=reload)
-        built = token.built
-        if built is not None and built[0] is state:
-            return built[1]
-        _require_valid(claims, state)
-        if built is not None and built[0] == state and state.projects_revision is not None:
-            principal = built[1]
-        else:
-            projects = self._projects.get(state.tenant_id, state.projects_revision)
-            principal = _build_principal(claims, state, projects)
-        token.built = state, principal
-        return principal
+    def load_caller(self, claims: Claims) -> Caller:
+        """Return the confirmed caller of a stream ticket or a push token. Raises Unauthenticated."""
+        known = self._tokens.get_or_add(claims, lambda: _KnownToken(TokenLookup(claims)))
+        return Caller(known, self._load(known)[0], confirmed=True)
 
     def load_principal(self, session: Session, claims: Claims) -> Principal:
-        """Return the same as `get_principal`, read in the caller's transaction without a cache."""
-        state = load_token_states(session, [claims])[claims]
-        _require_valid(claims, state)
-        return _build_principal(claims, state, load_projects(session, state.tenant_id))
+        """Return a token's principal, read in the given transaction. Raises Unauthenticated."""
+        lookup = TokenLookup(claims)
+        return self._build_assumption(session, lookup, load_snapshot(session, [lookup])).principal
 
-    def invalidate(self, principal_id: bytes) -> None:
-        """Discard the cached state of all tokens of a principal in this process."""
-        self._generations.put(principal_id, next(self._next_generation))
+    def confirm(self, session: Session, callers: Sequence[Caller]) -> None:
+        """Check that the callers are as assumed, in the round trip of the session's next statement.
 
-    def _get_state(self, token: _CachedToken, *, reload: bool) -> TokenState:
-        self._recently_used[token] = None
-        load, cached = partial(self._load_batch, token), token.state.entry
-        if not reload and (cached is None or not cached.value.restricted):
-            state = token.state.get(self._monotonic, load)
-            # Another request may have loaded this state before the restriction was lifted.
-            if not state.restricted:
-                return state
-        return token.state.reload(self._monotonic, load)
-
-    def _load_batch(self, token: _CachedToken) -> TokenState:
-        """Load a token's state, together with that of other tokens in use that expires soon.
-
-        The lock makes concurrent callers share statements and one connection. The work under it is
-        bounded by `MAX_BATCH_SIZE`; projects are loaded outside it.
+        Call this at the start of every transaction. If a caller has changed, that statement (or the
+        commit) raises `CallerChanged`. A session that cannot defer statements raises it at once.
         """
-        with self._batch_lock:
-            now = self._monotonic()
-            if (cached := token.state.peek(now)) is not None:
-                return cached.value  # The previous batch included it.
-            recently_used, self._recently_used = self._recently_used, {}
-            due = (
-                entry
-                for entry in list(recently_used)
-                if entry.state.peek(now + CACHE_TTL_SECONDS / 2) is None
-            )
-            batch = {
-                entry: entry.state.generation for entry in (token, *islice(due, MAX_BATCH_SIZE))
-            }
-            self._recently_used.update(dict.fromkeys(due))
-            states = self._database.run(
-                lambda session: load_token_states(session, [entry.claims for entry in batch])
-            )
-            for other, expiries in batch.items():
-                if other is not token:
-                    other.state.entry = CacheEntry(states[other.claims], now, expiries)
-            return states[token.claims]
 
-    def _load_keys(self) -> _KeySet:
-        def load(session: Session) -> _KeySet:
-            keys = self._token_keys.load_public_keys(session)
-            seconds = database_now(session).replace(tzinfo=UTC).timestamp()
-            return _KeySet(keys, seconds, self._monotonic())
+        def compare(snapshot: Snapshot) -> None:
+            self._set_clock(snapshot)
+            if not all(_is_unchanged(caller, snapshot) for caller in callers):
+                raise CallerChanged
+            for caller in callers:
+                caller.confirmed, caller.signature = True, None
+
+        tokens = {caller.token.lookup for caller in callers}
+        key_ids = {caller.signing_key_id for caller in callers if caller.signing_key_id}
+        defer_snapshot(session, tokens, key_ids, compare)
+
+    def reload(self, caller: Caller) -> bool:
+        """Read a caller's state in a transaction of its own, and return whether it has changed.
+
+        Raises:
+            Unauthenticated: The token has expired, or it, its credential, its principal or its key
+                is no longer valid.
+            SignatureError: The request's signing key is no longer valid, or the database's clock
+                is outside the signature's lifetime.
+        """
+        before, key_id = caller.principal, caller.signing_key_id
+        caller.assumption, snapshot = self._load(caller.token, [key_id] if key_id else [])
+        caller.confirmed = True
+        try:
+            _check_signature(caller, snapshot)
+        except SignatureError:
+            self._verifying_keys.discard((before.id, not_null(key_id)))
+            raise
+        caller.signature = None
+        return caller.principal != before
+
+    def find_signing_key(self, caller: Caller, key_id: str) -> VerifyingKey | None:
+        """Return the caller's signing key, or None. That it is still live becomes an assumption."""
+        principal_id, raw_id = caller.claims.principal_id, decode_id(Prefix.KEY, key_id)
+        if raw_id is None:
+            return None
+        key = self._verifying_keys.get((principal_id, raw_id))
+        if key is None:
+            load = partial(self._signing_keys.load_verifying_keys, principal_id=principal_id)
+            key = self._database.run(load).get(key_id)
+            if key is None:
+                return None
+            self._verifying_keys.put((principal_id, raw_id), key)
+        caller.signing_key_id, caller.confirmed = raw_id, False
+        return key
+
+    def estimate_time(self) -> float:
+        """Return the database's clock as Unix time, extrapolated from its last reading."""
+        return self._monotonic() + self._clock_difference
+
+    def _set_clock(self, snapshot: Snapshot) -> None:
+        if snapshot.now is not None:
+            self._clock_difference = snapshot.now - self._monotonic()
+
+    def _read_claims(self, token: str) -> Claims:
+        """Verify a token's signature. An unknown key may be new, so it reloads the keys."""
+        issuer = self._token_keys.issuer
+        try:
+            return read_claims(token, issuer=issuer, keys=self._public_keys)
+        except UnknownTokenKey:
+            with self._public_keys_lock:
+                if self._monotonic() - self._public_keys_loaded_at >= KEY_RELOAD_SECONDS:
+                    self._public_keys = self._database.run(self._token_keys.load_public_keys)
+                    self._public_keys_loaded_at = self._monotonic()
+        return read_claims(token, issuer=issuer, keys=self._public_keys)
+
+    def _load(
+        self, token: _KnownToken, key_ids: Collection[bytes] = ()
+    ) -> tuple[_Assumption, Snapshot]:
+        """Read and remember a token's state. Raises Unauthenticated."""
+        if token.rejection is not None:
+            raise token.rejection()
+
+        def load(session: Session) -> tuple[_Assumption, Snapshot]:
+            snapshot = load_snapshot(session, [token.lookup], key_ids)
+            self._set_clock(snapshot)
+            try:
+                token.assumption = self._build_assumption(session, token.lookup, snapshot)
+            except Unauthenticated as error:
+                self._remember_rejection(token, snapshot.get_state(token.lookup), error)
+                raise
+            return token.assumption, snapshot
 
         return self._database.run(load)
 
+    def _remember_rejection(
+        self, token: _KnownToken, state: TokenState, error: Unauthenticated
+    ) -> None:
+        token.assumption = None
+        is_disabled = state.account is not None and state.account.status == "disabled"
+        if error.reason != ISSUED_LATER and not (error.reason == PRINCIPAL_GONE and is_disabled):
+            token.rejection = partial(
+                Unauthenticated, error.reason, presented=True, bearer=error.bearer
+            )
+        if error.reason == KEY_REMOVED:
+            # Whoever has stolen the key must not be able to cause a query with each new token.
+            removed = token.lookup.claims.kid
+            self._public_keys = {k: key for k, key in self._public_keys.items() if k != removed}
 
-def _check_key_and_time(claims: Claims, key_set: _KeySet, now: float) -> None:
-    if claims.kid not in key_set.keys:
-        raise Unauthenticated("key_removed", presented=True, bearer=claims.public_id)
-    check_time(claims, now)
+    def _build_assumption(
+        self, session: Session, lookup: TokenLookup, snapshot: Snapshot
+    ) -> _Assumption:
+        claims, state = lookup.claims, snapshot.get_state(lookup)
+        if snapshot.now is not None:
+            check_time(claims, snapshot.now)
+        if (reason := lookup.find_invalid_reason(state)) is not None:
+            raise Unauthenticated(reason, presented=True, bearer=claims.public_id)
+        account, revision = (
+            not_null(state.account),
+            snapshot.projects_revisions[claims.credential_id],
+        )
+        projects = self._get_projects(session, account.tenant_id, revision)
+        principal = Principal(
+            tenant_id=account.tenant_id,
+            kind=claims.kind,
+            id=claims.principal_id,
+            name=account.name,
+            scopes=frozenset(
+                scope
+                for scope in lookup.find_granted_scopes(state)
+                if isinstance(scope, TenantScope) or scope.project in projects
+            ),
+            projects=projects,
+            must_sign=bool(account.require_signatures) and claims.kind is PrincipalKind.AGENT,
+        )
+        return _Assumption(state, revision, principal, principal.as_signer())
+
+    def _get_projects(
+        self, session: Session, tenant_id: bytes, revision: bytes | None
+    ) -> Mapping[str, Project]:
+        """Return the tenant's projects as of `revision` or later. All its tokens share them."""
+        cached = self._projects.get(tenant_id)
+        if cached is None or revision is None or cached[0] != revision:
+            cached = revision, load_projects(session, tenant_id)
+            self._projects.put(tenant_id, cached)
+        return cached[1]
 
 
-def _require_valid(claims: Claims, state: TokenState) -> None:
-    if state.invalid_reason is not None:
-        raise Unauthenticated(state.invalid_reason, presented=True, bearer=claims.public_id)
+def _is_unchanged(caller: Caller, snapshot: Snapshot) -> bool:
+    assumed, lookup = caller.assumption, caller.token.lookup
+    if snapshot.get_state(lookup) != assumed.state:
+        return False
+    try:
+        check_time(lookup.claims, not_null(snapshot.now))
+        _check_signature(caller, snapshot)
+    except (Unauthenticated, SignatureError):
+        return False
+    # Projects that were current during this request are recent enough. Otherwise a request might
+    # never succeed while its tenant is creating many projects.
+    revision = snapshot.projects_revisions[lookup.claims.credential_id]
+    return caller.confirmed or revision == assumed.projects_revision
 
 
-def _build_principal(
-    claims: Claims, state: TokenState, projects: Mapping[str, Project]
-) -> Principal:
-    return Principal(
-        tenant_id=state.tenant_id,
-        kind=claims.kind,
-        id=claims.principal_id,
-        name=state.name,
-        scopes=frozenset(
-            scope
-            for scope in state.scopes
-            if isinstance(scope, TenantScope) or scope.project in projects
-        ),
-        projects=projects,
-        must_sign=state.must_sign,
-    )
-
-
-class KeyIdRow(NamedTuple):
-    """The id of a server key."""
-
-    kid: str
+def _check_signature(caller: Caller, snapshot: Snapshot) -> None:
+    """Repeat the checks of a signature that relied on a remembered key or the estimated clock."""
+    if caller.signing_key_id is None:
+        return
+    if caller.signing_key_id not in snapshot.signing_keys:
+        raise unknown_key_error()
+    if caller.signature is not None:
+        check_window(caller.signature, not_null(snapshot.now))
+        since = nonces_recorded_since(snapshot.signing_keys[caller.signing_key_id])
+        check_not_before(caller.signature, since)
 
 
 class ProjectIdRow(NamedTuple):
@@ -278,20 +354,21 @@ def reauthorize_streams(
 ) -> dict[Claims, frozenset[bytes]]:
     """Return the ids of the projects that each token may currently read.
 
-    This takes four statements for any number of tokens. A token's set is empty if its agent is not
+    This takes two statements for any number of tokens. A token's set is empty if its agent is not
     active, its credential or the token itself is revoked, or its signing key has been removed.
     """
     if not tokens:
         return {}
-    kids = {row.kid for row in _LIVE_KEY_IDS.rows(session, {"now": database_now(session)})}
+    lookups = [TokenLookup(claims) for claims in tokens if claims.kind is PrincipalKind.AGENT]
+    snapshot = load_snapshot(session, lookups)
     readable = {
-        claims: [
-            (state.tenant_id, scope.project)
-            for scope in state.scopes
+        lookup.claims: [
+            (not_null(state.account).tenant_id, scope.project)
+            for scope in lookup.find_granted_scopes(state)
             if isinstance(scope, ProjectScope) and scope.action is ScopeAction.READ
         ]
-        for claims, state in load_token_states(session, tokens).items()
-        if claims.kid in kids and claims.kind is PrincipalKind.AGENT
+        for lookup in lookups
+        if lookup.find_invalid_reason(state := snapshot.get_state(lookup)) is None
     }
     project_keys = {key for keys in readable.values() for key in keys}
     ids: dict[tuple[bytes, str], bytes] = {}
@@ -305,12 +382,6 @@ def reauthorize_streams(
     }
 
 
-_LIVE_KEY_IDS = CompiledStatement(
-    select(server_key.c.kid).where(
-        or_(server_key.c.verifies_until.is_(None), server_key.c.verifies_until > bindparam("now"))
-    ),
-    KeyIdRow,
-)
 _PROJECT_IDS = CompiledStatement(
     select(project.c.tenant_id, project.c.slug, project.c.project_id).where(
         project.c.tenant_id.in_(bindparam("tenants", expanding=True)),

@@ -226,7 +226,7 @@ def revoke_credential(
 ) -> datetime:
     """Revoke a credential with its tokens, signing keys and device login.
 
-    The revocation takes effect on every node within one second. Repeating it returns the same
+    The revocation takes effect on every node at once. Repeating it returns the same
     result.
 
     Returns:

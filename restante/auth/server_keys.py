@@ -232,7 +232,7 @@ def rotate_due_keys(session: Session, schedule: KeySchedule) -> int:
 def remove_server_key(
     session: Session, kid: str, secret_keys: Sequence[str], *, audit: AuditContext
 ) -> RotationResult:
-    """Remove a key at once. Nodes reject its signatures as soon as they reload the keys.
+    """Remove a key. Every node rejects its tokens at once.
 
     A replacement is created unless the purpose has another key that is not retiring. The removed
     key is not decrypted, so a compromised key can always be removed.

@@ -1,158 +1,255 @@
-"""Load the state of access tokens: whether each is still valid, and for which scopes.
+"""Read everything that decides whether access tokens are valid, and for which scopes.
 
-The rows read for one token are bounded: its principal, that principal's grants (at most 200), its
-own credential and its own revocation. They do not grow with the tenant's projects or with the
-principal's other credentials and revoked tokens.
+One statement serves any number of tokens, and every API transaction runs it. For each token it
+looks up a few rows by key and scans the principal's grants (at most 200). Its cost does not grow
+with the tenant's projects, or with the principal's other credentials and revoked tokens.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection
-from dataclasses import dataclass
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Iterable, Sequence
+from datetime import UTC, datetime, timedelta
+from enum import IntEnum
+from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, null, select, union_all
+from sqlalchemy import Select, bindparam, func, literal_column, null, or_, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import IS_UNREVOKED
 from restante.auth.access_tokens import Claims
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope
-from restante.storage.mysql.statements import CompiledStatement, not_null
-from restante.storage.tables.accounts import credential, granted_scope, principal, tenant
-from restante.storage.tables.auth import revoked_token
+from restante.storage.clock import clock_offset, utc_now, utc_now_plus
+from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.tables.accounts import (
+    credential,
+    granted_scope,
+    principal,
+    server_key,
+    tenant,
+)
+from restante.storage.tables.auth import revoked_token, signing_key
+from restante.storage.tables.stats import incarnation
+
+KEY_REMOVED = "key_removed"
+PRINCIPAL_GONE = "principal_gone"
 
 
-class TokenPrincipalRow(NamedTuple):
-    """The principal that an access token belongs to."""
+class RowKind(IntEnum):
+    """The table that a row of the statement comes from."""
 
+    ACCOUNT = 0
+    GRANT = 1
+    REVOKED_TOKEN = 2
+    SERVER_KEY = 3
+    SIGNING_KEY = 4
+
+
+RowKey = tuple[int, bytes | None, str | None]
+"""The kind, id and name of a row whose existence is all that matters, such as a grant."""
+
+
+class Account(NamedTuple):
+    """A token's credential, principal and tenant."""
+
+    name: str
     principal_id: bytes
     tenant_id: bytes
     kind: str
-    name: str
     status: str
+    unrevoked: bool
     require_signatures: bool
-    projects_revision: bytes | None
 
 
-class TokenAccessRow(NamedTuple):
-    """A granted scope, a credential or a revoked token of a principal."""
-
-    principal_id: bytes
-    scope: str | None
-    credential_id: bytes | None
-    token_id: str | None
-
-
-@dataclass(frozen=True, slots=True)
-class TokenState:
-    """The state of one token.
+class TokenState(NamedTuple):
+    """The stored state of one token. Equal states give the token equal permissions.
 
     Attributes:
-        invalid_reason: Why the token is invalid, or None. If it is set, the fields after
-            `restricted` are empty.
-        restricted: The token is denied something that an administrator can give back, because its
-            principal is disabled or has lost a grant.
-        scopes: The token's scopes that the principal's grants still cover.
-        projects_revision: The tenant's `projects_revision`.
+        account: The account, or None if the credential or the principal has been deleted.
+        rows: Those of the token's `row_keys` that exist.
     """
 
-    invalid_reason: str | None = None
-    restricted: bool = False
-    tenant_id: bytes = b""
-    name: str = ""
-    must_sign: bool = False
-    scopes: frozenset[Scope] = frozenset()
-    projects_revision: bytes | None = None
+    account: Account | None
+    rows: frozenset[RowKey]
 
 
-def load_token_states(session: Session, tokens: Collection[Claims]) -> dict[Claims, TokenState]:
-    """Return the current state of each token, using two statements for any number of tokens."""
-    parameters = {"principal_ids": sorted({token.principal_id for token in tokens})}
-    principals = {row.principal_id: row for row in _PRINCIPALS.rows(session, parameters)}
-    rows = _ACCESS_ROWS.rows(
-        session,
-        {
-            **parameters,
-            "credential_ids": sorted({token.credential_id for token in tokens}),
-            "token_ids": sorted({token.token_id for token in tokens}),
-        },
-    )
-    grants: defaultdict[bytes, set[str]] = defaultdict(set)
-    credentials: set[tuple[bytes, bytes]] = set()
-    revoked: set[tuple[bytes, str]] = set()
-    for principal_id, scope, credential_id, token_id in rows:
-        if credential_id is not None:
-            credentials.add((principal_id, credential_id))
-        elif token_id is not None:
-            revoked.add((principal_id, token_id))
-        else:
-            grants[principal_id].add(not_null(scope))
+class TokenLookup:
+    """The rows to look up for one token, and the rules that interpret them."""
 
-    def build_state(token: Claims) -> TokenState:
-        row = principals.get(token.principal_id)
-        if row is None or row.kind != token.kind or row.status != "active":
-            is_disabled = row is not None and row.status == "disabled"
-            return TokenState("principal_gone", restricted=is_disabled)
-        if (token.principal_id, token.credential_id) not in credentials:
-            return TokenState("credential_revoked")
-        if (token.principal_id, token.token_id) in revoked:
-            return TokenState("token_revoked")
-        return _build_valid_state(token, row, grants[token.principal_id])
+    __slots__ = ("_revocation", "_server_key", "claims", "grant_names", "row_keys")
 
-    return {token: build_state(token) for token in tokens}
+    def __init__(self, claims: Claims) -> None:
+        self.claims = claims
+        self.grant_names = {name for scope in claims.scopes for name in _covering_grants(scope)}
+        self._revocation = (RowKind.REVOKED_TOKEN, claims.principal_id, claims.token_id)
+        self._server_key = (RowKind.SERVER_KEY, None, claims.kid)
+        self.row_keys = frozenset[RowKey](
+            {self._revocation, self._server_key, *self._grant_keys(self.grant_names)}
+        )
 
+    def find_invalid_reason(self, state: TokenState) -> str | None:
+        """Return why the token is invalid, or None. This does not check its lifetime."""
+        claims, account = self.claims, state.account
+        # An A2A push token is encrypted instead of signed, so it names no key.
+        if claims.kid and self._server_key not in state.rows:
+            return KEY_REMOVED
+        if account is None or account.status != "active" or account.kind != claims.kind:
+            return PRINCIPAL_GONE
+        if not account.unrevoked or account.principal_id != claims.principal_id:
+            return "credential_revoked"
+        return "token_revoked" if self._revocation in state.rows else None
 
-def _build_valid_state(
-    token: Claims, row: TokenPrincipalRow, grants: Collection[str]
-) -> TokenState:
-    scopes = frozenset(
-        scope
-        for scope in token.scopes
-        if str(scope) in grants
-        or (isinstance(scope, ProjectScope) and f"agent:*:{scope.action}" in grants)
-    )
-    return TokenState(
-        restricted=len(scopes) < len(token.scopes),
-        tenant_id=row.tenant_id,
-        name=row.name,
-        must_sign=bool(row.require_signatures) and token.kind is PrincipalKind.AGENT,
-        scopes=scopes,
-        projects_revision=row.projects_revision,
-    )
+    def find_granted_scopes(self, state: TokenState) -> list[Scope]:
+        """Return the token's scopes that the principal's grants still cover."""
+        return [
+            scope
+            for scope in self.claims.scopes
+            if not state.rows.isdisjoint(self._grant_keys(_covering_grants(scope)))
+        ]
+
+    def _grant_keys(self, names: Iterable[str]) -> list[RowKey]:
+        return [(RowKind.GRANT, self.claims.principal_id, name) for name in names]
 
 
-_PRINCIPALS = CompiledStatement(
+def _covering_grants(scope: Scope) -> tuple[str, ...]:
+    if isinstance(scope, ProjectScope):
+        return str(scope), f"agent:*:{scope.action}"
+    return (str(scope),)
+
+
+class Snapshot:
+    """The result of the statement.
+
+    Attributes:
+        now: The database's clock as Unix time, or None if no token has an account.
+        projects_revisions: The `projects_revision` of each token's tenant, by credential id.
+        signing_keys: The start of the database's incarnation, by the id of each live signing key.
+    """
+
+    __slots__ = ("_accounts", "_rows", "now", "projects_revisions", "signing_keys")
+
+    def __init__(self, rows: Sequence[tuple[Any, ...]], offset: timedelta) -> None:
+        self._accounts: dict[bytes, Account] = {}
+        self._rows: set[RowKey] = set()
+        self.now: float | None = None
+        self.projects_revisions: dict[bytes, bytes | None] = {}
+        self.signing_keys: dict[bytes, datetime | None] = {}
+        for row in rows:
+            if row[0] == RowKind.ACCOUNT:
+                _, credential_id, *account, revision, now = row
+                self._accounts[credential_id] = Account(*account)
+                self.projects_revisions[credential_id] = revision
+                self.now = (now + offset).replace(tzinfo=UTC).timestamp()
+            elif row[0] == RowKind.SIGNING_KEY:
+                self.signing_keys[row[1]] = row[-1]
+            else:
+                self._rows.add(row[:3])
+
+    def get_state(self, token: TokenLookup) -> TokenState:
+        """Return the state of one of the tokens that were looked up."""
+        account = self._accounts.get(token.claims.credential_id)
+        return TokenState(account, token.row_keys & self._rows)
+
+
+def load_snapshot(
+    session: Session, tokens: Collection[TokenLookup], signing_key_ids: Collection[bytes] = ()
+) -> Snapshot:
+    """Read the state of the tokens and the signing keys now."""
+    offset = clock_offset(session)
+    statement, values = _bind(tokens, signing_key_ids, offset)
+    return Snapshot(statement.rows(session, values), offset)
+
+
+def defer_snapshot(
+    session: Session,
+    tokens: Collection[TokenLookup],
+    signing_key_ids: Collection[bytes],
+    on_snapshot: Callable[[Snapshot], None],
+) -> None:
+    """Read the same as `load_snapshot`, in the round trip of the session's next statement."""
+    offset = clock_offset(session)
+    statement, values = _bind(tokens, signing_key_ids, offset)
+    statement.defer_read(session, values, lambda rows: on_snapshot(Snapshot(rows, offset)))
+
+
+def _bind(
+    tokens: Collection[TokenLookup], signing_key_ids: Collection[bytes], offset: timedelta
+) -> tuple[CompiledStatement[tuple[Any, ...]], dict[str, Any]]:
+    claims = [token.claims for token in tokens]
+    values: dict[str, Any] = {
+        "credential_ids": list({each.credential_id for each in claims}),
+        "principal_ids": list({each.principal_id for each in claims}),
+        "token_ids": [each.token_id for each in claims],
+        "kids": list({each.kid for each in claims}),
+        "grants": list({name for token in tokens for name in token.grant_names}),
+        "offset": offset // _MICROSECOND,
+    }
+    if not signing_key_ids:
+        return _STATE, values
+    return _STATE_WITH_SIGNING_KEYS, {**values, "key_ids": list(signing_key_ids)}
+
+
+def _select_row(kind: RowKind, row_id: Any, name: Any, at: Any = None) -> Select[Any]:
+    """Select a row that has the columns of `_ACCOUNTS`, with NULL in those that it does not use."""
+    unused = [null() for _ in Account._fields]
+    return select(literal_column(str(kind.value)), row_id, name, *unused, at)
+
+
+def _in(column: Any, parameter: str) -> Any:
+    return column.in_(bindparam(parameter, expanding=True))
+
+
+def _is_not_past(column: Any) -> Any:
+    return or_(column.is_(None), column > utc_now_plus(bindparam("offset")))
+
+
+_MICROSECOND = timedelta(microseconds=1)
+_ACCOUNTS = (
     select(
+        literal_column(str(RowKind.ACCOUNT.value)),
+        credential.c.credential_id,
+        principal.c.name,
         principal.c.principal_id,
         principal.c.tenant_id,
         principal.c.kind,
-        principal.c.name,
         principal.c.status,
+        IS_UNREVOKED.label("unrevoked"),
         tenant.c.require_signatures,
         tenant.c.projects_revision,
+        utc_now().label("at"),
     )
+    .select_from(credential)
+    .join(principal, principal.c.principal_id == credential.c.principal_id)
     .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
-    .where(principal.c.principal_id.in_(bindparam("principal_ids", expanding=True))),
-    TokenPrincipalRow,
+    .where(_in(credential.c.credential_id, "credential_ids"))
 )
-# Returns one row for each grant, live credential and revoked token that the parameters select.
-_ACCESS_ROWS = CompiledStatement(
-    union_all(
-        select(
-            granted_scope.c.principal_id,
-            granted_scope.c.scope,
-            null().label("credential_id"),
-            null().label("token_id"),
-        ).where(granted_scope.c.principal_id.in_(bindparam("principal_ids", expanding=True))),
-        select(credential.c.principal_id, null(), credential.c.credential_id, null()).where(
-            credential.c.credential_id.in_(bindparam("credential_ids", expanding=True)),
-            IS_UNREVOKED,
-        ),
-        select(revoked_token.c.principal_id, null(), null(), revoked_token.c.token_id).where(
-            revoked_token.c.token_id.in_(bindparam("token_ids", expanding=True))
-        ),
+_TOKEN_ROWS = (
+    _select_row(RowKind.GRANT, granted_scope.c.principal_id, granted_scope.c.scope).where(
+        _in(granted_scope.c.principal_id, "principal_ids"),
+        # RTRIM changes no scope. It stops the optimiser from planning a lookup for every
+        # combination of a principal and a scope, which costs more than the scan.
+        _in(func.rtrim(granted_scope.c.scope), "grants"),
     ),
-    TokenAccessRow,
+    _select_row(
+        RowKind.REVOKED_TOKEN, revoked_token.c.principal_id, revoked_token.c.token_id
+    ).where(_in(revoked_token.c.token_id, "token_ids")),
+    _select_row(RowKind.SERVER_KEY, None, server_key.c.kid).where(
+        _in(server_key.c.kid, "kids"), _is_not_past(server_key.c.verifies_until)
+    ),
 )
+_SIGNING_KEYS = (
+    _select_row(
+        RowKind.SIGNING_KEY,
+        signing_key.c.key_id,
+        None,
+        select(incarnation.c.started_at).scalar_subquery(),
+    )
+    .join(credential, credential.c.credential_id == signing_key.c.credential_id)
+    .where(
+        _in(signing_key.c.key_id, "key_ids"),
+        signing_key.c.revoked_at.is_(None),
+        _is_not_past(signing_key.c.expires_at),
+        credential.c.revoked_at.is_(None),
+    )
+)
+_STATE = CompiledStatement(union_all(_ACCOUNTS, *_TOKEN_ROWS))
+_STATE_WITH_SIGNING_KEYS = CompiledStatement(union_all(_ACCOUNTS, *_TOKEN_ROWS, _SIGNING_KEYS))

@@ -97,8 +97,8 @@ class PushTokenCodec:
         }
         return _format_token(self._encryptor.encrypt(orjson.dumps(data), _CONTEXT))
 
-    def decode(self, token: str, *, now: float) -> PushToken | None:
-        """Return a token's content, or None if it is invalid or has expired."""
+    def decode(self, token: str) -> PushToken | None:
+        """Return a token's content, or None if it is invalid. The caller checks the expiry."""
         text = token.removeprefix(PREFIX)
         try:
             ciphertext = base64.b64decode(
@@ -108,7 +108,7 @@ class PushTokenCodec:
         except (binascii.Error, ValueError, DecryptionFailed):
             return None
         # Accept only the exact encoding that was issued, without padding or altered spare bits.
-        if _format_token(ciphertext) != token or data["expires_at"] <= now:
+        if _format_token(ciphertext) != token:
             return None
         scopes = (parse_scope(text) for text in data["scopes"])
         return PushToken(
@@ -128,8 +128,8 @@ class PushTokenCodec:
 
     def read_claims(self, token: str, now: float) -> Claims | None:
         """Return the claims of a token's owner, or None if it is invalid or has expired."""
-        content = self.decode(token, now=now)
-        return None if content is None else content.claims
+        content = self.decode(token)
+        return None if content is None or content.expires_at <= now else content.claims
 
 
 def _format_token(ciphertext: bytes) -> str:

@@ -82,7 +82,7 @@ class Principal:
     must_sign: bool = False
     # Whether the current request has a valid signature.
     signed: bool = False
-    # A principal is reused while its cached state is valid, and each request repeats these lookups.
+    # A principal is reused until its permissions change, and each request repeats these lookups.
     _allowed_projects: dict[ScopeAction, tuple[Project, ...]] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from sqlalchemy import Connection, Engine
 from sqlalchemy.orm import Session
 
-from restante.storage.mysql.protocol import StatementFailed, StatementResult, execute_batch
+from restante.storage.mysql.protocol import Row, StatementFailed, StatementResult, execute_batch
 
 _MAX_LOGGED_CHARACTERS = 500
 # Matches a string or hex literal, including one that truncation left unterminated.
@@ -22,7 +22,7 @@ class FastSession(Session):
     It has no identity map and no transaction state machine, which saves about 100 µs per request.
     Operations work the same with it as with an application's own session.
 
-    A statement whose result is not needed can be deferred. It is then sent with the next statement,
+    A statement whose result is not needed yet can be deferred. It is then sent with the next statement,
     or before the commit. Under load, a round trip costs more than most statements do.
     """
 
@@ -32,11 +32,12 @@ class FastSession(Session):
         self._engine = engine
         self._connection: Connection | None = None
         self._deferred: list[str] = []
+        self._deferred_reads: list[tuple[str, Callable[[list[Row]], None]]] = []
 
     def connection(self, *_: Any, **__: Any) -> Connection:
         """Send any deferred statements and return the connection, with its transaction begun."""
         connection = self._ensure_connection()
-        if self._deferred:
+        if self._deferred or self._deferred_reads:
             self.execute_batch()
         return connection
 
@@ -48,6 +49,15 @@ class FastSession(Session):
         """Queue statements to be sent with the next one."""
         self._deferred += statements
 
+    def defer_read(self, statement: str, on_rows: Callable[[list[Row]], None]) -> None:
+        """Queue a SELECT to be sent ahead of the next statement.
+
+        `on_rows` runs before that statement's results are returned, and must not use the session.
+        The read stays queued until `on_rows` has returned. Code that catches an error of that
+        round trip therefore cannot get results or commit without it.
+        """
+        self._deferred_reads.append((statement, on_rows))
+
     def execute_batch(self, *statements: str) -> list[StatementResult]:
         """Send the deferred statements and `statements` in one round trip.
 
@@ -55,17 +65,23 @@ class FastSession(Session):
             One result for each of `statements`. The results of deferred statements are discarded.
         """
         deferred, self._deferred = self._deferred, []
-        return execute_raw(self._ensure_connection(), [*deferred, *statements])[len(deferred) :]
+        reads = self._deferred_reads
+        queued = [statement for statement, _ in reads] + deferred
+        results = execute_raw(self._ensure_connection(), [*queued, *statements])
+        for (_, on_rows), result in zip(reads, results, strict=False):
+            on_rows(result.rows)
+        reads.clear()
+        return results[len(queued) :]
 
     def commit(self) -> None:
         """Send any deferred statements and commit."""
-        if self._deferred:
+        if self._deferred or self._deferred_reads:
             self.execute_batch()
         if self._connection is not None:
             self._connection.commit()
 
     def rollback(self) -> None:
-        """Discard any deferred statements and roll back."""
+        """Discard any deferred writes and roll back."""
         self._deferred.clear()
         if self._connection is not None:
             self._connection.rollback()
@@ -74,6 +90,7 @@ class FastSession(Session):
         """Return the connection to the pool, rolling back uncommitted work."""
         connection, self._connection = self._connection, None
         self._deferred.clear()
+        self._deferred_reads.clear()
         if connection is not None:
             connection.close()
 

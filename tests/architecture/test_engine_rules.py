@@ -82,8 +82,8 @@ def test_blueprints_open_no_transaction_by_hand() -> None:
 def test_no_blueprint_opens_a_unit_of_work_within_another() -> None:
     """A nested transaction deadlocks on SQLite and takes a second connection elsewhere."""
     opens = (
-        *(".database.run", ".verify_token", ".get_principal", ".authenticator.database_time"),
-        *(".signers.find", "authenticate", "check_signature", "check_unsigned"),
+        *(".database.run", ".load_caller", ".authenticator.reload", ".find_signing_key"),
+        *("identify", "authenticate_claims", "confirm_now", "check_signature"),
         *("flow.start", "flow.finish"),
         *(f"challenger.{verb}" for verb in ("register", "again", "change", "activate")),
     )

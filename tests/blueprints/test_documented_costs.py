@@ -82,7 +82,6 @@ def world(database: TestDatabase) -> Iterator[World]:
             """Stop the clock, so that cache entries do not expire."""
             return 1000.0
 
-        house.authenticator._monotonic = house.signers._monotonic = frozen_clock
         house.database.context.recipients.clock = house.reachability._clock = frozen_clock
         yield world
 

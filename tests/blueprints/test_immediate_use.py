@@ -14,7 +14,6 @@ import pytest
 from sqlalchemy import insert
 
 from restante.accounts.projects import create_project
-from restante.cache import CACHE_TTL_SECONDS
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.mysql.statements import CompiledStatement
@@ -35,7 +34,6 @@ def clock() -> list[float]:
 def world(database: TestDatabase, clock: list[float]) -> Iterator[World]:
     with open_world(database.url, {}) as one:
         house = one.house
-        house.authenticator._monotonic = house.signers._monotonic = lambda: clock[0]
         house.database.context.recipients.clock = lambda: clock[0]
         yield one
 
@@ -156,18 +154,17 @@ def test_unsigned_request_passes_as_soon_as_signatures_are_optional(
 
 
 def test_changed_project_setting_reaches_cached_callers(
-    world: World, admin: Caller, worker: Caller, clock: list[float]
+    world: World, admin: Caller, worker: Caller
 ) -> None:
-    authority = world.house.authenticator
-    claims = authority.verify_token(worker.token)
-    assert not authority.get_principal(claims).projects["main"].holds_ordering_key
+    authenticator = world.house.authenticator
+    assert not authenticator.identify(worker.token).principal.projects["main"].holds_ordering_key
     admin.call("PATCH", "admin/projects/main", json={"on_quarantine": "hold"})
-    clock[0] += CACHE_TTL_SECONDS
-    assert authority.get_principal(claims).projects["main"].holds_ordering_key
+    worker.claim()
+    assert authenticator.identify(worker.token).principal.projects["main"].holds_ordering_key
 
 
 def test_refusals_and_new_tokens_do_not_reload_the_projects(
-    world: World, ci: Caller, worker: Caller, counted: Callable[[], Any], clock: list[float]
+    world: World, ci: Caller, worker: Caller, counted: Callable[[], Any]
 ) -> None:
     ci.publish(worker)
     renewed = world.narrowed(ci, ["tenant:events:publish"])
@@ -175,7 +172,6 @@ def test_refusals_and_new_tokens_do_not_reload_the_projects(
     with counted() as statements:
         assert ci.post("events", body).status_code == 422
         assert renewed.post("events", body).status_code == 422
-        clock[0] += CACHE_TTL_SECONDS
         assert ci.post("events", body).status_code == 422
     assert statements
     assert not [text for text in statements if "project.slug" in text]
@@ -184,7 +180,7 @@ def test_refusals_and_new_tokens_do_not_reload_the_projects(
 def test_other_revoked_tokens_of_a_principal_are_not_read(
     world: World, worker: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    claims = world.house.authenticator.verify_token(worker.token)
+    claims = world.house.authenticator.identify(worker.token).claims
     until = world.house.database.run(database_now) + timedelta(minutes=10)
     revoked = [
         {"principal_id": claims.principal_id, "token_id": new_id().hex(), "expires_at": until}
@@ -200,7 +196,7 @@ def test_other_revoked_tokens_of_a_principal_are_not_read(
         return found
 
     monkeypatch.setattr(CompiledStatement, "rows", rows)
-    world.house.authenticator.get_principal(claims)
+    world.house.authenticator.load_caller(claims)
     assert 0 < len(read) < 20
 
 

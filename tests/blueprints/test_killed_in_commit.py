@@ -203,12 +203,7 @@ def home(
         world.pass_time(61)
         soon = update(triage_job).values(stagger_ms=0)
         world.house.database.run(lambda s: s.connection().execute(soon))
-        # Keep the token cache fresh, so that each request commits exactly once.
-        now = world.house.authenticator._monotonic()
-        world.house.authenticator._monotonic = lambda: now
-        # Admin routes would reload the caller's state in a read-only transaction of its own.
-        cached = world.house.authenticator.get_principal
-        vars(world.house.authenticator)["get_principal"] = lambda claims, **_: cached(claims)
+        # A token's first request loads its state in a transaction of its own.
         assert {caller.get("A/inbox/stats").status_code for caller in (house.agent, worker)} == {
             200
         }

@@ -1,22 +1,13 @@
-"""Test the number of SQL statements of frequent requests, with the caller cached."""
+"""Test the number of SQL statements of frequent requests. Each includes one that confirms the caller."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.databases import TestDatabase
-
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        # Freeze the clock so that the cached caller never expires.
-        one.house.authenticator._monotonic = lambda: 1000.0
-        yield one
+from tests.blueprints.support.world import Caller, World
 
 
 @pytest.mark.parametrize("batch", [1, 20])
@@ -41,11 +32,11 @@ def test_statement_count_does_not_grow_with_batch_size(
         assert alice.claim() == []
     # SQLite needs one more statement to allocate sequence numbers.
     once_more = world.house.database.engine.dialect.name == "sqlite"
-    assert len(publishing) <= 6 + once_more, publishing
-    assert len(reading) <= 4, reading
-    assert len(claiming) <= 4, claiming
-    assert len(acking) <= 3, acking
-    assert len(claiming_nothing) <= 1, claiming_nothing
+    assert len(publishing) <= 7 + once_more, publishing
+    assert len(reading) <= 5, reading
+    assert len(claiming) <= 5, claiming
+    assert len(acking) <= 4, acking
+    assert len(claiming_nothing) <= 2, claiming_nothing
 
 
 def test_claim_id_adds_two_statements(
@@ -56,10 +47,12 @@ def test_claim_id_adds_two_statements(
     bob.publish(alice)
     with counted() as claiming:
         assert len(alice.claim(claim_id="a-claim-with-a-name")) == 1
-    assert len(claiming) <= 6, claiming
+    assert len(claiming) <= 7, claiming
 
 
-def test_rejected_requests_run_no_statements(alice: Caller, counted: Callable[[], Any]) -> None:
+def test_rejected_requests_only_confirm_the_caller(
+    alice: Caller, counted: Callable[[], Any]
+) -> None:
     """Only the first denial of each kind in a minute writes an audit entry."""
     alice.claim()
     alice.get("/api/v1/agents/agt_other/inbox")
@@ -74,4 +67,5 @@ def test_rejected_requests_run_no_statements(alice: Caller, counted: Callable[[]
         assert alice.get("A/inbox?projects=other").status_code == 403
         assert alice.get("A/inbox/evt_nonsense").status_code == 404
         assert alice.get("/problems/stale-claim").status_code == 200
-    assert refused == []
+    assert len(refused) == 5
+    assert all("restante_revoked_token" in statement for statement in refused)

@@ -10,7 +10,7 @@ from sqlalchemy import delete, insert, update
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Authenticator
 from restante.auth.server_keys import TokenKeys
-from restante.cache import CACHE_TTL_SECONDS
+from restante.auth.signatures.signing_keys import SigningKeys
 from restante.errors import InsufficientScope, NotFound, Unauthenticated
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, PrincipalKind
@@ -27,11 +27,10 @@ pytestmark = pytest.mark.servers_only
 
 @dataclass
 class Bearer:
-    """An agent that is authenticated again for each request, with a manual cache clock."""
+    """An agent that is authenticated again for each request."""
 
     mail: Mailbox
     credential_id: bytes = field(default_factory=new_id)
-    seconds: float = 0
 
     def __post_init__(self) -> None:
         now = self.mail.run(database_now)
@@ -43,13 +42,13 @@ class Bearer:
         }
         self.mail.run(lambda s: s.connection().execute(insert(credential), row))
         keys = TokenKeys("http://localhost", ["k" * 43])
-        self.authority = Authenticator(self.mail.database, keys, monotonic=lambda: self.seconds)
+        self.authority = Authenticator(self.mail.database, keys, SigningKeys(["k" * 43]))
 
     def now(self) -> Principal:
-        return self.authority.get_principal(
+        return self.authority.load_caller(
             Claims(
                 token_id="t",
-                kid="k",
+                kid="",
                 principal_id=self.mail.id,
                 kind=PrincipalKind.AGENT,
                 credential_id=self.credential_id,
@@ -57,14 +56,10 @@ class Bearer:
                 issued_at=0,
                 expires_at=2**40,
             )
-        )
+        ).principal
 
     def inbox(self) -> Mailbox:
         return replace(self.mail, agent=self.now())
-
-    def later(self) -> Bearer:
-        self.seconds += CACHE_TTL_SECONDS
-        return self
 
 
 def withdrawing(mail: Mailbox, verb: ScopeAction = ScopeAction.CLAIM) -> Work:
@@ -79,15 +74,13 @@ def bearer(mail: Mailbox) -> Bearer:
     return Bearer(mail)
 
 
-def test_committed_grant_removal_applies_after_the_cache_expires(
-    mail: Mailbox, bearer: Bearer
-) -> None:
+def test_committed_grant_removal_applies_at_once(mail: Mailbox, bearer: Bearer) -> None:
     mail.publish()
     remover = Player(mail.database, withdrawing(mail), holding=True)
-    assert bearer.later().now().allowed_projects(ScopeAction.CLAIM)
+    assert bearer.now().allowed_projects(ScopeAction.CLAIM)
     remover.commit()
     with pytest.raises(InsufficientScope):
-        bearer.later().inbox().claim()
+        bearer.inbox().claim()
     assert bearer.now().allowed_projects(ScopeAction.READ)
     assert mail.row(Event.of(mail.page().events[0]).id).claim_generation == 0
 
@@ -96,7 +89,7 @@ def test_rolled_back_grant_removal_has_no_effect(mail: Mailbox, bearer: Bearer) 
     mail.publish()
     remover = Player(mail.database, withdrawing(mail), holding=True)
     remover.roll_back()
-    assert len(bearer.later().inbox().take()) == 1
+    assert len(bearer.inbox().take()) == 1
 
 
 def test_lease_outlives_grant_removal_but_cannot_be_acked(mail: Mailbox, bearer: Bearer) -> None:
@@ -106,7 +99,7 @@ def test_lease_outlives_grant_removal_but_cannot_be_acked(mail: Mailbox, bearer:
     mail.run(withdrawing(inbox))
     assert ids(claimer.commit()) == [event_id]
     with pytest.raises(InsufficientScope):
-        bearer.later().inbox().ack(Event(event_id, 1, {}))
+        bearer.inbox().ack(Event(event_id, 1, {}))
     narrowed = mail.only("q")
     with pytest.raises(NotFound):
         narrowed.ack(Event(event_id, 1, {}))
@@ -125,14 +118,14 @@ def test_revocation_affects_only_requests_after_its_commit(
     revoke = update(credential).values(revoked_at=now)
     assert bearer.now()
     revoker = Player(mail.database, lambda s: s.connection().execute(revoke), holding=True)
-    assert bearer.later().now()
+    assert bearer.now()
     if end == "rolls back":
         revoker.roll_back()
-        assert len(bearer.later().inbox().take()) == 1
+        assert len(bearer.inbox().take()) == 1
         return
     claimer = Player(mail.database, claiming(bearer.inbox()), holding=True)
     revoker.commit()
     with pytest.raises(Unauthenticated):
-        bearer.later().now()
+        bearer.now()
     # A request that was authenticated before the revocation still completes.
     assert len(claimer.commit().events) == 1

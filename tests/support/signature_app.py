@@ -53,14 +53,14 @@ class Checks:
         if environ.get("HTTP_TEST_FORGET"):
             self._spent.clear()
         try:
-            key = verify(
+            parameters = verify(
                 build_signature_message(environ, environ["HTTP_TEST_ORIGIN"]),
                 now=float(environ["HTTP_TEST_NOW"]),
                 find_key=self._keys.get,
                 read_content=environ["wsgi.input"].read,
                 consume_nonce=self._spend,
             )
-            status, text = "200 OK", key.key_id
+            status, text = "200 OK", parameters.keyid
         except RestanteError as error:
             kind = get_problem_type(type(error))
             status, text = f"{kind.status} Refused", kind.slug

@@ -154,7 +154,7 @@ def revoke(session: Session, service_id: str, credential_id: str) -> Response:
 @blueprint.post("/services/<service_id>/disable")
 @permission_required(Permission.AGENTS_WRITE)
 def disable(session: Session, service_id: str) -> Response:
-    """Disable the service. Its tokens end within a second."""
+    """Disable the service. Its tokens stop working at once."""
     return _change_status(session, service_id, ClientStatus.DISABLED)
 
 

@@ -89,7 +89,7 @@ def create_key(session: Session, agent_id: str) -> Response:
     Permission.CREDENTIALS_WRITE, sudo_label="Revoke credential", changes=Affects.AGENTS
 )
 def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
-    """Revoke a credential with its tokens, signing keys and login, within a second on all nodes."""
+    """Revoke a credential with its tokens, signing keys and login, at once on all nodes."""
     revoke_credential(session, current_user.admin, AGENT, agent_id, credential_id)
     return redirect(url_for("console.credentials.index", agent_id=agent_id))
 

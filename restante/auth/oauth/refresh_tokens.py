@@ -1,7 +1,7 @@
 """Issue and rotate the refresh tokens of device logins, which let an agent run without a secret.
 
 Approving a device starts a family of refresh tokens. The family is also a credential. Revoking it
-ends its refresh tokens and, within a second on every node, all access tokens that they obtained.
+ends its refresh tokens and all access tokens that they obtained.
 
 Each refresh token works once, and reusing one revokes the family (RFC 9700, section 4.14.2). There
 is one exception, because a response can be lost and two processes can refresh at once. For ten

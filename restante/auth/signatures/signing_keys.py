@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import json
 import secrets
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from typing import Any
 
 from sqlalchemy import Select, insert, or_, select, update
@@ -29,7 +27,6 @@ from restante.auth.signatures.jwk import (
     parse_jwk,
     validate_public_key,
 )
-from restante.cache import CachedValue, LRUCache
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.storage.clock import database_now
@@ -37,7 +34,6 @@ from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import signing_key
 from restante.storage.tables.stats import incarnation
-from restante.storage.transaction import Database
 
 MAX_LIVE_KEYS = 4
 LIFETIME = timedelta(days=1)
@@ -114,13 +110,10 @@ class SigningKeys:
         )
         return replace(key, public_jwk=stored)
 
-    def load_verifying_keys(
-        self, session: Session, principal_id: bytes, *, now: datetime
-    ) -> dict[str, VerifyingKey]:
+    def load_verifying_keys(self, session: Session, principal_id: bytes) -> dict[str, VerifyingKey]:
         """Return an agent's live keys by id, with shared secrets decrypted."""
         started_at = session.connection().execute(select(incarnation.c.started_at)).scalar()
-        # Allow one second, because clients round `created` down to whole seconds.
-        since = 0.0 if started_at is None else started_at.replace(tzinfo=UTC).timestamp() - 1
+        since, now = nonces_recorded_since(started_at), database_now(session)
         rows = session.connection().execute(
             _select_live(principal_id, now).add_columns(signing_key.c.secret_encrypted)
         )
@@ -139,6 +132,14 @@ class SigningKeys:
                 key_id, Algorithm(row.algorithm), material, since=since
             )
         return keys
+
+
+def nonces_recorded_since(incarnation_started_at: datetime | None) -> float:
+    """Return the Unix time from which all used nonces are on record. A restore loses older ones."""
+    if incarnation_started_at is None:
+        return 0.0
+    # Allow one second, because clients round `created` down to whole seconds.
+    return incarnation_started_at.replace(tzinfo=UTC).timestamp() - 1
 
 
 def list_live_keys(session: Session, principal_id: bytes) -> list[SigningKey]:
@@ -250,39 +251,3 @@ def _select_live(principal_id: bytes, now: datetime) -> Select[Any]:
         )
         .order_by(signing_key.c.created_at, signing_key.c.key_id)
     )
-
-
-MAX_CACHED_AGENTS = 20_000
-
-
-class SigningKeyCache:
-    """A per-process cache of agents' signing keys, at most half a second old.
-
-    An unknown key id reloads the agent's keys, so a key created on another node works at once.
-    """
-
-    def __init__(
-        self,
-        database: Database,
-        keys: SigningKeys,
-        *,
-        monotonic: Callable[[], float] = time.monotonic,
-    ) -> None:
-        self._database = database
-        self._keys = keys
-        self._monotonic = monotonic
-        self._cache: LRUCache[bytes, CachedValue[Mapping[str, VerifyingKey]]] = LRUCache(
-            MAX_CACHED_AGENTS
-        )
-
-    def find(self, principal_id: bytes, key_id: str) -> VerifyingKey | None:
-        """Return the agent's live key with this id, or None."""
-        entry = self._cache.get_or_add(principal_id, CachedValue)
-
-        def load(session: Session) -> Mapping[str, VerifyingKey]:
-            return self._keys.load_verifying_keys(session, principal_id, now=database_now(session))
-
-        run = partial(self._database.run, load)
-        cached = entry.entry
-        is_cached = cached is not None and key_id in cached.value
-        return (entry.get if is_cached else entry.reload)(self._monotonic, run).get(key_id)

@@ -141,6 +141,12 @@ def check_parameters(signature: ParsedSignature, now: float) -> SignatureParamet
             f"The signature is valid for {parameters.expires - parameters.created} seconds, but "
             f"the maximum is {WINDOW_SECONDS}. Set an earlier `expires` time."
         )
+    check_window(parameters, now)
+    return parameters
+
+
+def check_window(parameters: SignatureParameters, now: float) -> None:
+    """Raise SignatureNotYetValid or SignatureExpired unless the signature is valid at `now`."""
     if parameters.created > now + SKEW_SECONDS:
         raise SignatureNotYetValid(
             f"The signature's `created` time ({parameters.created}) is more than {SKEW_SECONDS} "
@@ -151,7 +157,12 @@ def check_parameters(signature: ParsedSignature, now: float) -> SignatureParamet
             f"The signature's `expires` time ({parameters.expires}) has passed. Sign the request "
             "again. If that fails, check the client's clock."
         )
-    return parameters
+
+
+def check_not_before(parameters: SignatureParameters, since: float) -> None:
+    """Raise SignatureNonceReplayed if the signature is older than the record of used nonces."""
+    if parameters.created < since:
+        raise SignatureNonceReplayed
 
 
 def accept_signature(*, has_query: bool) -> str:
@@ -181,8 +192,8 @@ def verify(
     find_key: FindKey,
     read_content: ReadContent,
     consume_nonce: ConsumeNonce,
-) -> VerifyingKey:
-    """Verify a signed request and return the key that signed it.
+) -> SignatureParameters:
+    """Verify a signed request and return the parameters of its signature.
 
     Args:
         message: The request as it was sent.
@@ -209,19 +220,24 @@ def verify(
     if not key.verifies(signature.signature, base):
         raise SignatureInvalid
     check_digest(message.headers["content-digest"], read_content())
-    use = NonceUse(key, parameters.nonce, parameters.expires)
-    if parameters.created < key.since or not consume_nonce(use):
+    check_not_before(parameters, key.since)
+    if not consume_nonce(NonceUse(key, parameters.nonce, parameters.expires)):
         raise SignatureNonceReplayed
-    return key
+    return parameters
+
+
+def unknown_key_error() -> SignatureUnknownKey:
+    """Return the error for a `keyid` that is unknown, expired or revoked."""
+    return SignatureUnknownKey(
+        "The signature's `keyid` is not an active signing key of this agent. Create a new "
+        "signing key, then sign the request again."
+    )
 
 
 def _resolve_key(parameters: SignatureParameters, find_key: FindKey) -> VerifyingKey:
     key = find_key(parameters.keyid)
     if key is None:
-        raise SignatureUnknownKey(
-            "The signature's `keyid` is not an active signing key of this agent. Create a new "
-            "signing key, then sign the request again."
-        )
+        raise unknown_key_error()
     if parameters.alg is not None and parameters.alg != key.algorithm:
         raise SignatureAlgMismatch(
             f"The signature's `alg` does not match its key. Use {key.algorithm}, or omit `alg`."

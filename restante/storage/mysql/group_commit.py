@@ -143,6 +143,9 @@ class _RequestSession(FastSession):
         self._may_have_written = True
         self._shared.defer(*statements)
 
+    def defer_read(self, statement: str, on_rows: Callable[[list[Any]], None]) -> None:
+        self._shared.defer_read(statement, on_rows)
+
     def execute_batch(self, *statements: str) -> list[StatementResult]:
         if not all(sql.startswith("SELECT") for sql in statements):
             self._may_have_written = True

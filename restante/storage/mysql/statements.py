@@ -49,7 +49,9 @@ class CompiledStatement(Generic[RowT_co]):
     __slots__ = ("_core", "_make_row", "_templates")
 
     @overload
-    def __init__(self: CompiledStatement[tuple[Any, ...]], core: Select[Any] | Update) -> None: ...
+    def __init__(
+        self: CompiledStatement[tuple[Any, ...]], core: Select[Any] | CompoundSelect[Any] | Update
+    ) -> None: ...
 
     @overload
     def __init__(
@@ -113,6 +115,22 @@ class CompiledStatement(Generic[RowT_co]):
             session.defer(self._render(connection, values))
         else:
             self.run(session, values)
+
+    def defer_read(
+        self, session: Session, values: Values, on_rows: Callable[[Sequence[RowT_co]], None]
+    ) -> None:
+        """Send a SELECT with the session's next statement, or at once if the session cannot defer.
+
+        `on_rows` receives the rows. See `FastSession.defer_read`.
+        """
+        connection = _get_connection(session)
+        if isinstance(session, FastSession) and connection.dialect.name != "sqlite":
+            session.defer_read(
+                self._render(connection, values),
+                lambda rows: on_rows(list(map(self._make_row, rows))),
+            )
+        else:
+            on_rows(self.rows(session, values))
 
     def run_for_lastrowid(self, session: Session, values: Values) -> int | None:
         """Execute an UPDATE and return the value that it assigned to LAST_INSERT_ID.

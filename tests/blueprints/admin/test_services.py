@@ -47,11 +47,6 @@ def token_status(world: World, created: dict[str, str]) -> int:
     ).status_code
 
 
-def clear_auth_cache(world: World) -> None:
-    """Clear the authenticator's cache of principal states."""
-    world.house.authenticator._states._values.clear()
-
-
 def names(caller: Caller, query: str = "") -> list[str]:
     return [s["name"] for s in caller.get(f"admin/services{query}").json["services"]]
 
@@ -197,7 +192,6 @@ def test_disable_enable_and_remove_control_access(world: World, admin: Caller) -
         for _ in range(2):  # the second changes nothing
             response = admin.post(f"admin/services/{service_id}/{what}")
             assert (response.status_code, response.json["status"]) == (200, status), response.text
-        clear_auth_cache(world)
         good = status == "active"
         assert token_status(world, created) == (200 if good else 401)
         assert ci.get("events?correlation_id=c").status_code == (200 if good else 401)

@@ -134,7 +134,6 @@ def test_require_signatures_rejects_unsigned_claims(world: World, admin: Caller)
     alice = world.agent("acme", "alice", verbs("main"))
     assert alice.post("A/inbox/claim", {}).status_code == 200
     change(admin, require_signatures=True)
-    world.house.authenticator._monotonic = lambda: 1e9  # expire the caches
     fresh = world.narrowed(alice, verbs("main"))
     refused = fresh.post("A/inbox/claim", {})
     assert (refused.status_code, refused.json["type"]) == (401, "/problems/signature-missing")

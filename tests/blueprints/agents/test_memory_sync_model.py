@@ -7,7 +7,6 @@ file back. Retention is one minute. Set HYPOTHESIS_PROFILE=thorough to run more 
 from __future__ import annotations
 
 import gzip
-import time
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
@@ -47,7 +46,6 @@ class MemorySyncMachine(RuleBasedStateMachine):
 
     world: World
     file: Path
-    ticks: list[float]
     instances = 0
 
     def __init__(self) -> None:
@@ -241,7 +239,6 @@ class MemorySyncMachine(RuleBasedStateMachine):
 
     def sign_in(self, seconds: float) -> None:
         """Advance the clock and get new tokens, because the old ones may be invalid."""
-        self.ticks[0] += seconds
         self.agent = self.world.narrowed(self.agent, self.scopes[self.agent.id])
         self.scribe = self.world.narrowed(self.scribe, self.scopes[self.scribe.id])
 
@@ -264,10 +261,7 @@ def test_agent_processes_converge_to_the_server_state(
     url, engine = tables_on("sqlite")
     empty_tables(engine)
     with open_world(url, {"retention_days": MINUTE / 86_400}) as world:
-        # Age the authenticator's caches together with the database clock.
-        ticks, authority = [0.0], world.house.authenticator
-        authority._monotonic = lambda: time.monotonic() + ticks[0]
-        of_world = {"world": world, "file": Path(url[10:]), "ticks": ticks}
+        of_world = {"world": world, "file": Path(url[10:])}
         agent: Any = type("OneWorld", (MemorySyncMachine,), of_world)
         run_machine(
             agent,

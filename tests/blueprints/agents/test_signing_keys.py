@@ -62,10 +62,8 @@ def test_public_key_stays_registered_until_revoked(alice: Caller, algorithm: str
 
 
 def test_token_older_than_a_minute_cannot_create_a_key(world: World, alice: Caller) -> None:
-    world.house.authenticator._monotonic = lambda: 0.0
     world.pass_time(59)
     assert alice.post("A/signing-keys", {}).status_code == 201
-    world.house.authenticator._monotonic = lambda: 10.0
     world.pass_time(2)
     assert status_and_problem(alice.post("A/signing-keys", {})) == (403, "token-too-old")
     jwk = public_jwk(KEYS["ed25519"]())
@@ -86,7 +84,6 @@ def test_fifth_live_key_returns_409(world: World, alice: Caller, bob: Caller) ->
     assert alice.post("A/signing-keys", {}).status_code == 201
     # Expired keys do not count towards the limit.
     world.pass_time(86_401)
-    world.house.authenticator._monotonic = lambda: 1e6
     fresh = world.narrowed(alice, verbs("main"))
     assert fresh.post("A/signing-keys", {}).status_code == 201
     assert len(fresh.get("A/signing-keys").json["keys"]) == 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
@@ -163,9 +162,8 @@ def test_concurrent_use_of_a_ticket_opens_one_stream(world: World, alice: Caller
 
 
 def withdraw(world: World, statement: Executable) -> None:
-    """Run `statement` and expire the authenticator's caches."""
+    """Run `statement` in a transaction of its own."""
     world.house.database.run(lambda s: s.connection().execute(statement))
-    world.house.authenticator._monotonic = lambda: time.monotonic() + 1
 
 
 @pytest.mark.parametrize("what", ["disabled", "credential", "token", "grant", "key"])
@@ -173,7 +171,7 @@ def test_ticket_is_invalid_once_its_token_loses_access(
     world: World, alice: Caller, what: str
 ) -> None:
     ticket = create_ticket(alice)
-    claims = world.house.authenticator.verify_token(alice.token)
+    claims = world.house.authenticator.identify(alice.token).claims
     now = datetime(2030, 1, 1)
     statement: dict[str, Executable] = {
         "disabled": update(principal).values(status="disabled"),
@@ -198,7 +196,7 @@ def test_ticket_needs_the_read_scope(world: World, alice: Caller) -> None:
 def test_stream_expires_with_the_token_behind_its_ticket(world: World, alice: Caller) -> None:
     stream = open_stream(alice, f"ticket={create_ticket(alice)}")
     (opened,) = world.house.streams.all()
-    token = world.house.authenticator.verify_token(alice.token)
+    token = world.house.authenticator.identify(alice.token).claims
     assert opened.subscriber == token
     now = world.house.streams.clock()
     assert opened.expiry_reason.value == "token_expired"

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 from werkzeug.test import TestResponse
 
+from restante.accounts.origins import CACHE_SECONDS
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
 from tests.support.databases import TestDatabase
 
@@ -42,7 +43,7 @@ def rival(world: World) -> Caller:
 
 def expire_origin_cache(world: World) -> None:
     """Expire the cache of allowed origins."""
-    world.house.origins._lists.expire()
+    world.house.origins._loaded_at -= CACHE_SECONDS
 
 
 def preflight(world: World, path: str, origin: str) -> TestResponse:

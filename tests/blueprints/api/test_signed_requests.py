@@ -46,7 +46,6 @@ def require(world: World, *, wanted: bool = True) -> None:
     world.house.database.run(
         lambda s: s.connection().execute(tenants.update().values(require_signatures=wanted))
     )
-    world.house.authenticator._states._values.clear()
 
 
 def test_signed_requests_with_body_or_query_are_accepted(alice: Caller, signer: Signer) -> None:
@@ -154,14 +153,9 @@ def test_keys_of_other_principals_look_unknown(
         assert response.json["detail"] == responses[0].json["detail"]
 
 
-def test_deleted_key_is_rejected_after_the_cache_expires(
-    world: World, alice: Caller, signer: Signer
-) -> None:
-    clock = [0.0]
-    world.house.signers._monotonic = lambda: clock[0]
+def test_deleted_key_is_rejected_at_once(alice: Caller, signer: Signer) -> None:
     assert signed(alice, signer, "GET", "A/inbox/stats").status_code == 200
     signed(alice, signer, "DELETE", f"A/signing-keys/{signer.key_id}")
-    clock[0] += 0.6
     gone = signed(alice, signer, "GET", "A/inbox/stats")
     assert status_and_slug(gone) == (401, "signature-unknown-key")
 
@@ -171,7 +165,6 @@ def test_revoking_a_credential_revokes_its_signing_keys(
 ) -> None:
     agent_id = bytes.fromhex(alice.id.removeprefix("agt_"))
     second = world.house.database.run(lambda s: add_client_secret(s, agent_id))
-    world.house.authenticator._states._values.clear()
     other = world.narrowed(replace(alice, secret=second), verbs("main"))
     newer = create_signer(other)
     assert signed(other, signer, "GET", "A/inbox/stats").status_code == 200
@@ -183,7 +176,6 @@ def test_revoking_a_credential_revokes_its_signing_keys(
         )
 
     world.house.database.run(revoke)
-    world.house.signers._cache._values.clear()
     assert status_and_slug(signed(other, signer, "GET", "A/inbox/stats")) == (
         401,
         "signature-unknown-key",
@@ -195,7 +187,9 @@ def test_revoking_a_credential_revokes_its_signing_keys(
 def test_key_that_cannot_be_decrypted_is_unknown(
     world: World, alice: Caller, signer: Signer
 ) -> None:
-    world.house.signers._keys = SigningKeys(["another secret key than that of before"])
+    world.house.authenticator._signing_keys = SigningKeys(
+        ["another secret key than that of before"]
+    )
     response = signed(alice, signer, "GET", "A/inbox/stats")
     assert status_and_slug(response) == (401, "signature-unknown-key")
 
@@ -241,14 +235,11 @@ def test_rejected_signature_is_audited_once(world: World, alice: Caller, signer:
 
 
 def test_signed_request_adds_one_statement_once_the_key_is_cached(
-    alice: Caller, signer: Signer, counted: Callable[[], Any], world: World
+    alice: Caller, signer: Signer, counted: Callable[[], Any]
 ) -> None:
-    stopped = time.monotonic()
-    for one in (world.house.authenticator, world.house.signers):
-        one._monotonic = lambda: stopped
     with counted() as first:
         assert signed(alice, signer, "GET", "A/inbox/stats").status_code == 200
-    assert sum("FROM restante_signing_key" in statement for statement in first) == 1
+    assert sum("secret_encrypted" in statement for statement in first) == 1
     with counted() as plain:
         assert alice.get("A/inbox/stats").status_code == 200
     with counted() as own:
@@ -265,7 +256,6 @@ def test_signatures_from_before_a_restore_count_as_replayed(
     earlier = int(time.time()) - 10
     assert signed(alice, signer, "GET", "A/inbox/stats", created=earlier).status_code == 200
     world.house.database.run(incarnation.begin)
-    world.house.signers._cache._values.clear()
     before = signed(alice, signer, "GET", "A/inbox/stats", created=earlier)
     assert status_and_slug(before) == (401, "signature-nonce-replayed")
     after = signed(alice, signer, "GET", "A/inbox/stats", created=int(time.time()) + 2)

@@ -14,7 +14,7 @@ from werkzeug.test import TestResponse
 
 from blueprints import oauth
 from blueprints.api import problems
-from blueprints.api.auth import authenticate
+from blueprints.api.auth import confirm_now, identify
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
@@ -91,7 +91,7 @@ class Server:
         return self.client.get("/whoami", headers={"Authorization": f"Bearer {token}"})
 
     def pass_time(self, seconds: float) -> None:
-        """Let the caches of the process age."""
+        """Advance the clock that limits how often the process reloads the token keys."""
         self.moments[0] += seconds
 
 
@@ -109,8 +109,10 @@ def make_app(database: TestDatabase) -> Flask:
 
     @app.get("/whoami")
     def whoami() -> Response:
-        _, caller = authenticate(request)
-        return jsonify(id=caller.public_id, scopes=sorted(map(str, caller.scopes)))
+        caller = identify(request)
+        confirm_now(caller)
+        principal = caller.principal
+        return jsonify(id=principal.public_id, scopes=sorted(map(str, principal.scopes)))
 
     return app
 

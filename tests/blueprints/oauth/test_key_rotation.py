@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 
 from restante.audit.entries import IN_PROCESS
+from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from restante.auth.server_keys import PUBLICATION_DELAY, rotate_keys
-from restante.cache import CACHE_TTL_SECONDS
 from tests.blueprints.oauth.conftest import Server
 from tests.blueprints.oauth.forged_tokens import header_of
 from tests.factories import pass_time
@@ -23,7 +23,7 @@ def key_set(server: Server) -> tuple[set[str], float]:
 
 def wait(server: Server, seconds: float) -> None:
     pass_time(server.house.database, seconds)
-    server.pass_time(seconds + CACHE_TTL_SECONDS)
+    server.pass_time(seconds + KEY_RELOAD_SECONDS)
 
 
 def test_cached_key_set_verifies_tokens_across_a_rotation(server: Server) -> None:

@@ -17,7 +17,6 @@ from restante.auth.oauth.device_flow import (
     start_device_login,
 )
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
-from restante.cache import CACHE_TTL_SECONDS
 from restante.errors import RateLimited
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.token_scopes import InvalidScope
@@ -130,7 +129,6 @@ def test_refresh_token_reuse_revokes_the_family(login: Login, seconds: int) -> N
     assert login.refresh(found.refresh_token) is None
     assert login.audited("refresh.reuse") == 1
     assert login.refresh(last) is None
-    login.server.pass_time(CACHE_TTL_SECONDS)
     assert login.server.call(access.access_token).status_code == 401
 
 
@@ -192,14 +190,13 @@ def test_revoking_an_access_token_leaves_others_valid(login: Login) -> None:
     """JO-050: for requests and for open streams."""
     server = login.server
     one, other = server.token(login.bob), server.token(login.bob)
-    claims = [server.house.authenticator.verify_token(token) for token in (one, other)]
+    claims = [server.house.authenticator.identify(token).claims for token in (one, other)]
     row = insert(revoked_token).values(
         principal_id=login.bob.id,
         token_id=claims[0].token_id,
         expires_at=login.run(database_now) + timedelta(seconds=600),
     )
     login.run(lambda s: s.connection().execute(row))
-    server.pass_time(CACHE_TTL_SECONDS)
     assert [server.call(token).status_code for token in (one, other)] == [401, 200]
     readable = login.run(lambda s: reauthorize_streams(s, claims))
     assert [bool(readable[c]) for c in claims] == [False, True]

@@ -18,7 +18,6 @@ from restante.auth.login.links import (
 )
 from restante.auth.login.sessions import resume_session
 from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant
-from restante.cache import CACHE_TTL_SECONDS
 from restante.operations.restore import EndedLogins, end_logins
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
@@ -42,7 +41,6 @@ def test_restore_ends_logins_and_refresh_tokens(login: Login) -> None:
 def test_restore_keeps_client_secrets_valid(login: Login) -> None:
     token = login.server.token(login.bob)
     login.run(end_logins)
-    login.server.pass_time(2 * CACHE_TTL_SECONDS)
     assert login.server.call(token).status_code == 200
     assert login.server.token(login.bob)
 

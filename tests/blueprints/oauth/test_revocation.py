@@ -5,17 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from sqlalchemy import delete, event, insert, update
+from sqlalchemy import delete, insert, update
 from sqlalchemy.sql import Executable
 
 from restante.accounts.enrollment import add_client_secret
 from restante.audit.entries import IN_PROCESS
 from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from restante.auth.server_keys import remove_server_key
-from restante.cache import CACHE_TTL_SECONDS
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
-from restante_server import extensions
 from tests.blueprints.oauth.conftest import Server
 from tests.blueprints.oauth.forged_tokens import header_of
 from tests.support.serving import SECRET_KEY
@@ -23,7 +21,6 @@ from tests.support.serving import SECRET_KEY
 
 def change(server: Server, statement: Executable) -> None:
     server.database.run(lambda s: s.connection().execute(statement))
-    server.pass_time(CACHE_TTL_SECONDS)
 
 
 def create_agent_with_token(server: Server) -> tuple[object, str]:
@@ -33,10 +30,6 @@ def create_agent_with_token(server: Server) -> tuple[object, str]:
     token = server.token(bob)
     assert server.call(token).json["scopes"] == ["agent:p1:claim", "agent:p1:read"]
     return bob, token
-
-
-def test_cache_ttl_is_at_most_half_a_second() -> None:
-    assert CACHE_TTL_SECONDS <= 0.5
 
 
 def test_new_token_sees_grants_and_credentials_newer_than_the_cache(server: Server) -> None:
@@ -116,22 +109,6 @@ def test_retired_key_verifies_during_the_overlap(server: Server) -> None:
     )
     newer = server.token(bob)
     assert len(server.client.get("/oauth/jwks.json").json["keys"]) == 2
-    server.pass_time(CACHE_TTL_SECONDS)
+    server.pass_time(KEY_RELOAD_SECONDS)
     assert server.call(token).status_code == 200
     assert server.call(newer).status_code == 200
-
-
-def test_cached_authentication_runs_no_queries(server: Server) -> None:
-    _, token = create_agent_with_token(server)
-    statements: list[str] = []
-    with server.app.app_context():
-        event.listen(
-            extensions.db.engine,
-            "before_cursor_execute",
-            lambda *args: statements.append(args[2]),
-        )
-    assert server.call(token).status_code == 200
-    assert statements == []
-    server.pass_time(CACHE_TTL_SECONDS)
-    assert server.call(token).status_code == 200
-    assert 0 < len([s for s in statements if s.startswith("SELECT")]) <= 6

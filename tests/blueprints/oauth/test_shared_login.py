@@ -15,7 +15,6 @@ import pytest
 from sqlalchemy import func, select
 from werkzeug.serving import make_server
 
-from restante.cache import CACHE_TTL_SECONDS
 from restante.storage.tables.auth import refresh_token
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from tests.blueprints.oauth.conftest import public_id
@@ -139,7 +138,6 @@ def test_token_reuse_after_the_grace_period_ends_the_login(shared: SharedLogin) 
     assert shared.ask(process) == ["200"]
     assert shared.login.refresh(stolen) is None
     assert shared.login.audited("refresh.reuse") == 1
-    shared.login.server.pass_time(CACHE_TTL_SECONDS)
     (response,) = shared.ask(process)
     assert response.startswith("LoginExpired: The login of ")
     assert "Log in again with `restante-agent login --url" in response
@@ -167,7 +165,6 @@ def test_running_process_picks_up_a_new_login(shared: SharedLogin) -> None:
     process = shared.start("share")
     assert shared.ask(process) == ["200"]
     shared.login.refresh(shared.tokens().refresh_token, client="restante-agent")
-    shared.login.server.pass_time(CACHE_TTL_SECONDS)
     assert shared.ask(process)[0].startswith("LoginExpired")
     shared.kept.begin(
         StoredTokens(shared.login.log_in().refresh_token, public_id(shared.login.bob))

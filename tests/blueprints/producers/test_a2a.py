@@ -138,12 +138,10 @@ def test_invalid_tokens_get_identical_401_responses(
     assert "/a2a/receivers" in reported[0]["detail"]
     assert notify(alice, "").json["type"] == "/problems/unauthenticated"
     receivers = PushTokenCodec(world.house.settings.secret_keys)
-    now = world.house.authenticator.database_time()
-    assert receivers.decode(short, now=now) is not None
-    assert receivers.decode(short, now=now + 61) is None
-    assert (
-        PushTokenCodec(["another key that is long enough to be one"]).decode(token, now=now) is None
-    )
+    now = world.house.authenticator.estimate_time()
+    assert receivers.read_claims(short, now) is not None
+    assert receivers.read_claims(short, now + 61) is None
+    assert PushTokenCodec(["another key that is long enough to be one"]).decode(token) is None
     # A push token is not an access token.
     bearer = {"Authorization": f"Bearer {token}"}
     assert alice.client.get(alice.address("A/inbox"), headers=bearer).status_code == 401
@@ -157,11 +155,9 @@ def test_token_stops_working_when_its_creator_loses_access(world: World, ci: Cal
     assert notify(alice, of_agent).status_code == 204
     grants = {"grants": verbs("main", "read", "claim")}
     assert admin.call("PUT", f"admin/agents/{lender.id}/grants", json=grants).status_code == 200
-    world.house.authenticator.invalidate(bytes.fromhex(lender.id[4:]))
     gone = notify(alice, of_agent)
     assert (gone.status_code, gone.json["required_scope"]) == (403, "agent:main:publish")
     admin.post(f"admin/agents/{lender.id}/disable", {})
-    world.house.authenticator.invalidate(bytes.fromhex(lender.id[4:]))
     assert notify(alice, of_agent).status_code == 401
     assert notify(alice, of_service).status_code == 204
 

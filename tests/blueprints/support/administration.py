@@ -6,7 +6,6 @@ from typing import Any
 
 from restante.audit.listing import list_entries
 from restante.audit.verify import verify
-from restante.cache import CACHE_TTL_SECONDS
 from tests.blueprints.support.world import Caller, World
 
 ALL = (
@@ -55,10 +54,8 @@ def step(admin: Caller, agent: Caller, what: str) -> Any:
 
 
 def let_states_age(world: World) -> None:
-    """Advance the clocks of the caller and recipient caches past their TTL."""
-    house, seconds = world.house, [CACHE_TTL_SECONDS]
-    real = house.authenticator._monotonic
-    house.authenticator._monotonic = lambda: real() + seconds[0]
+    """Advance the clock of the recipient cache past its TTL."""
+    house, seconds = world.house, [0.5]
     cache = house.database.context.recipients
     real_clock = cache.clock
     cache.clock = lambda: real_clock() + seconds[0]

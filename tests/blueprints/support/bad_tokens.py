@@ -11,6 +11,7 @@ from typing import Any
 from joserfc.jwk import OKPKey
 
 from restante.audit.entries import IN_PROCESS
+from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from restante.auth.server_keys import remove_server_key
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -80,7 +81,7 @@ def remove_key(world: World, token: str) -> None:
     """Delete the server key that signed the token."""
     kid = header_of(token)["kid"]
     world.house.database.run(lambda s: remove_server_key(s, kid, [SECRET_KEY], audit=IN_PROCESS))
-    world.house.authenticator._keys.expire()
+    world.house.authenticator._public_keys_loaded_at -= KEY_RELOAD_SECONDS
     world.house.token_keys.keys._cached_key = None
 
 

@@ -154,7 +154,6 @@ class World:
     def pass_time(self, seconds: float) -> None:
         """Advance the database clock, and renew tokens that may have expired."""
         self.house.database.clock_offset += timedelta(seconds=seconds)
-        self.house.authenticator._keys.expire()
         if seconds > LIFETIME_SECONDS / 2:
             for caller, scopes in self.signed_in:
                 caller.token = self.token(caller, scopes)

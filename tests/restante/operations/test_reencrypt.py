@@ -115,11 +115,10 @@ def test_server_keys_are_reencrypted(database: TestDatabase) -> None:
 
 def test_signing_keys_are_reencrypted(database: TestDatabase, mail: Mailbox) -> None:
     before, after = create_encrypted_key(mail, OLD), create_encrypted_key(mail, NEW)
-    now = database.run(database_now)
-    known = database.run(lambda s: SigningKeys(BOTH).load_verifying_keys(s, mail.id, now=now))
+    known = database.run(lambda s: SigningKeys(BOTH).load_verifying_keys(s, mail.id))
     assert set(known) == {before, after}
     assert reencrypt_all(database, SIGNING_KEYS) == ReencryptResult(None, 1, 1, ())
-    left = database.run(lambda s: SigningKeys([NEW]).load_verifying_keys(s, mail.id, now=now))
+    left = database.run(lambda s: SigningKeys([NEW]).load_verifying_keys(s, mail.id))
     assert set(left) == {before, after}
     signature = known[before].verifier.sign(b"content")
     assert left[before].verifies(signature, b"content")
@@ -146,8 +145,7 @@ def test_undecryptable_row_is_reported_and_unchanged(database: TestDatabase, mai
     assert before[0] == after[0]
     assert before[1] != after[1]
     assert reencrypt_all(database, SIGNING_KEYS, NEW, LOST) == ReencryptResult(None, 1, 1, ())
-    now = database.run(database_now)
-    found = database.run(lambda s: SigningKeys([NEW]).load_verifying_keys(s, mail.id, now=now))
+    found = database.run(lambda s: SigningKeys([NEW]).load_verifying_keys(s, mail.id))
     assert set(found) == {lost, retained}
 
 

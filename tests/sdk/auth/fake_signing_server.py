@@ -95,7 +95,7 @@ class FakeSigningServer:
             headers=fields,
         )
         try:
-            key = verify(
+            parameters = verify(
                 message,
                 now=self.now,
                 find_key=self.keys.get,
@@ -104,7 +104,7 @@ class FakeSigningServer:
             )
         except RestanteError as error:
             return get_problem_type(type(error)).slug
-        self.signers.append(key.key_id)
+        self.signers.append(parameters.keyid)
         return None
 
     def _spend(self, spending: NonceUse) -> bool:

@@ -169,7 +169,6 @@ def test_revoked_credential_no_longer_authenticates(
     assert admin.send(action).headers["Location"] == base
     assert actions(world)[-1] == ("credential.revoke", "done")
     assert "No active credentials" in open_tab(admin, alice, "credentials")
-    world.house.authenticator.invalidate(decode_id(Prefix.AGENT, alice.id))
     assert alice.get("A/inbox").status_code == 401
 
 

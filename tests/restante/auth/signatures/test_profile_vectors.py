@@ -30,7 +30,7 @@ def told(vector: dict[str, Any], nonces: Nonces, now: float) -> str:
     """Valid, or the slug of the problem that the request is refused with."""
     message = vector["message"]
     try:
-        key = verify(
+        parameters = verify(
             vectors.message_of(message, origin=vectors.origin_of(vector["id"])),
             now=now,
             find_key=vectors.profile_keys().get,
@@ -39,7 +39,7 @@ def told(vector: dict[str, Any], nonces: Nonces, now: float) -> str:
         )
     except RestanteError as error:
         return get_problem_type(type(error)).slug
-    assert f'keyid="{key.key_id}"' in dict(message["headers"])["Signature-Input"]
+    assert f'keyid="{parameters.keyid}"' in dict(message["headers"])["Signature-Input"]
     return "valid"
 
 
