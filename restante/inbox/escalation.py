@@ -238,15 +238,14 @@ def _build_payload(row: UnreadEventRow, envelope: dict[str, Any], now: datetime)
 _PENDING_VALUES = frozenset(state.value for state in PENDING_STATES)
 _CHECKPOINT = func.coalesce(unread_mark.c.sequence_number, 0)
 _SCAN_START = case((inbox.c.oldest_cursor < _CHECKPOINT, _CHECKPOINT), else_=inbox.c.oldest_cursor)
+# Sequence numbers above the oldest cursor have no gaps. With `>`, this correlated subquery would
+# read the inbox from its start.
 _FIRST_AVAILABLE_AT = (
     select(agent_inbox.c.available_at)
-    .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
     .where(
         agent_inbox.c.recipient_id == inbox.c.recipient_id,
-        agent_inbox.c.sequence_number > _SCAN_START,
+        agent_inbox.c.sequence_number == _SCAN_START + 1,
     )
-    .order_by(agent_inbox.c.sequence_number)
-    .limit(1)
     .correlate(inbox, unread_mark)
     .scalar_subquery()
 )

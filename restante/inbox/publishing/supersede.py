@@ -108,7 +108,7 @@ def prune(session: Session, *, limit: int) -> int:
     connection = session.connection()
     cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
     orphans = connection.execute(
-        select(supersede_key.c.recipient_id, supersede_key.c.event_id)
+        select(supersede_key.c.created_at, supersede_key.c.event_id)
         .where(
             supersede_key.c.created_at < cutoff,
             ~select(agent_inbox.c.event_id)
@@ -125,7 +125,7 @@ def prune(session: Session, *, limit: int) -> int:
         return 0
     return connection.execute(
         delete(supersede_key).where(
-            supersede_key.c.recipient_id.in_(sorted({row.recipient_id for row in orphans})),
+            supersede_key.c.created_at.between(orphans[0].created_at, orphans[-1].created_at),
             supersede_key.c.event_id.in_(sorted(row.event_id for row in orphans)),
         )
     ).rowcount
