@@ -1,7 +1,7 @@
 """The run folder, which is shared by the processes on one host that use the same database.
 
-It holds the notification sockets, the Prometheus files and the maintenance lock. Nothing in it
-needs to be backed up.
+It holds the notification sockets, the Prometheus files and the host locks. Nothing in it needs to
+be backed up.
 """
 
 from __future__ import annotations
@@ -73,6 +73,10 @@ class HostLock:
         except BlockingIOError:
             return False
         return True
+
+    def unlock(self) -> None:
+        """Release the lock if this process holds it. It can be acquired again."""
+        fcntl.flock(self._descriptor, fcntl.LOCK_UN)
 
     def release(self) -> None:
         """Release the lock and close its file."""

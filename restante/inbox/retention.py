@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from sqlalchemy import Column, bindparam, delete, insert, or_, select, update
+from sqlalchemy import bindparam, delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
@@ -30,7 +30,6 @@ from restante.inbox.transitions import emit_finished
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, State
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.prune import prune
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
@@ -176,11 +175,6 @@ def prune_scheduled(session: Session, *, limit: int = BATCH_SIZE) -> int:
             )
         )
     return len(rows)
-
-
-def prune_with_retention(session: Session, column: Column[Any]) -> int:
-    """Delete about 1,000 rows whose `column` is past retention, and return the count."""
-    return prune(session, column, timedelta(seconds=context(session).limits.retention_seconds))
 
 
 # A correlated subquery gets no range scan. With a condition such as `<= oldest_cursor`, it would

@@ -26,6 +26,8 @@ from restante.storage.tables.inbox import agent_inbox, scheduled_event
 
 BATCH_SIZE = 200
 MAX_ROUNDS = 10
+TIMER_COLUMNS = (agent_inbox.c.due_at, scheduled_event.c.due_at)
+"""The columns that hold every timer. Each has its own index."""
 
 
 def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> int:

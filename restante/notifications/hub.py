@@ -171,6 +171,11 @@ class Hub:
         """Return whether an inbox has a subscriber in this process."""
         return recipient_id in self._subscriptions
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether this process has no subscribers."""
+        return not self._subscriptions
+
     def drain(self) -> None:
         """End all current and future waits, because the process is shutting down."""
         self.draining = True
@@ -198,12 +203,10 @@ class Deduplicator:
 
     def __init__(
         self,
-        has_subscribers: Callable[[bytes], bool],
         *,
         window_seconds: float = DEDUPLICATION_SECONDS,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._has_subscribers = has_subscribers
         self._window_seconds = window_seconds
         self._clock = clock
         self._lock = threading.Lock()
@@ -221,7 +224,7 @@ class Deduplicator:
                     self._remember(self._direct, notification, now)
 
     def filter_new(self, notifications: Iterable[Notification]) -> list[Notification]:
-        """Return the notifications from the table that have a subscriber and did not arrive directly."""
+        """Return the notifications from the table that did not arrive directly."""
         now = self._clock()
         with self._lock:
             self._expire(now)
@@ -230,7 +233,7 @@ class Deduplicator:
             ]
 
     def clear_direct(self) -> None:
-        """Clear the direct arrivals, because the tailer has skipped ahead and may not read their rows."""
+        """Clear the direct arrivals, because the tailer may never read their rows."""
         with self._lock:
             self._direct.clear()
 
@@ -238,7 +241,7 @@ class Deduplicator:
         if _pop_oldest(self._direct, notification):
             return False
         self._remember(self._from_table, notification, now)
-        return self._has_subscribers(notification.recipient_id)
+        return True
 
     def _remember(
         self, arrivals: dict[Notification, list[float]], notification: Notification, now: float

@@ -1,7 +1,7 @@
 """Poll the notification table, prune it, and sweep inboxes for missed notifications.
 
-The tailer reads the notifications that other processes have committed, with one query per poll for
-any number of streams. Auto-increment ids are assigned before the commit, so a lower id can appear
+The tailer reads the notifications that other processes have committed, with the same queries for any
+number of streams. Auto-increment ids are assigned before the commit, so a lower id can appear
 after a higher one. The tailer therefore continues from the highest id that it has seen, and keeps
 querying the gaps for longer than a statement can wait for a lock.
 
@@ -60,27 +60,19 @@ class Tailer:
         self.skipped = False
         """Whether the position was reset, so that earlier notifications may have been missed."""
 
-    def seek_to_end(self, session: Session) -> None:
-        """Move to the end of the table on first use, or if the table now ends before the position.
-
-        Ids that are missing just before the end are tracked as gaps, because they may still commit.
-        """
-        last = session.connection().execute(_MAX_ID).scalar_one() or 0
-        if self._last_id is not None and last >= self._last_id:
-            return
-        recent = session.connection().execute(
-            select(notification.c.notification_id).where(
-                notification.c.notification_id > last - MAX_GAPS
-            )
-        )
-        self._last_id, self.skipped = last, True
-        self._gaps = self._find_gaps(last - MAX_GAPS, last, set(recent.scalars()))
-
     def read(self, session: Session) -> list[StoredNotification]:
-        """Return up to 2,000 new rows. Pass them to `advance` after the transaction has ended."""
-        if self._last_id is None:
-            self.seek_to_end(session)
+        """Return up to 2,000 new rows. The position stays until they are passed to `advance`.
+
+        The first call starts at the end of the table. So does a call that finds the end before the
+        position, as after a restore.
+        """
+        # On an idle server, this is the only statement. It costs a third less than a range query.
+        highest = _MAX_ID.rows(session, {})[0][0] or 0
+        if self._last_id is None or highest < self._last_id:
+            self._skip_to(session, highest)
         self._expire_gaps()
+        if highest == self._last_id and not self._gaps:
+            return []
         statement = _NEWER if not self._gaps else _NEWER_OR_IN_GAPS
         values = {"last": self._last_id, **({"missed": list(self._gaps)} if self._gaps else {})}
         rows = statement.rows(session, values)
@@ -105,6 +97,16 @@ class Tailer:
             del self._gaps[next(iter(self._gaps))]
         return [row.notification for row in rows]
 
+    def _skip_to(self, session: Session, last: int) -> None:
+        """Move to an id. Missing ids just before it become gaps, because they may still commit."""
+        recent = session.connection().execute(
+            select(notification.c.notification_id).where(
+                notification.c.notification_id > last - MAX_GAPS
+            )
+        )
+        self._last_id, self.skipped = last, True
+        self._gaps = self._find_gaps(last - MAX_GAPS, last, set(recent.scalars()))
+
     def _find_gaps(self, after: int, before: int, present: set[int]) -> dict[int, float]:
         now = self._clock()
         return {i: now for i in range(max(after, 0) + 1, before) if i not in present}
@@ -115,7 +117,7 @@ class Tailer:
             del self._gaps[notification_id]
 
 
-_MAX_ID = select(func.max(notification.c.notification_id))
+_MAX_ID = CompiledStatement(select(func.max(notification.c.notification_id)))
 _COLUMNS = select(
     notification.c.notification_id,
     notification.c.recipient_id,
@@ -145,7 +147,7 @@ class NotificationPruner:
     """A pruner that deletes notifications after a minute, when every tailer has read them.
 
     Rows have no timestamp. Instead, the pruner remembers the highest id at each run and deletes by
-    id.
+    id. It keeps the newest row, because a tailer would take an empty table for a restored one.
     """
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
@@ -164,7 +166,7 @@ class NotificationPruner:
             self._checkpoints.append((now, highest))
         while self._checkpoints and self._checkpoints[0][0] + RETENTION_SECONDS <= now:
             self._expired_id = self._checkpoints.popleft()[1]
-        until = min(self._expired_id, lowest + PRUNE_BATCH_SIZE - 1)
+        until = min(self._expired_id, lowest + PRUNE_BATCH_SIZE - 1, highest - 1)
         if until < lowest:
             return 0
         return connection.execute(

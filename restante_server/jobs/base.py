@@ -11,7 +11,9 @@ import random
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
+from sqlalchemy import Column
 from sqlalchemy.exc import SQLAlchemyError
 
 from restante.errors import RestanteError
@@ -31,6 +33,8 @@ class BackgroundJob:
         name: The job's name in logs and in the output of `restante maintain`.
         pause_seconds: The interval between passes, with 20% jitter. It doubles after each failed
             pass, up to five seconds.
+        due_columns: Indexed timestamp columns, if the job has work only when a time in one of them
+            has passed. `DueWorkJob` then polls for it.
         passes: The number of successful passes. Tests wait on it.
         failures: The number of consecutive failed passes.
         on_pass: A callback for tests, which receives the result of each successful pass.
@@ -38,9 +42,11 @@ class BackgroundJob:
 
     name = "service"
     pause_seconds = 1.0
+    due_columns: Sequence[Column[Any]] = ()
 
     def __init__(self) -> None:
         self._stopping = threading.Event()
+        self._woken: threading.Event | None = None
         self._thread: threading.Thread | None = None
         self.passes = 0
         self.failures = 0
@@ -62,6 +68,16 @@ class BackgroundJob:
     def request_stop(self) -> None:
         """Ask the loop to end after its current pass."""
         self._stopping.set()
+        self.wake()
+
+    def run_only_when_woken(self) -> None:
+        """Make the loop wait for `wake` after each pause. Call this before `start`."""
+        self._woken = threading.Event()
+
+    def wake(self) -> None:
+        """Allow one more pass of a job that runs only when woken."""
+        if self._woken is not None:
+            self._woken.set()
 
     def stop(self, *, timeout_seconds: float = 5.0) -> None:
         """Stop the loop, wait for it to end, and call `finish`."""
@@ -73,7 +89,7 @@ class BackgroundJob:
     def _loop(self) -> None:
         # A random first pause spreads out copies that start at the same time.
         pause = random.uniform(0, min(self.pause_seconds, 1.0))  # noqa: S311 - jitter
-        while not self._stopping.wait(pause):
+        while self._wait_for_next_pass(pause):
             started_at = time.monotonic()
             try:
                 result = self.run_once()
@@ -98,6 +114,13 @@ class BackgroundJob:
                 self.on_pass(result)
             elapsed = time.monotonic() - started_at
             pause = 0.0 if result.get("more") else self.next_pause(elapsed)
+
+    def _wait_for_next_pass(self, pause_seconds: float) -> bool:
+        """Wait until the next pass is due. Return False if the job must stop instead."""
+        if not self._stopping.wait(pause_seconds) and pause_seconds and self._woken is not None:
+            self._woken.wait()
+            self._woken.clear()
+        return not self._stopping.is_set()
 
     def next_pause(self, took_seconds: float) -> float:
         """Return the seconds to wait after a pass that took `took_seconds`."""

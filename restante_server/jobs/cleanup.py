@@ -10,10 +10,10 @@ from restante.auth.oauth.refresh_tokens import prune_families
 from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignments
 from restante.inbox.publishing import supersede
 from restante.inbox.read_marks import prune_marks
-from restante.inbox.retention import prune_with_retention
 from restante.notifications.registry import prune_nodes
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.self_test import prune_self_tests
+from restante.storage.due import DueQuery
 from restante.storage.prune import BATCH_SIZE, prune
 from restante.storage.tables.accounts import (
     credential,
@@ -88,6 +88,8 @@ EXPIRY_COLUMNS = (
 EVENT_RETENTION_COLUMNS = (callback_attempt.c.at, room_post.c.created_at)
 """Timestamp columns whose rows are kept for as long as events are."""
 
+_DUE = DueQuery([*(column for column, _ in EXPIRY_COLUMNS), *EVENT_RETENTION_COLUMNS])
+
 
 class CleanupJob(BackgroundJob):
     """A job that deletes one bounded batch from each table per pass."""
@@ -101,15 +103,14 @@ class CleanupJob(BackgroundJob):
         self._notification_pruner = NotificationPruner()
 
     def run_once(self) -> Mapping[str, int]:
+        retention = timedelta(seconds=self._database.context.limits.retention_seconds)
+        ages = self._database.run(_DUE.run)
         deleted: dict[str, int] = {}
-        for column, kept in EXPIRY_COLUMNS:
+        for column, kept in (*EXPIRY_COLUMNS, *((c, retention) for c in EVENT_RETENTION_COLUMNS)):
             name = column.table.name.removeprefix(TABLE_PREFIX)
-            pruned = self._database.run(partial(prune, column=column, max_age=kept))
-            deleted[name] = deleted.get(name, 0) + pruned
-        for column in EVENT_RETENTION_COLUMNS:
-            deleted[column.table.name.removeprefix(TABLE_PREFIX)] = self._database.run(
-                partial(prune_with_retention, column=column)
-            )
+            deleted.setdefault(name, 0)
+            if column in ages and ages[column] >= kept:
+                deleted[name] += self._database.run(partial(prune, column=column, max_age=kept))
         deleted["supersede_key"] = self._database.run(partial(supersede.prune, limit=BATCH_SIZE))
         deleted["read_mark"] = self._database.run(prune_marks)
         deleted["refresh_family"] = self._database.run(prune_families)

@@ -1,40 +1,131 @@
-"""Poll the notification table for notifications that other processes have committed."""
+"""Poll the notification table for notifications from other hosts and from library publishers.
+
+One process per host polls every 25 ms and forwards what it finds to the others. Only a process with
+subscribers takes this role, so a host without any does not pay for it. All other processes poll
+once a second, which repairs lost datagrams.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 
 from restante.notifications.hub import Deduplicator, Hub
+from restante.notifications.notify import Notification
 from restante.notifications.tailer import MAX_ROWS, Tailer
-from restante.storage.transaction import Database
+from restante.storage.transaction import Database, Session
 from restante_server.jobs.base import BackgroundJob
+from restante_server.run_dir import HostLock
 
-POSITION_CHECK_PASSES = 40
-"""The number of passes between checks for a table whose ids have started over."""
+FAST_POLL_SECONDS = 0.025
+FAST_POLLS_PER_PASS = 40
+"""These polls share a transaction, which saves a COMMIT and a connection checkout for each.
+
+It holds no row locks, and under READ COMMITTED it holds no snapshot between statements.
+"""
+SLOW_POLL_SECONDS = 1.0
+LINGER_SECONDS = 30.0
+"""How long fast polling outlasts the last subscriber, to bridge the time between two long polls."""
+
+
+@dataclass(frozen=True)
+class HostPolling:
+    """The lock that selects a host's fast poller, and its way to reach the other processes."""
+
+    lock: HostLock
+    forward: Callable[[Sequence[Notification]], None]
 
 
 class NotificationPollJob(BackgroundJob):
-    """A job that delivers stored notifications which this process has not received directly."""
+    """A job that delivers stored notifications which this process has not received directly.
+
+    Without `host`, it polls once in every pass. SQLite needs that, because a transaction holds its
+    only write lock.
+    """
 
     name = "tailing"
     pause_seconds = 0.25
 
-    def __init__(self, database: Database, hub: Hub, deduplicator: Deduplicator) -> None:
+    def __init__(
+        self,
+        database: Database,
+        hub: Hub,
+        deduplicator: Deduplicator,
+        host: HostPolling | None = None,
+        *,
+        clock: Callable[[], float] = time.monotonic,
+        sleep: Callable[[float], None] = time.sleep,
+    ) -> None:
         super().__init__()
         self._database = database
         self._hub = hub
         self._deduplicator = deduplicator
+        self._host = host
+        self._clock = clock
+        self._sleep = sleep
         self._tailer = Tailer()
+        self._is_fast = False
+        self._fast_until = self._slow_poll_at = float("-inf")
 
     def run_once(self) -> Mapping[str, int]:
-        if self.passes % POSITION_CHECK_PASSES == 0:
-            self._database.run(self._tailer.seek_to_end)
-        rows = self._database.run(self._tailer.read)
+        if self._host is None:
+            return self._database.run(self._poll_once)
+        now = self._clock()
+        if not self._hub.is_empty:
+            self._fast_until = now + LINGER_SECONDS
+        if now < self._fast_until and self._host.lock.try_acquire():
+            try:
+                return self._database.run(self._poll_fast)
+            except Exception:
+                self._stop_fast_polling()  # Another process may still reach the database.
+                raise
+        self._stop_fast_polling()
+        if now < self._slow_poll_at:
+            return {}
+        result = self._database.run(self._poll_once)
+        if not result["more"]:
+            self._slow_poll_at = now + SLOW_POLL_SECONDS
+        return result
+
+    def finish(self) -> None:
+        self._stop_fast_polling()
+
+    def _stop_fast_polling(self) -> None:
+        self._is_fast = False
+        if self._host is not None:
+            self._host.lock.unlock()
+
+    def _poll_fast(self, session: Session) -> Mapping[str, int]:
+        totals: Counter[str] = Counter()
+        for _ in range(FAST_POLLS_PER_PASS):
+            result = self._poll_once(session, forward=True)
+            totals["read"] += result["read"]
+            totals["notified"] += result["notified"]
+            if self._stopping.is_set():
+                break
+            if result["more"]:
+                continue
+            if not self._is_fast:
+                # The previous fast poller may have repeated a notification. That arrival has no
+                # row left to cancel, and it must not hide a later one from the whole host.
+                self._is_fast = True
+                self._deduplicator.clear_direct()
+            self._sleep(FAST_POLL_SECONDS)
+        return {**totals, "more": 1}
+
+    def _poll_once(self, session: Session, *, forward: bool = False) -> Mapping[str, int]:
+        rows = self._tailer.read(session)
         if self._tailer.skipped:
             self._tailer.skipped = False
             self._deduplicator.clear_direct()
             self._hub.request_recheck()
+        if not rows:
+            return {"read": 0, "notified": 0, "more": 0}
         unseen = self._deduplicator.filter_new(self._tailer.advance(rows))
+        if forward and unseen and self._host is not None:
+            self._host.forward(unseen)
         return {
             "read": len(rows),
             "notified": self._hub.deliver(unseen),

@@ -35,7 +35,8 @@ from restante_server.extensions import (
 )
 from restante_server.jobs.base import BackgroundJob, JobGroup
 from restante_server.jobs.cleanup import CleanupJob
-from restante_server.jobs.notifications import NotificationPollJob
+from restante_server.jobs.due_work import DueWorkJob
+from restante_server.jobs.notifications import HostPolling, NotificationPollJob
 from restante_server.jobs.retention import RetentionJob
 from restante_server.jobs.schedule import (
     ASSIGNMENTS_JOB,
@@ -62,6 +63,7 @@ from restante_server.run_dir import HostLock
 from restante_server.tracing import flush_spans, make_tracer_provider
 
 LOCK_FILE = "maintenance.lock"
+POLLING_LOCK_FILE = "polling.lock"
 LOCK_RETRY_SECONDS = 1.0
 log = logging.getLogger("restante.workers")
 
@@ -81,7 +83,9 @@ def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> lis
         ASSIGNMENTS_JOB.bind(database),
         ESCALATIONS_JOB.bind(database),
     ]
-    return jobs if relay is None else [*jobs, WebhookJob(relay)]
+    if relay is not None:
+        jobs.append(WebhookJob(relay))
+    return [*jobs, DueWorkJob(database, jobs)]
 
 
 class HostMaintenance:
@@ -134,15 +138,17 @@ class Runtime:
         self.hub = state.hub
         self.streams = state.streams
         self.database = make_jobs_database(state.database, state.settings.database_url)
-        self.deduplicator = Deduplicator(self.hub.has_subscribers)
+        self.deduplicator = Deduplicator()
         self.peers = LocalPeers(folder, self._receive)
-        self.notification_poll = NotificationPollJob(self.database, self.hub, self.deduplicator)
+        polling = None
+        if self.database.engine.dialect.name != "sqlite":
+            polling = HostPolling(HostLock(folder / POLLING_LOCK_FILE), self.peers.broadcast)
         self.jobs = JobGroup(
             [
                 StreamRegistryJob(self.database, self.streams),
                 AgentHeartbeatJob(self.database, self.streams, state.presence),
                 SWEEPER_JOB.bind(self.database, self.streams),
-                self.notification_poll,
+                NotificationPollJob(self.database, self.hub, self.deduplicator, polling),
                 ConsoleHeartbeatJob(self.database, state.console_streams),
                 ConsoleFeedJob(self.database, state.console_changes, state.console_streams),
                 HISTORY_JOB.bind(self.database, state.counters),

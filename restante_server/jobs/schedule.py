@@ -4,18 +4,20 @@ To add a job, write a function that takes a `PeriodicJob` and returns counts, an
 `JobSchedule` at the end of this file. Then bind it in `runtime.py`: in `make_maintenance_jobs` to run it
 once per host, or in `Runtime` to run it in every web process.
 
-A pass does a bounded amount of work. It returns `"more": 1` to run again without a pause.
+A pass does a bounded amount of work. It returns `"more": 1` to run again without a pause. A job
+with `due_columns` runs only when a time in one of them has passed, so it costs nothing while idle.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Concatenate, Generic, ParamSpec
+from typing import Any, Concatenate, Generic, ParamSpec
 
+from sqlalchemy import Column
 from sqlalchemy.exc import SQLAlchemyError
 
 from restante.accounts.projects import load_escalation_policies
@@ -25,7 +27,7 @@ from restante.coordination.rerouting import due_assignments, run_timer
 from restante.errors import RestanteError
 from restante.inbox.escalation import escalate, inboxes_due_for_escalation
 from restante.inbox.read_marks import FLUSH_INBOXES, ReadBuffer, write_marks
-from restante.inbox.timers import due_inboxes, run_due
+from restante.inbox.timers import TIMER_COLUMNS, due_inboxes, run_due
 from restante.notifications.notify import Notification
 from restante.notifications.presence import PresenceBuffer, write_presence
 from restante.notifications.streams import OpenStreams
@@ -41,6 +43,8 @@ from restante.quarantine.runner import (
 from restante.stats.samples import SLOT_SECONDS
 from restante.stats.tenant_history import ActivityCounts, CounterBuffer, add_counts
 from restante.storage.lookups import find_tenant_ids
+from restante.storage.tables.coordination import assignment
+from restante.storage.tables.quarantine import triage_job
 from restante.storage.transaction import Database, Session
 from restante_server.jobs.base import TRANSIENT_ERRORS, BackgroundJob, log
 
@@ -89,12 +93,13 @@ class PeriodicJob(BackgroundJob):
 
 @dataclass(frozen=True)
 class JobSchedule(Generic[P]):
-    """A job's name in logs and metrics, its interval and its functions."""
+    """A job's name in logs and metrics, its interval, its functions and its `due_columns`."""
 
     name: str
     seconds: float
     run: Callable[Concatenate[PeriodicJob, P], JobResult]
     on_stop: Callable[Concatenate[PeriodicJob, P], None] | None = None
+    due_columns: Sequence[Column[Any]] = ()
 
     def bind(self, database: Database, /, *args: P.args, **kwargs: P.kwargs) -> PeriodicJob:
         """Create the job. Its functions receive the job followed by `args` and `kwargs`."""
@@ -104,7 +109,7 @@ class JobSchedule(Generic[P]):
                 self.on_stop(job, *args, **kwargs)
 
         job = PeriodicJob(database, lambda job: self.run(job, *args, **kwargs), on_stop)
-        job.name, job.pause_seconds = self.name, self.seconds
+        job.name, job.pause_seconds, job.due_columns = self.name, self.seconds, self.due_columns
         return job
 
 
@@ -297,10 +302,12 @@ def _warn(message: str, verb: str, error: Exception, **fields: str) -> None:
 
 
 # Jobs that run once per host.
-TIMERS_JOB = JobSchedule("timers", 1.0, run_inbox_timers)
-ASSIGNMENTS_JOB = JobSchedule("assignments", 1.0, reroute_unread_assignments)
+TIMERS_JOB = JobSchedule("timers", 1.0, run_inbox_timers, due_columns=TIMER_COLUMNS)
+ASSIGNMENTS_JOB = JobSchedule(
+    "assignments", 1.0, reroute_unread_assignments, due_columns=[assignment.c.due_at]
+)
 ESCALATIONS_JOB = JobSchedule("escalations", 5.0, escalate_unread_events)
-TRIAGE_JOB = JobSchedule("triage", 0.5, advance_triage_job)
+TRIAGE_JOB = JobSchedule("triage", 0.5, advance_triage_job, due_columns=[triage_job.c.due_at])
 KEY_ROTATION_JOB = JobSchedule("key_rotation", 60.0, rotate_server_keys)
 
 # Jobs that run in every web process.

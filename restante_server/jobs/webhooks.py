@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.egress.client import Egress
+from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
 from restante.webhooks.delivery import Delivery
 from restante.webhooks.relay import LeaseProgress, Relay
@@ -70,6 +71,7 @@ class WebhookJob(BackgroundJob):
 
     name = "webhooks"
     pause_seconds = 0.5
+    due_columns = (callback.c.due_at, callback.c.challenge_due_at)
 
     def __init__(self, relay: Relay) -> None:
         super().__init__()

@@ -5,11 +5,7 @@ from __future__ import annotations
 from restante.notifications.hub import DEDUPLICATION_SECONDS, Deduplicator
 from restante.notifications.notify import Notification
 
-ME, OTHER, P = b"m" * 16, b"o" * 16, b"p" * 16
-
-
-def everybody(recipient: bytes) -> bool:
-    return True
+ME, P = b"m" * 16, b"p" * 16
 
 
 class Clock:
@@ -20,7 +16,7 @@ class Clock:
 
 
 def test_echo_of_direct_notification_is_dropped() -> None:
-    echoes = Deduplicator(everybody)
+    echoes = Deduplicator()
     echoes.record_direct([Notification(ME, P, 5)])
     assert echoes.filter_new([Notification(ME, P, 5)]) == []
     assert echoes.filter_new([Notification(ME, P, 5)]) == [Notification(ME, P, 5)]
@@ -28,14 +24,14 @@ def test_echo_of_direct_notification_is_dropped() -> None:
 
 def test_identical_notifications_are_counted() -> None:
     """A release has no head, so another process's release must not be mistaken for our echo."""
-    echoes = Deduplicator(everybody)
+    echoes = Deduplicator()
     echoes.record_direct([Notification(ME, P)])
     assert echoes.filter_new([Notification(ME, P), Notification(ME, P)]) == [Notification(ME, P)]
 
 
 def test_early_echo_does_not_suppress_later_notification() -> None:
     """The row can be read before the direct notification arrives."""
-    echoes = Deduplicator(everybody)
+    echoes = Deduplicator()
     assert echoes.filter_new([Notification(ME, P)]) == [Notification(ME, P)]
     echoes.record_direct([Notification(ME, P)])
     assert echoes.filter_new([Notification(ME, P)]) == [Notification(ME, P)]
@@ -43,7 +39,7 @@ def test_early_echo_does_not_suppress_later_notification() -> None:
 
 def test_matched_notification_is_not_expired_twice() -> None:
     clock = Clock()
-    echoes = Deduplicator(everybody, clock=clock)
+    echoes = Deduplicator(clock=clock)
     echoes.record_direct([Notification(ME, P)])
     assert echoes.filter_new([Notification(ME, P)]) == []
     clock.now += DEDUPLICATION_SECONDS - 1
@@ -53,34 +49,15 @@ def test_matched_notification_is_not_expired_twice() -> None:
 
 
 def test_seen_notifications_can_be_forgotten_immediately() -> None:
-    echoes = Deduplicator(everybody)
+    echoes = Deduplicator()
     echoes.record_direct([Notification(ME, P)])
     echoes.clear_direct()
     assert echoes.filter_new([Notification(ME, P)]) == [Notification(ME, P)]
 
 
-def test_inboxes_without_listeners_are_filtered_out() -> None:
-    echoes = Deduplicator(lambda recipient: recipient == ME)
-    assert echoes.filter_new([Notification(OTHER, P, 200), Notification(ME, P, 1)]) == [
-        Notification(ME, P, 1)
-    ]
-
-
-def test_notification_before_subscription_is_also_deduplicated() -> None:
-    """It committed before the listener's first read, so the listener has seen it."""
-    listeners: set[bytes] = set()
-    echoes = Deduplicator(listeners.__contains__)
-    echoes.record_direct([Notification(ME, P, 5), Notification(OTHER, P, 9)])
-    assert echoes.filter_new([Notification(OTHER, P, 9)]) == []
-    listeners.update({ME, OTHER})
-    assert echoes.filter_new([Notification(ME, P, 5), Notification(OTHER, P, 9)]) == [
-        Notification(OTHER, P, 9)
-    ]
-
-
 def test_unmatched_notification_expires() -> None:
     clock = Clock()
-    echoes = Deduplicator(everybody, clock=clock)
+    echoes = Deduplicator(clock=clock)
     echoes.record_direct([Notification(ME, P)])
     clock.now += DEDUPLICATION_SECONDS + 1
     assert echoes.filter_new([Notification(ME, P)]) == [Notification(ME, P)]

@@ -121,7 +121,6 @@ def test_restarted_id_sequence_is_followed(database: TestDatabase) -> None:
     database.run(lambda session: session.connection().execute(delete(notification)))
     put(database, 3)
     assert read(database, tailer) == []
-    database.run(tailer.seek_to_end)
     put(database, 4)
     assert read(database, tailer) == [4]
 
@@ -146,4 +145,17 @@ def test_notifications_are_pruned_after_a_minute(database: TestDatabase, clock: 
     assert database.run(pruner.run) == 3
     assert database.run(pruner.run) == 0
     clock.now += RETENTION_SECONDS
+    put(database, 5)
     assert database.run(pruner.run) == 1
+
+
+def test_pruning_does_not_reset_a_tailer(database: TestDatabase, clock: Clock) -> None:
+    pruner, tailer = NotificationPruner(clock=clock), Tailer()
+    put(database, 1, 2)
+    read(database, tailer)
+    tailer.skipped = False
+    database.run(pruner.run)
+    clock.now += RETENTION_SECONDS
+    assert database.run(pruner.run) == 1
+    assert read(database, tailer) == []
+    assert not tailer.skipped

@@ -92,3 +92,26 @@ def test_job_group_starts_and_stops_all_jobs() -> None:
     assert all(service.done.wait(30) for service in some.jobs if isinstance(service, CountingJob))
     some.stop()
     assert all(service.finished for service in some.jobs if isinstance(service, CountingJob))
+
+
+def test_job_that_waits_to_be_woken_runs_once_per_wake() -> None:
+    job = CountingJob()
+    job.run_only_when_woken()
+    job.start()
+    for count in (1, 2):
+        job.wake()
+        wait_until(lambda count=count: job.passes >= count, "the pass after the wake")
+    job.stop()
+    assert job.runs == 2
+    assert job._thread is not None
+    assert not job._thread.is_alive()
+
+
+def test_woken_job_continues_while_work_remains() -> None:
+    job = CountingJob(more=5)
+    job.run_only_when_woken()
+    job.start()
+    job.wake()
+    assert job.done.wait(30)
+    job.stop()
+    assert job.runs == 5

@@ -12,7 +12,7 @@ from restante.notifications.hub import Deduplicator
 from restante.notifications.notify import Notification
 from restante.notifications.streams import OpenStreams, Stream
 from restante_server.jobs import schedule
-from restante_server.jobs.notifications import POSITION_CHECK_PASSES, NotificationPollJob
+from restante_server.jobs.notifications import NotificationPollJob
 from restante_server.jobs.schedule import SWEEPER_JOB
 from tests.factories import Mailbox, pass_time
 from tests.restante_server.conftest import Clock
@@ -24,7 +24,7 @@ Subscribe = Callable[[Mailbox], Stream[Claims]]
 def test_commit_on_another_host_notifies_local_streams(
     database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
 ) -> None:
-    tailing = NotificationPollJob(database, streams.hub, Deduplicator(streams.hub.has_subscribers))
+    tailing = NotificationPollJob(database, streams.hub, Deduplicator())
     stream = subscribe(mail)
     tailing.run_once()
     mail.publish()  # sends no direct notification
@@ -38,7 +38,7 @@ def test_commit_before_the_first_poll_is_not_missed(
     database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
 ) -> None:
     """A worker accepts subscribers before its first poll finds the end of the table."""
-    tailing = NotificationPollJob(database, streams.hub, Deduplicator(streams.hub.has_subscribers))
+    tailing = NotificationPollJob(database, streams.hub, Deduplicator())
     sweeper = SWEEPER_JOB.bind(database, streams)
     stream, idle = subscribe(mail), subscribe(mail.tenant.agent())
     held = streams.hub.subscribe(mail.id, stream.project_ids)  # a long poll, which is never swept
@@ -55,13 +55,12 @@ def test_commit_before_the_first_poll_is_not_missed(
 def test_commit_before_a_table_reset_is_not_missed(
     database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
 ) -> None:
-    tailing = NotificationPollJob(database, streams.hub, Deduplicator(streams.hub.has_subscribers))
+    tailing = NotificationPollJob(database, streams.hub, Deduplicator())
     sweeper = SWEEPER_JOB.bind(database, streams)
     mail.publish()
     tailing.run_once()
     tailing._tailer._last_id = 2**60
     stream = subscribe(mail)
-    tailing.passes = POSITION_CHECK_PASSES
     mail.publish()
     assert tailing.run_once()["notified"] == 0
     sweeper.run_once()
@@ -98,7 +97,7 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
 def test_direct_notification_is_not_repeated(
     database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
 ) -> None:
-    hub, echoes = streams.hub, Deduplicator(streams.hub.has_subscribers)
+    hub, echoes = streams.hub, Deduplicator()
     tailing = NotificationPollJob(database, hub, echoes)
     database.context.on_notify = hub.publish
     hub.forward = echoes.record_direct

@@ -1,0 +1,38 @@
+"""Test that one query wakes the jobs that have due work, and that they run only then."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from restante.errors import Overloaded
+from restante_server.jobs.due_work import DueWorkJob
+from restante_server.jobs.schedule import TIMERS_JOB, TRIAGE_JOB
+from tests.factories import Mailbox, pass_time
+from tests.support.databases import TestDatabase
+
+
+@pytest.mark.parametrize("timer", ["delay", "lease"])
+def test_only_jobs_with_due_rows_are_woken(
+    database: TestDatabase, mail: Mailbox, timer: str
+) -> None:
+    timers, triage = (Mock(due_columns=job.due_columns) for job in (TIMERS_JOB, TRIAGE_JOB))
+    due_work = DueWorkJob(database, [timers, triage])
+    if timer == "delay":
+        mail.publish(delay_seconds=600)
+    else:
+        mail.publish()
+        mail.take_one(lease_seconds=600)
+    assert due_work.run_once() == {"woken": 0}
+    pass_time(database, 601)
+    assert due_work.run_once() == {"woken": 1}
+    assert (timers.wake.call_count, triage.wake.call_count) == (1, 0)
+
+
+def test_failed_query_wakes_every_job() -> None:
+    timers = Mock(due_columns=TIMERS_JOB.due_columns)
+    due_work = DueWorkJob(Mock(run=Mock(side_effect=Overloaded)), [timers])
+    with pytest.raises(Overloaded):
+        due_work.run_once()
+    timers.wake.assert_called_once()
