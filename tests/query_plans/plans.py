@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 from sqlalchemy import Engine, event, text
 from sqlalchemy.orm import Session
@@ -35,7 +38,7 @@ class Step:
 
 @dataclass
 class Cost:
-    """The statements of one transaction and the number of rows that they read."""
+    """The statements of some transactions and the number of rows that they read."""
 
     statements: list[str] = field(default_factory=list)
     rows: int = 0
@@ -60,19 +63,33 @@ def statements_of(engine: Engine) -> Iterator[list[str]]:
 def cost_of(database: Database, work: Callable[[Session], Any]) -> Cost:
     """Run one transaction and return its cost, excluding the measurement itself."""
     cost = Cost()
-
-    def measured(session: Session) -> None:
-        _open_all_tables(session)
-        own = _handled(session)
-        own = _handled(session) - own
-        before = _handled(session)
-        with statements_of(database.engine) as heard:
-            work(session)
-            cost.statements = list(heard)
-        cost.rows = _handled(session) - before - own
-
-    database.run(measured)
+    database.run(partial(_measure, work, cost))
     return cost
+
+
+def cost_of_transactions(action: Callable[[], Any]) -> Cost:
+    """Call `action` and return the total cost of its transactions, on any `Database` or thread."""
+    cost, run, one_at_a_time = Cost(), Database.run, threading.RLock()
+
+    def run_measured(database: Database, work: Callable[[Session], Any], **options: Any) -> Any:
+        with one_at_a_time:
+            return run(database, partial(_measure, work, cost), **options)
+
+    with patch.object(Database, "run", run_measured):
+        action()
+    return cost
+
+
+def _measure(work: Callable[[Session], Any], cost: Cost, session: Session) -> Any:
+    _open_all_tables(session)
+    own = _handled(session)
+    own = _handled(session) - own
+    before = _handled(session)
+    with statements_of(session.connection().engine) as heard:
+        result = work(session)
+        cost.statements += heard
+    cost.rows += _handled(session) - before - own
+    return result
 
 
 def _open_all_tables(session: Session) -> None:

@@ -1,0 +1,83 @@
+"""Insert the rows that accumulate beside the events while a server is in use."""
+
+from __future__ import annotations
+
+import os
+from datetime import datetime, timedelta
+from typing import Any
+
+from sqlalchemy import Column, Connection, insert, text
+
+from restante.lifecycle import State
+from restante.stats.samples import GLOBAL_SCOPE, Measure
+from restante.storage.tables import metadata
+from restante.storage.types import TABLE_PREFIX
+from tests.factories import Mailbox
+
+AT = object()
+"""Stands for the time of the row."""
+
+HISTORY: dict[str, dict[str, Any]] = {
+    "archived_event": {"state": State.COMPLETED},
+    "assignment": {"state": "completed", "ended_at": AT},
+    "assignment_event": {},
+    "assignment_routing": {},
+    "assignment_sticky": {},
+    "audit_entry": {},
+    "callback_attempt": {},
+    "callback_challenge": {},
+    "claim_record": {},
+    "event_correlation": {},
+    "event_failure": {},
+    "event_history": {},
+    "idempotency_key": {},
+    "inbox_history": {},
+    "memory_entry": {"deleted_at": AT},
+    "notification": {"notification_id": None},
+    "publication_key": {},
+    "read_mark": {},
+    "refresh_family": {},
+    "refresh_token": {},
+    "revoked_token": {},
+    "room_post": {},
+    "sample": {"scope": GLOBAL_SCOPE, "measure": Measure.PENDING},
+    "scheduled_event": {"state": State.CANCELLED, "finished_at": AT},
+    "signature_nonce": {},
+    "supersede_key": {},
+    "tenant_history": {},
+    "triage_item": {},
+    "triage_job": {"state": "done", "finished_at": AT},
+    "unread_escalation": {},
+    "used_assertion": {},
+}
+"""The tables that grow with use, each with the values that cannot be derived from a column's type."""
+
+
+def add_history(connection: Connection, mail: Mailbox, numbers: range, at: datetime) -> None:
+    """Insert one row per number into each table, dated just before `at` and expiring a day later."""
+    owners = {
+        **dict.fromkeys(("recipient_id", "agent_id", "principal_id"), mail.id),
+        **dict.fromkeys(("tenant_id", "chain_id"), mail.tenant.id),
+        "project_id": mail.tenant.projects["p"].id,
+    }
+    for name, given in HISTORY.items():
+        table = metadata.tables[TABLE_PREFIX + name]
+        required = [c for c in table.c if not c.nullable and c.server_default is None]
+        rows = []
+        for number in numbers:
+            time = at - timedelta(seconds=number)
+            row = {c.name: owners.get(c.name) or _make_value(c, number, time) for c in required}
+            rows.append(row | {key: time if v is AT else v for key, v in given.items()})
+        connection.execute(insert(table), rows)
+    connection.commit()
+    names = ", ".join(TABLE_PREFIX + name for name in HISTORY)
+    connection.execute(text(f"ANALYZE TABLE {names}")).all()
+
+
+def _make_value(column: Column[Any], number: int, time: datetime) -> Any:
+    kind = column.type.python_type
+    if kind is datetime:
+        return time + timedelta(days=column.name in ("expires_at", "prune_at"))
+    if kind is bytes:
+        return os.urandom(getattr(column.type, "length", None) or 2)
+    return kind(number)

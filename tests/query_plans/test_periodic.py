@@ -1,0 +1,150 @@
+"""Background jobs and polled routes read no more rows as the history grows.
+
+The jobs come from `Runtime`, so a new job is covered without a change here, as long as it sends a
+statement. If it needs something to work on, provide that in `give_jobs_work`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+
+import pytest
+from sqlalchemy import delete, insert, update
+
+from restante.auth.access_tokens import Claims
+from restante.auth.login.sessions import Watcher
+from restante.notifications import tailer
+from restante.notifications.console_feed import Topic
+from restante.stats.samples import SLOT_SECONDS
+from restante.storage.clock import database_now
+from restante.storage.ids import new_id
+from restante.storage.tables.accounts import project
+from restante.storage.tables.coordination import agent_memory
+from restante.storage.tables.inbox import unread_mark
+from restante.storage.tables.webhooks import callback
+from restante_server.extensions import AppState
+from restante_server.jobs import notifications, streams
+from restante_server.jobs.base import BackgroundJob
+from restante_server.jobs.runtime import Runtime
+from tests.blueprints.support.world import World, open_world
+from tests.factories import Mailbox, make_tenant, pass_time
+from tests.query_plans.history import add_history
+from tests.query_plans.large_inbox import Amounts, fill
+from tests.query_plans.plans import Cost, cost_of_transactions
+from tests.support.databases import TestDatabase
+
+pytestmark = pytest.mark.servers_only
+
+POLLED_ROUTES = ("/health/ready", "/metrics")
+SHORT_HISTORY, LONG_HISTORY = range(1, 11), range(11, 1_001)
+ALLOWED_GROWTH = 100
+"""Rows. A scan of any one table would add nearly 1,000."""
+
+
+def test_periodic_work_does_not_grow_with_history(
+    database: TestDatabase, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(notifications, "FAST_POLLS_PER_PASS", 1)
+    monkeypatch.setattr(tailer, "MAX_GAPS", 10)  # The first poll reads this many recent rows.
+    monkeypatch.setattr(streams, "LIVENESS_UPDATE_PASSES", 1)
+    mail = make_tenant(database).agent()
+    memory = {"agent_id": mail.id, "tenant_id": mail.tenant.id, "memory_revision": 10**6}
+    mail.run(lambda s: s.connection().execute(insert(agent_memory), memory))
+    costs = []
+    for numbers in (SHORT_HISTORY, LONG_HISTORY):
+        pass_time(database, SLOT_SECONDS)
+        grow_history(mail, numbers)
+        with open_world(database.url, {"instance": tmp_path}, populate=False) as world:
+            costs.append(measure_periodic_work(world, mail, tmp_path))
+    short, long = costs
+    # The metrics come from memory. Any other name here is a job that had nothing to work on.
+    assert [name for name, cost in long.items() if not cost.statements] == ["/metrics"]
+    grown = [
+        f"{name} read {short[name].rows} rows, then {cost.rows}"
+        for name, cost in long.items()
+        if cost.rows > short[name].rows + ALLOWED_GROWTH
+    ]
+    assert grown == []
+
+
+def grow_history(mail: Mailbox, numbers: range) -> None:
+    """Add recent rows to every table that grows, and one row that is old enough to be deleted."""
+    mail.publish()
+    mail.ack(mail.take_one())
+    now, project_id = mail.run(database_now), mail.tenant.projects["p"].id
+    with mail.database.engine.connect() as connection:
+        amounts = Amounts(len(numbers), 0, 0, 0, 0, 0)
+        fill(connection, mail.id, amounts, project_id=project_id, elsewhere_id=project_id)
+        add_history(connection, mail, numbers, now - timedelta(minutes=1))
+        old = -numbers.start
+        add_history(connection, mail, range(old, old + 1), now - timedelta(days=400))
+        connection.invalidate()  # Drop the temporary tables of `fill`.
+
+
+def measure_periodic_work(world: World, mail: Mailbox, folder: Path) -> dict[str, Cost]:
+    """Return the cost of two passes of each job, and of one request to each polled route."""
+    state: AppState = world.app.extensions["restante"]
+    state.database.clock_offset = mail.database.clock_offset
+    runtime = Runtime(state, folder)
+    assert runtime.maintenance is not None
+    give_jobs_work(state, mail.on(state.database))
+    jobs = [*runtime.jobs.jobs, *runtime.maintenance.jobs.jobs]
+    actions: dict[str, Callable[[], object]] = {job.name: partial(run_twice, job) for job in jobs}
+    assert len(actions) == len(jobs)
+    actions |= {path: partial(world.client.get, path) for path in POLLED_ROUTES}
+    try:
+        return {name: cost_of_transactions(action) for name, action in actions.items()}
+    finally:
+        for job in jobs:
+            job.finish()
+        runtime.stop()
+        runtime.database.engine.dispose()
+
+
+def run_twice(job: BackgroundJob) -> None:
+    """Run a job's first pass, which may only set things up, and a regular one."""
+    for _ in range(2):
+        assert not job.run_once().get("failed")
+
+
+def give_jobs_work(state: AppState, mail: Mailbox) -> None:
+    """Open streams, fill the buffers, and add a webhook and an escalation policy."""
+    head, now = mail.inbox_row().head, mail.run(database_now)
+    mail.publish()
+    state.read_marks.add(mail.id, mail.page(after_cursor=head).marks)
+    mail.ack(mail.take_one())
+    agent, project_id = mail.agent, mail.tenant.projects["p"].id
+    claims = Claims("token", "kid", mail.id, agent.kind, new_id(), agent.scopes, 0, 2**40)
+    checked = state.streams.open(mail.id, [project_id], subscriber=claims)
+    swept = state.streams.open(mail.id, [project_id], subscriber=claims)
+    watcher = Watcher(new_id(), mail.tenant.id, "operator")
+    console = state.console_streams.open(mail.tenant.id, [], subscriber=watcher)
+    assert checked is not None
+    assert swept is not None
+    assert console is not None
+    checked.heartbeat_at = console.heartbeat_at = swept.sweep_at = 0
+    swept.heartbeat_at = float("inf")
+    state.presence.record(mail.id)
+    state.console_changes.record(mail.tenant.id, [Topic.FIGURES])
+    hook = {
+        "callback_id": new_id(),
+        "tenant_id": mail.tenant.id,
+        "agent_id": mail.id,
+        "url": "https://receiver.example/",
+        "mode": "deliver",
+        "max_in_flight": 1,
+        "status": "active",
+        "challenge_due_at": now + timedelta(days=1),
+    }
+    with mail.database.engine.begin() as connection:
+        connection.execute(
+            insert(callback), hook | dict.fromkeys(("created_at", "changed_at", "due_at"), now)
+        )
+        connection.execute(update(project).values(unread_after_seconds=3_600))
+        connection.execute(delete(unread_mark))
+        mark = {"recipient_id": mail.id, "sequence_number": head}
+        marks = [mark | {"project_id": p.id} for p in mail.tenant.projects.values()]
+        connection.execute(insert(unread_mark), marks)
