@@ -26,6 +26,7 @@ from bench.scenarios import (
     fanout,
     growth,
     herd,
+    idle,
     polls,
     streams,
     throughput,
@@ -40,6 +41,7 @@ SCENARIOS = {
     "doorbell": doorbell.run,
     "snapshot": growth.run_snapshot,
     "growth": growth.run,
+    "idle": idle.run,
     "streams": streams.run,
     "fanout": fanout.run,
     "polls": polls.run,
@@ -116,6 +118,11 @@ def _parse_arguments() -> argparse.Namespace:
         "--rows",
         default="100000,1000000",
         help="completed events in each large inbox of the growth scenario (default: %(default)s)",
+    )
+    add(
+        "--idle-events",
+        help=f"finished events in the idle scenario (default: {idle.SIZES}, or "
+        f"{idle.SHORT_SIZES} with --short)",
     )
     add(
         "--console-events",
