@@ -68,7 +68,7 @@ collected: venv
 	@output=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$output"; exit 1; }
 
 .PHONY: bench
-bench: venv ## Run the benchmarks, in about an hour (15 minutes with BENCH_ARGS=--short)
+bench: venv ## Run the benchmarks, in over an hour (20 minutes with BENCH_ARGS=--short)
 	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: lock

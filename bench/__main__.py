@@ -83,7 +83,7 @@ def main() -> None:
 def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
     add = parser.add_argument
-    add("--short", action="store_true", help="use smaller sizes (about 15 minutes)")
+    add("--short", action="store_true", help="use smaller sizes (about 20 minutes)")
     add(
         "--scenarios",
         default=",".join(SCENARIOS),

@@ -14,7 +14,7 @@ from bench.peers.restante_http import TITLES
 from bench.results import Results, load
 
 CPU_PARTS = ("client", "web", "database")
-CHART_WIDTH, BARS_LEFT, BARS_WIDTH, ROW_HEIGHT = 720, 196, 440, 28
+CHART_WIDTH, BARS_LEFT, BARS_WIDTH, ROW_HEIGHT = 720, 196, 420, 28
 
 
 def format_worker(results: Result) -> str:

@@ -20,7 +20,7 @@ class Target:
     """A measured value and the bound that it must meet.
 
     Attributes:
-        name: Identifies the target in bench/history, so it must be the same in every run.
+        name: Identifies the target in result files, so it must be the same in every run.
         at_least: Whether `bound` is a minimum. By default it is a maximum.
         detail: Extra information about this run.
 

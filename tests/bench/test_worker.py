@@ -1,0 +1,97 @@
+"""The checks of a worker trial, and the tables and chart of its results."""
+
+from __future__ import annotations
+
+import mmap
+import signal
+from argparse import Namespace
+from collections.abc import Sequence
+from pathlib import Path
+from xml.etree.ElementTree import fromstring
+
+import pytest
+
+from bench.harness.scenario import Context, Result
+from bench.peers.base import Handler, Peer, WorkerQueue
+from bench.report import BARS_WIDTH, draw_chart, format_page
+from bench.scenarios.worker import WorkerTrial, build_rows, check, run_trial
+
+SVG = "{http://www.w3.org/2000/svg}"
+
+
+class ScriptedPeer(Peer):
+    """A queue whose worker handles the given ids. `requeued` events return when it stops."""
+
+    def __init__(self, ids: Sequence[int], *, requeued: int = 0) -> None:
+        self._ids, self._requeued = ids, requeued
+        self._unacked = mmap.mmap(-1, 1)
+
+    def prepare_worker(self) -> WorkerQueue:
+        return WorkerQueue(lambda: self, self._run_worker, lambda: self._unacked[0])
+
+    def server_pids(self) -> dict[str, list[int]]:
+        return {}
+
+    def publish(self, bodies: Sequence[bytes]) -> None:
+        self._unacked[0] += len(bodies)
+
+    def close(self) -> None:
+        pass
+
+    def _run_worker(self, handle: Handler) -> None:
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+        for number in self._ids:
+            handle({"id": number})
+        self._unacked[0] = 0
+        signal.sigwait({signal.SIGTERM})
+        self._unacked[0] = self._requeued
+
+
+@pytest.fixture
+def context(tmp_path: Path) -> Context:
+    return Context([], tmp_path, Namespace(quiet_seconds=0))
+
+
+@pytest.fixture
+def rows() -> list[Result]:
+    def trials(*rates: int) -> list[WorkerTrial]:
+        return [WorkerTrial(rate, {"client": 10, "database": 20}, [2 / rate]) for rate in rates]
+
+    systems = {
+        "Restante on MariaDB": trials(900),
+        "Restante on MySQL": trials(900),
+        "PGQueuer": trials(500, 1000, 4000),
+    }
+    return list(build_rows(systems))
+
+
+def test_trial_measures_a_worker_that_handles_each_event_once(context: Context) -> None:
+    trial = run_trial(context, ScriptedPeer([2, 0, 1]), 3, publishes=0)
+    assert trial.rate > 0
+    assert trial.cpu_us.keys() == {"client"}
+
+
+def test_trial_fails_if_an_event_is_handled_twice(context: Context) -> None:
+    with pytest.raises(RuntimeError, match="1 events were not handled exactly once"):
+        run_trial(context, ScriptedPeer([0, 1, 1, 2]), 3, publishes=0)
+
+
+def test_trial_fails_if_events_return_to_the_queue(context: Context) -> None:
+    with pytest.raises(RuntimeError, match="2 events returned to the queue"):
+        run_trial(context, ScriptedPeer([0, 1, 2], requeued=2), 3, publishes=0)
+
+
+def test_page_shows_medians_latencies_and_targets(rows: list[Result]) -> None:
+    targets = [target.to_dict() for target in check(rows)]
+    page = format_page({"worker": {"results": {"rows": rows, "notes": []}, "targets": targets}})
+    assert "| PGQueuer | 1,000 | 500 to 4,000 | 1.00 | 10 + 0 + 20 |" in page
+    assert "| PGQueuer | 2.0 ms | 4.0 ms |" in page
+    assert "| mariadb: one default worker vs PGQueuer | 0.90 | at least 1 | **missed** |" in page
+    assert "| mysql: one default worker vs PGQueuer | 0.90 | at least 0.8 | met |" in page
+
+
+def test_chart_has_proportional_bars_and_a_text_alternative(rows: list[Result]) -> None:
+    chart = fromstring(draw_chart({"rows": rows}))  # noqa: S314 - our own output
+    widths = [int(bar.attrib["width"]) / BARS_WIDTH for bar in chart.iterfind(f"{SVG}g/{SVG}rect")]
+    assert widths == pytest.approx([1, 0.9, 0.9, 0.9, 1, 1], abs=0.01)
+    assert "PGQueuer 1,000; Restante on MariaDB 900" in chart.findtext(f"{SVG}desc", "")
