@@ -2,13 +2,19 @@
 
 `read_signature` parses Signature and Signature-Input (RFC 9421, section 4). `signature_base` builds
 the signature base (section 2.5) from the request as it was sent, before any framework decoded it.
+
+Nearly all clients send one signature in canonical form. Regular expressions read that form several
+times faster than the general parser. They accept a subset of what it accepts, with the same result,
+and leave everything else to it, including all errors.
 """
 
 from __future__ import annotations
 
 import re
+from binascii import a2b_base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property, lru_cache
 from typing import Any, NoReturn
 
 import http_sf
@@ -88,7 +94,8 @@ class RawRequest:
 
     @property
     def _path_and_query(self) -> str:
-        return _ABSOLUTE_TARGET.sub("", self.target, count=1)
+        absolute = _ABSOLUTE_TARGET.match(self.target)
+        return self.target if absolute is None else self.target[absolute.end() :]
 
 
 def canonical_authority(text: str, scheme: str) -> str:
@@ -98,6 +105,8 @@ def canonical_authority(text: str, scheme: str) -> str:
 
 def join_header_lines(lines: Sequence[str]) -> str:
     """Combine the lines of a header into one value (RFC 9421, section 2.1)."""
+    if len(lines) == 1 and "\n" not in lines[0]:
+        return lines[0].strip()
     return ", ".join(_OBSOLETE_FOLD.sub(" ", line.strip()) for line in lines)
 
 
@@ -112,23 +121,38 @@ _PARAMETER_TYPES: dict[str, type] = {
     "tag": str,
 }
 
+_LABEL = r"([a-z][a-z0-9-]*)"
+_NAME = r'"@?[a-z-]{1,40}"'
+_INTEGER = r"[1-9][0-9]{0,14}"
+_TEXT = r"[ !#-\[\]-~]*"  # Printable ASCII without the characters that need escaping.
+_PARAMETER = re.compile(rf';(created|expires)=({_INTEGER})|;(keyid|nonce|alg|tag)="({_TEXT})"')
+_CANONICAL_INPUT = re.compile(
+    rf"{_LABEL}=(\(({_NAME}(?: {_NAME}){{0,15}})\)((?:{_PARAMETER.pattern}){{1,6}}))"
+)
+_ONE_BYTE_SEQUENCE = re.compile(rf"{_LABEL}=:([A-Za-z0-9+/]+={{0,2}}):")
+
 Parameters = Mapping[str, Any]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Component:
     """A covered component: its name and its parameters."""
 
     name: str
     parameters: Parameters
 
-    @property
+    @cached_property
     def identity(self) -> tuple[str, frozenset[tuple[str, Any]]]:
         """The key that detects duplicate components. It ignores the order of parameters."""
         return self.name, frozenset(self.parameters.items())
 
-    def __str__(self) -> str:
+    @cached_property
+    def text(self) -> str:
+        """The component as it appears in the signature base."""
         return http_sf.ser((self.name, dict(self.parameters)))
+
+    def __str__(self) -> str:
+        return self.text
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +177,37 @@ def read_signature(headers: Mapping[str, Sequence[str]]) -> ParsedSignature:
     """Parse the only signature. Raises SignatureMissing, SignatureMalformed or SignatureAmbiguous."""
     if not is_signed(headers):
         raise SignatureMissing
+    return _read_canonical_signature(headers) or _read_any_signature(headers)
+
+
+def _read_canonical_signature(headers: Mapping[str, Sequence[str]]) -> ParsedSignature | None:
+    """Return the signature if it has the usual form, and otherwise None."""
+    match = _CANONICAL_INPUT.fullmatch(join_header_lines(headers.get(INPUT_HEADER, ())))
+    member = _read_one_byte_sequence(join_header_lines(headers.get(SIGNATURE_HEADER, ())))
+    if match is None or member is None or match[1] != member[0]:
+        return None
+    found = _PARAMETER.findall(match[4])
+    parameters = {
+        number_name or text_name: int(number) if number else text
+        for number_name, number, text_name, text in found
+    }
+    if len(parameters) != len(found):
+        return None
+    return ParsedSignature(_read_components(match[3]), parameters, match[2], member[1])
+
+
+@lru_cache(maxsize=64)
+def _read_components(names: str) -> tuple[Component, ...]:
+    return tuple(Component(name.strip('"'), {}) for name in names.split())
+
+
+def _read_one_byte_sequence(text: str) -> tuple[str, bytes] | None:
+    """Return the key and the value of a dictionary such as `sig1=:AAAA:`, and otherwise None."""
+    match = _ONE_BYTE_SEQUENCE.fullmatch(text)
+    return None if match is None or len(match[2]) % 4 else (match[1], a2b_base64(match[2]))
+
+
+def _read_any_signature(headers: Mapping[str, Sequence[str]]) -> ParsedSignature:
     inputs = _parse_header(headers.get(INPUT_HEADER, ()), "Signature-Input")
     signatures = _parse_header(headers.get(SIGNATURE_HEADER, ()), "Signature")
     if inputs.keys() != signatures.keys():
@@ -187,6 +242,8 @@ def read_signature(headers: Mapping[str, Sequence[str]]) -> ParsedSignature:
 
 def read_dictionary(text: str) -> dict[str, Any]:
     """Parse a dictionary header (RFC 8941, section 3.2). Raises ValueError, also for duplicates."""
+    if (member := _read_one_byte_sequence(text)) is not None:
+        return {member[0]: (member[1], {})}
     parsed = http_sf.parse(
         text.encode("latin-1"), tltype="dictionary", on_duplicate_key=_reject_duplicate_key
     )
@@ -212,7 +269,7 @@ def _reject_duplicate_key(key: str, context: str) -> NoReturn:
     raise ValueError("twice")
 
 
-_CONTROL_CHARACTERS = frozenset(map(chr, (*range(9), *range(10, 32), 127)))
+_CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 def signature_base(signature: ParsedSignature, message: RawRequest) -> bytes:
@@ -231,7 +288,7 @@ def signature_base(signature: ParsedSignature, message: RawRequest) -> bytes:
                 "once."
             )
         seen.add(component.identity)
-        lines.append(f"{component}: {component_value(component, message)}")
+        lines.append(f"{component.text}: {component_value(component, message)}")
     lines.append(f'"@signature-params": {signature.text}')
     text = "\n".join(lines)
     if not text.isascii():
@@ -246,7 +303,7 @@ def component_value(component: Component, message: RawRequest) -> str:
     value = _resolve_common(component.name, message) if not component.parameters else None
     if value is None:
         value = _resolve_with_library(component, message)
-    if not _CONTROL_CHARACTERS.isdisjoint(value):
+    if _CONTROL_CHARACTERS.search(value):
         raise SignatureComponentInvalid(
             f"The value of the component {component!s:.80} contains control characters."
         )
