@@ -49,7 +49,7 @@ RowKey = tuple[int, bytes | None, str | None]
 
 
 class Account(NamedTuple):
-    """A token's credential, principal and tenant."""
+    """A token's credential, principal and tenant. A deleted principal has no status."""
 
     name: str
     principal_id: bytes
@@ -64,7 +64,7 @@ class TokenState(NamedTuple):
     """The stored state of one token. Equal states give the token equal permissions.
 
     Attributes:
-        account: The account, or None if the credential or the principal has been deleted.
+        account: The account, or None if the credential has been deleted.
         rows: Those of the token's `row_keys` that exist.
     """
 
@@ -218,8 +218,9 @@ _ACCOUNTS = (
         utc_now().label("at"),
     )
     .select_from(credential)
-    .join(principal, principal.c.principal_id == credential.c.principal_id)
-    .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
+    # Outer joins make the optimiser start from the credentials, never from a tenant's principals.
+    .outerjoin(principal, principal.c.principal_id == credential.c.principal_id)
+    .outerjoin(tenant, tenant.c.tenant_id == principal.c.tenant_id)
     .where(_in(credential.c.credential_id, "credential_ids"))
 )
 _TOKEN_ROWS = (

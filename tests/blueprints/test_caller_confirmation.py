@@ -7,7 +7,7 @@ another node made.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -34,7 +34,8 @@ from tests.blueprints.support.signed_requests import (
     signed,
     status_and_slug,
 )
-from tests.blueprints.support.world import Caller, World
+from tests.blueprints.support.world import Caller, World, open_world
+from tests.support.databases import TestDatabase
 
 PAST = datetime(2020, 1, 1)
 UNAUTHENTICATED = (401, "unauthenticated")
@@ -50,8 +51,9 @@ REVOCATIONS: dict[str, Callable[[Claims], Executable]] = {
 
 
 @pytest.fixture
-def settings() -> dict[str, object]:
-    return {"public_url": f"https://{AUTHORITY}"}
+def world(database: TestDatabase) -> Iterator[World]:
+    with open_world(database.url, {"public_url": f"https://{AUTHORITY}"}) as opened:
+        yield opened
 
 
 def execute(world: World, statement: Executable) -> None:

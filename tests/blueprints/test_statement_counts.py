@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 
-from tests.blueprints.support.world import Caller, World
+from tests.blueprints.support.world import Caller, World, open_world
+from tests.support.databases import TestDatabase
+
+
+@pytest.fixture
+def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
+    with open_world(database.url, settings) as one:
+        yield one
 
 
 @pytest.mark.parametrize("batch", [1, 20])

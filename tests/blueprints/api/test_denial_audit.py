@@ -133,10 +133,10 @@ def test_audit_failure_does_not_change_the_response(
     narrow = world.narrowed(alice, verbs("main", "read"))
     assert narrow.get("A/inbox").status_code == 200
 
-    def busy(work: object) -> None:
+    def busy(session: object, denial: object) -> None:
         raise Overloaded
 
-    monkeypatch.setattr(world.house.database, "run", busy)
+    monkeypatch.setattr("restante.auth.denials._write_entry", busy)
     response = narrow.post("A/inbox/claim", {})
     assert response.status_code == 403
     assert f"refusal_not_audited request_id={response.json['request_id']}" in caplog.text
