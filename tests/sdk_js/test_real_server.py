@@ -58,8 +58,10 @@ def test_node_tests_pass_against_a_real_server(
     accounts = {
         "url": server.served.url,
         "project": PROJECT,
-        "plain": credentials(server.agent(*ACTIONS)),
-        "backlog": credentials(server.agent(*ACTIONS)),
+        **{
+            name: credentials(server.agent(*ACTIONS))
+            for name in ("plain", "backlog", "poisoned", "lastChance", "released")
+        },
         "strict": credentials(strict.agent(*ACTIONS)),
         "p256": credentials(strict.agent(*ACTIONS)),
     }

@@ -2,13 +2,15 @@
  * The agent's main loop. Start reading here.
  *
  * Worker.run() claims events through the Fetcher and calls Worker.#handle() for each of them. While a handler runs,
- * leases.js renews its lease. When it returns, settle.js sends the outcome to the server.
+ * leases.js renews its lease. When it returns, settle.js holds the outcome, which usually travels with the next claim.
+ * prefetch.js decides how many events to claim.
  */
 import { Doorbell, SharedDoorbell } from "./doorbell.js";
 import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
 import { platform } from "./platform.js";
+import { ClaimLimit, isAtRisk, MAX_WAIT_SECONDS, releaseUnstarted } from "./prefetch.js";
 import { Ack, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";
 import { NO_RETRY, PollSchedule, uniform } from "./timing.js";
@@ -34,7 +36,7 @@ export class Agent {
   #stoppedBeforeRun = false;
 
   constructor(client, handler, options = {}) {
-    const { concurrency = 1, leaseSeconds = 60, drainSeconds = 20, stream = true } = options;
+    const { concurrency = 1, leaseSeconds = 60, drainSeconds = 20, stream = true, prefetch = true } = options;
     checkRange("concurrency", concurrency, 1, 1000);
     checkRange("leaseSeconds", leaseSeconds, 1, 43_200);
     checkRange("drainSeconds", drainSeconds, 0);
@@ -42,7 +44,7 @@ export class Agent {
     this.handler = handler;
     this.log = options.log ?? CONSOLE_LOG;
     const { projects, consumer, recovery } = options;
-    this.#options = { concurrency, leaseSeconds, drainSeconds, stream, projects, consumer, recovery };
+    this.#options = { concurrency, leaseSeconds, drainSeconds, stream, prefetch, projects, consumer, recovery };
   }
 
   /** Handle events until stopped, or until the inbox is empty. Resolves to the number of events by outcome. */
@@ -95,13 +97,22 @@ export class Worker {
   #stoppedAt = null;
   #fatalError = null;
   #denials = new Map();
-  #changed = createNotifier();
+  /** Aborted by notify(). It exists only while a loop waits. */
+  #changed = null;
+  #limit;
+  #busySlots = 0;
+  /** The prefetched deliveries that wait for a slot, and the time at which they are released. */
+  #waiting = [];
+  #waitingUntil = Infinity;
+  /** A settle request that was overdue because the handlers kept timers from running. */
+  #lateFlush = null;
   #summary = Object.fromEntries(SUMMARY_KEYS.map((key) => [key, 0]));
 
   constructor(client, handler, options, log) {
     const { clock, random } = client.core;
     Object.assign(this, { client, handler, options, log, clock, random });
     this.schedule = new PollSchedule({ random, now: clock.now() });
+    this.#limit = new ClaimLimit(options);
     this.fetcher = new Fetcher(this);
     this.leases = new LeaseRenewer(this);
     this.settler = new Settler(this);
@@ -124,7 +135,7 @@ export class Worker {
   async #runLoops() {
     const DoorbellClass = platform.canShareStream() ? SharedDoorbell : Doorbell;
     const doorbell = this.options.stream ? new DoorbellClass(this) : null;
-    const loops = [this.#supervise(this.leases.run()), this.#supervise(doorbell?.run())];
+    const loops = [this.leases.run(), this.#deadlineLoop(), doorbell?.run()].map((loop) => this.#supervise(loop));
     await this.#claimLoop().catch((error) => this.fail(error));
     await this.#drain();
     this.close();
@@ -133,75 +144,154 @@ export class Worker {
   }
 
   async #claimLoop() {
-    const { concurrency, untilEmpty } = this.options;
-    for (let limit; (limit = await this.#nextClaimSize());) {
-      const claim = await this.fetcher.claim(limit);
-      if (claim === null) continue;
-      for (const event of claim.events) this.#supervise(this.#process(event, claim.sent_at));
-      this.notify();
-      // An empty claim proves that the inbox is empty only if no handler was running. Settling an event can make the
+    for (let free; (free = await this.#waitForFreeSlots());) {
+      // An empty claim proves that the inbox is empty only if the worker held no event. Settling an event can make the
       // next event of its ordering key claimable.
-      const isEmpty = limit === concurrency && !(claim.events.length || claim.claimable || claim.spent);
-      if (untilEmpty && isEmpty) return;
+      const wasIdle = this.leases.size === 0;
+      const claim = await this.fetcher.claim(this.#limit.next(free));
+      if (claim === null) continue;
+      this.#limit.recordClaim(claim.events);
+      await this.#dispatch(claim);
+      if (this.options.untilEmpty && wasIdle && !(claim.events.length || claim.claimable || claim.spent)) return;
     }
   }
 
-  /** Wait until a claim is due and a handler is free. Return how many events to claim, or 0 after stop(). */
-  async #nextClaimSize() {
+  /** Wait until a claim is due and a handler slot is free. Return the number of free slots, or 0 after stop(). */
+  async #waitForFreeSlots() {
+    let hasLingered = false;
     while (this.#stoppedAt === null) {
-      const free = this.options.concurrency - this.leases.size;
+      // An event whose outcome is being sent counts as a slot, so that claims cannot outrun a slow or failing settle.
+      const free = this.options.concurrency - Math.max(this.#busySlots, this.leases.size - this.settler.queued);
       const delay = this.schedule.dueAt() - this.clock.now();
-      if (free > 0 && delay <= 0) return free;
+      if (free > 0 && delay <= 0) {
+        if (hasLingered || this.#busySlots === 0) return free;
+        await this.sleep(this.#limit.lingerSeconds, () => this.#busySlots === 0);
+        hasLingered = true;
+        continue;
+      }
+      if (free > 0) this.settler.flush(); // No claim is due that could carry the outcomes.
       await this.waitForChange(free > 0 ? delay : Infinity);
     }
     return 0;
   }
 
-  /** Hold the event's lease while it is handled and settled, and count the result. */
-  async #process(event, claimedAt) {
-    const delivery = new Delivery(event, this.clock);
-    this.leases.add(delivery, claimedAt, event.lease_remaining_ms / 1000);
-    this.#summary.claimed += 1;
-    this.log.info(`Claimed event_id=${event.event_id} generation=${event.claim_generation}`);
-    let result = "unsettled";
+  /** Start a handler in each free slot, and let the other events of a claim wait. */
+  async #dispatch({ events, sent_at: sentAt }) {
+    const deliveries = events.map((event) => new Delivery(event, this.clock));
+    for (const delivery of deliveries) this.leases.add(delivery, sentAt, delivery.event.lease_remaining_ms / 1000);
+    const prefetched = deliveries.splice(this.options.concurrency - this.#busySlots);
+    // The release must be committed before a handler can crash the process.
+    if (prefetched.length && events.some(isAtRisk)) await this.#release(prefetched.splice(0));
+    if (this.#stoppedAt !== null) prefetched.push(...deliveries.splice(0));
+    this.#waiting = prefetched;
+    this.#waitingUntil = this.clock.now() + MAX_WAIT_SECONDS;
+    for (const delivery of deliveries) this.#supervise(this.#runSlot(delivery));
+    this.notify();
+  }
+
+  /** Handle `delivery`, and then waiting deliveries until none is left. */
+  async #runSlot(delivery) {
+    this.#busySlots += 1;
     try {
-      result = await this.#handle(delivery);
-    } finally {
-      this.log.info(`Finished event_id=${event.event_id} outcome=${result}`);
-      this.leases.remove(delivery);
-      this.#summary[result] += 1;
-      if (delivery.stopReason === "lease_expired" && ["stopped", "unsettled"].includes(result)) {
-        this.fetcher.releaseBeforeNextClaim(event);
+      for (; delivery; delivery = await this.#takeWaiting()) {
+        const startedAt = this.clock.now();
+        await this.#handle(delivery);
+        this.#limit.recordHandler(this.clock.now() - startedAt);
       }
-      // The next event of the ordering key may be claimable now.
-      if (event.ordering_key || this.options.untilEmpty) this.schedule.pollNow();
+    } finally {
+      if (delivery) this.leases.remove(delivery); // The state store threw, which ends the run.
+      this.#busySlots -= 1;
       this.notify();
     }
   }
 
-  /** Call the handler, unless the event was finished earlier, and settle the event. Returns a key of the summary. */
-  async #handle(delivery) {
-    const eventId = delivery.event.event_id;
-    const finished = await this.state.find(eventId);
-    if (finished !== null) {
-      const result = await this.settler.settle(delivery, new Ack(finished.result));
-      return result === "acked" ? "known" : result;
+  /**
+   * Return the next waiting delivery, or null. Handlers that never yield to the event loop block timers and sockets. So
+   * the deadlines are checked here too, and an overdue request completes before the next handler starts.
+   */
+  async #takeWaiting() {
+    while (this.#waiting.length) {
+      this.#lateFlush = this.#enforceDeadlines()?.then(() => (this.#lateFlush = null)) ?? this.#lateFlush;
+      if (this.#lateFlush === null) return this.#waiting.shift();
+      await this.#lateFlush;
     }
-    const outcome = await this.#callHandler(delivery);
-    if (outcome === null) return "stopped";
+    return null;
+  }
+
+  async #deadlineLoop() {
+    while (!this.closed) {
+      this.#enforceDeadlines();
+      const deadline = Math.min(this.settler.flushAt, this.#waiting.length ? this.#waitingUntil : Infinity);
+      await this.waitForChange(deadline - this.clock.now());
+    }
+  }
+
+  /** Release the deliveries and send the outcomes that have waited too long. Returns the request's promise, or null. */
+  #enforceDeadlines() {
+    const now = this.#stoppedAt === null ? this.clock.now() : Infinity; // After stop(), nothing waits.
+    if (this.#waiting.length && now >= this.#waitingUntil) return this.#release(this.#waiting.splice(0));
+    return this.settler.queued && now >= this.settler.flushAt ? this.settler.flush() : null;
+  }
+
+  /** Return deliveries to the inbox whose handlers never started. The summary does not count them. */
+  #release(deliveries) {
+    this.#limit.reset();
+    const releases = deliveries.map((delivery) => {
+      this.log.info(`Releasing a prefetched event event_id=${delivery.event.event_id}`);
+      return this.#supervise(this.#settle(delivery, releaseUnstarted(delivery.event), () => this.schedule.pollNow()));
+    });
+    this.settler.flush();
+    return Promise.all(releases);
+  }
+
+  /** Call the handler, unless the event was finished earlier, and pass the outcome to the settler. */
+  async #handle(delivery) {
+    const { event } = delivery;
+    this.#summary.claimed += 1;
+    this.log.info(`Claimed event_id=${event.event_id} generation=${event.claim_generation}`);
+    const finished = await this.state.find(event.event_id);
+    const outcome = finished === null ? await this.#callHandler(delivery) : new Ack(finished.result);
     // Record the result first, so that a lost ack does not run the handler twice. A turn is not recorded: it is atomic,
     // so if its event is delivered again, none of the turn has happened.
-    if (outcome instanceof Ack) await this.state.add(eventId, outcome.result);
-    return this.settler.settle(delivery, outcome);
+    if (finished === null && outcome instanceof Ack) await this.state.add(event.event_id, outcome.result);
+    // Settling may make the next event of the ordering key claimable. The first poll is a claim that carries the
+    // outcome. The second is for an outcome that was sent in another way.
+    const mustPoll = event.ordering_key || this.options.untilEmpty;
+    if (mustPoll) this.schedule.pollNow();
+    const settled = this.#settle(delivery, outcome, (result) => {
+      const key = finished !== null && result === "acked" ? "known" : result;
+      this.log.info(`Finished event_id=${event.event_id} outcome=${key}`);
+      this.#summary[key] += 1;
+      if (mustPoll) this.schedule.pollNow();
+    });
+    this.#supervise(settled);
+    if (!this.settler.isQueued(delivery)) await settled; // An outcome with its own request keeps the slot.
   }
 
   async #callHandler(delivery) {
+    if (delivery.leaseRemainingMs === 0) delivery.stop("lease_expired"); // The expiry timer may not have run yet.
     if (delivery.stopReason !== null) return outcomeOfStop(delivery);
     try {
-      const result = await platform.traceContext.run(delivery.traceparent, () => this.handler(delivery));
+      // Node tracks async context only once a value other than undefined is stored, and tracking slows every promise.
+      const result = await platform.traceContext.run(delivery.traceparent ?? undefined, () => this.handler(delivery));
       return outcomeOfResult(delivery, result, this.log);
     } catch (error) {
       return outcomeOfError(delivery, error, this.log);
+    }
+  }
+
+  /** Send an outcome unless it is null, stop tracking the lease, and call `onSettled` with a key of the summary. */
+  async #settle(delivery, outcome, onSettled) {
+    let result = "unsettled";
+    try {
+      result = outcome === null ? "stopped" : await this.settler.settle(delivery, outcome);
+    } finally {
+      this.leases.remove(delivery);
+      if (delivery.stopReason === "lease_expired" && ["stopped", "unsettled"].includes(result)) {
+        this.fetcher.releaseBeforeNextClaim(delivery.event);
+      }
+      onSettled(result);
+      this.notify();
     }
   }
 
@@ -252,12 +342,14 @@ export class Worker {
   }
 
   notify() {
-    this.#changed.abort();
-    this.#changed = createNotifier();
+    const changed = this.#changed;
+    this.#changed = null;
+    changed?.abort("changed"); // Without a reason, abort() creates an exception with a stack trace.
   }
 
   /** Resolve at the next notify(), or after `seconds`. */
   waitForChange(seconds) {
+    this.#changed ??= createNotifier();
     return this.clock.sleep(Math.max(0, seconds), this.#changed.signal);
   }
 
@@ -334,7 +426,10 @@ class Fetcher {
     this.#worker.schedule.pollNow();
   }
 
-  /** Claim up to `limit` events. Returns the response, or null after a temporary failure. Throws fatal errors. */
+  /**
+   * Send the queued outcomes and claim up to `limit` events. Returns the response, or null after a temporary failure.
+   * Throws fatal errors.
+   */
   async claim(limit) {
     this.#worker.schedule.claimStarted();
     try {
@@ -354,7 +449,7 @@ class Fetcher {
     const { head, options } = worker;
     const allowed = this.#allowedProjects();
     this.#pendingClaimId ??= randomId();
-    const claim = await this.#client.claim({
+    const fields = {
       limit,
       lease_seconds: options.leaseSeconds,
       consumer: worker.consumer,
@@ -362,12 +457,22 @@ class Fetcher {
       projects: allowed.length ? allowed : options.projects,
       after_cursor: this.#position?.cursor,
       epoch: this.#position?.epoch,
-    });
+    };
+    const hasOutcomes = worker.settler.queued > 0;
+    let claim;
+    try {
+      claim = await worker.settler.sendWith((settlements) => this.#client.claim({ ...fields, ...settlements }));
+    } catch (error) {
+      if (!hasOutcomes || !errors.isContentError(error)) throw error;
+      worker.schedule.pollNow(); // An outcome may be the cause, so claim again without them.
+      return null;
+    }
     this.#pendingClaimId = null;
     this.#cursorGoneCount = 0;
     if (!this.#deniedUntilByProject.size) worker.logAccessRestored("claiming");
     worker.hasAuthenticated = worker.hasClaimed = true;
     worker.schedule.claimSucceeded(claim, { limit, now: worker.clock.now() });
+    if (hasOutcomes && claim.events.length) worker.schedule.pollNow(); // `claimable` is only a lower bound.
     const isEmpty = !(claim.events.length || claim.claimable || claim.reason || claim.spent);
     if (isEmpty && head !== null && !options.projects) {
       // Every event up to the head that was known before the request is now settled or leased.

@@ -90,9 +90,11 @@ export class Client {
     const body = omitNulls({ limit: 10, ...fields, claim_id: claim_id ?? randomId() });
     const path = `${this.core.agentPath}/inbox/claim`;
     const response = await this.core.request("POST", path, { body, waitSeconds, expects: "events" });
+    const claim = parseBody(response);
+    if (claim.results) claim.results = parseResults(claim.results);
     // A long poll claims just before it responds. The end of the wait bounds that instant, because the response may be
     // read much later, after a suspend.
-    return { ...parseBody(response), sent_at: Math.min(response.receivedAt, response.sentAt + waitSeconds) };
+    return { ...claim, sent_at: Math.min(response.receivedAt, response.sentAt + waitSeconds) };
   }
 
   async claims({ consumer } = {}) {
@@ -136,14 +138,7 @@ export class Client {
 
   async settle(settlements) {
     const { results } = await this.core.json("POST", `${this.core.agentPath}/inbox/settle`, { body: settlements });
-    if (!Array.isArray(results)) throw new UnexpectedResponse('The settle response has no "results" array.');
-    return results.map((result) => {
-      const { problem } = result;
-      return {
-        ...result,
-        error: isObject(problem) ? errorFromProblem(problem, { status: problem.status ?? 409 }) : null,
-      };
-    });
+    return parseResults(results);
   }
 
   async turn(parts, { projects = [], idempotencyKey } = {}) {
@@ -215,6 +210,16 @@ export class Client {
   catchUp(view) {
     return syncMemory(this, view);
   }
+}
+
+/** Return the results of a batch of settlements, each with its problem as an `error`, or null if it succeeded. */
+export function parseResults(results) {
+  if (!Array.isArray(results)) throw new UnexpectedResponse('The response has no "results" array.');
+  return results.map((result) => {
+    const { problem } = result;
+    const error = isObject(problem) ? errorFromProblem(problem, { status: problem.status ?? 409 }) : null;
+    return { ...result, error };
+  });
 }
 
 /** Return the token scope that a turn needs, or null if the default scope is enough. */

@@ -1,11 +1,13 @@
 /**
  * The state store for Node: a directory that an agent's processes on one machine share.
  *
- * record.jsonl has one line per finished event. Processes only append to it, and compact it when no other consumer runs.
+ * record.jsonl has one line per finished event. Processes only append to it, and compact it when no other consumer
+ * runs. Reads and appends are blocking calls, which reach only the page cache and cost far less than the thread pool.
  * Each running consumer has a consumer-<slot>.pid file. A restarted process gets the same slot and so the same consumer
  * name, which lets it find the leases that it held before.
  */
 import { createHash, randomBytes } from "node:crypto";
+import { appendFileSync, fstatSync, readSync, statSync } from "node:fs";
 import { mkdir, open, readdir, readFile, rename, rmdir, stat, unlink, writeFile } from "node:fs/promises";
 import { homedir, hostname } from "node:os";
 import { join } from "node:path";
@@ -47,6 +49,8 @@ export class FileState {
   #directory;
   #limit;
   #record;
+  #recordPath;
+  #recordInode;
   #finished;
   #bytesRead;
   #linesRead;
@@ -55,6 +59,7 @@ export class FileState {
 
   constructor(directory, limit) {
     this.#directory = directory;
+    this.#recordPath = this.#path(RECORD_FILE);
     this.#limit = limit;
   }
 
@@ -83,14 +88,27 @@ export class FileState {
   }
 
   add(eventId, result) {
-    return this.#withRecord(async () => {
-      if (this.#finished.find(eventId) === null) await this.#append({ event_id: eventId, result });
+    return this.#withRecord(() => {
+      if (this.#finished.find(eventId) === null) this.#append({ event_id: eventId, result });
     });
   }
 
-  forget(eventId) {
-    return this.#withRecord(async () => {
-      if (this.#finished.find(eventId) !== null) await this.#append({ event_id: eventId, forgotten: true });
+  async forget(eventId) {
+    await this.#withRecord(() => {
+      if (this.#finished.find(eventId) !== null) this.#append({ event_id: eventId, forgotten: true });
+    });
+    await this.sync();
+  }
+
+  async sync() {
+    // The queue only starts the sync, so that other handlers can record their results while it runs.
+    const [synced] = await this.#enqueue(() => [this.#record.datasync()]);
+    await synced;
+    await this.#withRecord(async () => {
+      const maxBytes = this.#bytesAfterCompaction + 2 * LARGE_RESULTS_BUDGET;
+      if (this.#linesRead > 2 * this.#limit || this.#bytesRead > maxBytes) {
+        await this.#withLock(CONSUMER_LOCK, () => this.#compact());
+      }
     });
   }
 
@@ -208,32 +226,30 @@ export class FileState {
 
   async #openRecord() {
     await this.#record?.close();
-    this.#record = await open(this.#path(RECORD_FILE), "a+", 0o600);
+    this.#record = await open(this.#recordPath, "a+", 0o600);
+    this.#recordInode = fstatSync(this.#record.fd).ino;
     this.#finished = new FinishedEvents(this.#limit);
     this.#bytesRead = this.#linesRead = 0;
   }
 
-  async #append(entry) {
+  /** Write an entry, which survives the end of this process. The next #readNewLines() loads it. */
+  #append(entry) {
     // The leading newline separates this entry from a partial line that a killed process may have left.
-    await this.#record.appendFile(`\n${JSON.stringify(entry)}\n`);
-    await this.#record.datasync();
-    await this.#readNewLines();
-    const maxBytes = this.#bytesAfterCompaction + 2 * LARGE_RESULTS_BUDGET;
-    if (this.#linesRead > 2 * this.#limit || this.#bytesRead > maxBytes) {
-      await this.#withLock(CONSUMER_LOCK, () => this.#compact());
-    }
+    appendFileSync(this.#record.fd, `\n${JSON.stringify(entry)}\n`);
   }
 
   /** Load the lines that any process has appended since the last call. */
   async #readNewLines() {
-    const onDisk = await stat(this.#path(RECORD_FILE)).catch(() => null);
-    if (onDisk?.ino !== (await this.#record.stat()).ino) await this.#openRecord(); // The file was replaced.
-    const { size } = await this.#record.stat();
+    let file = statSync(this.#recordPath, { throwIfNoEntry: false });
+    if (file?.ino !== this.#recordInode) {
+      await this.#openRecord(); // The file was replaced.
+      file = fstatSync(this.#record.fd);
+    }
     // Read in chunks, because the whole file can exceed the longest possible string.
     let partialLine = Buffer.alloc(0);
-    for (let position = this.#bytesRead; position < size;) {
-      const chunk = Buffer.alloc(Math.min(size - position, READ_CHUNK_BYTES));
-      const { bytesRead } = await this.#record.read({ buffer: chunk, position });
+    for (let position = this.#bytesRead; position < file.size;) {
+      const chunk = Buffer.allocUnsafe(Math.min(file.size - position, READ_CHUNK_BYTES));
+      const bytesRead = readSync(this.#record.fd, chunk, 0, chunk.length, position);
       if (!bytesRead) return;
       position += bytesRead;
       const buffer = Buffer.concat([partialLine, chunk.subarray(0, bytesRead)]);

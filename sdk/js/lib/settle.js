@@ -1,14 +1,21 @@
 /**
  * Settling an event. An outcome is an Ack, Release, Reject or Turn. outcomeOfResult() and outcomeOfError() derive it
- * from what a handler returned or threw, and the Settler sends it to the server.
+ * from what a handler returned or threw, and the Settler sends it to the server, in a batch if possible.
  */
-import { fillInProject } from "./client.js";
+import { fillInProject, parseResults } from "./client.js";
 import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import { PROXY_LIMIT } from "./http.js";
 import { Stopped } from "./leases.js";
-import { retryDelay } from "./timing.js";
+import { NO_RETRY, retryDelay } from "./timing.js";
 
+/** How long an outcome waits for a claim to carry it. This leaves time to send it within 100 ms. */
+const MAX_QUEUE_SECONDS = 0.07;
+/**
+ * A batch and its claim fit into 64 KiB, the lowest body limit that a server can have. An item has more than 70 bytes,
+ * so a batch also stays below the limit of 1,000 items.
+ */
+const MAX_BATCH_BYTES = 56 * 1024;
 const MAX_RETRY_SECONDS = 5;
 const MAX_REASON_LENGTH = 2_000;
 const MAX_CODE_LENGTH = 100;
@@ -92,33 +99,142 @@ function checkOptions(className, options, names) {
   return options;
 }
 
-/** Sends outcomes to the server for a worker. */
+/** Holds a worker's finished events, and sends their outcomes to the server. */
 export class Settler {
+  /** The time by which flush() must be called, unless a claim has taken the queued outcomes. */
+  flushAt = Infinity;
   #worker;
+  #client;
+  /** Maps each queued Delivery to {delivery, outcome, item, resolve}. The queue always fits into one request. */
+  #queue = new Map();
+  #queueBytes = 0;
 
   constructor(worker) {
     this.#worker = worker;
+    this.#client = worker.client.with({ retry: NO_RETRY });
+  }
+
+  get queued() {
+    return this.#queue.size;
+  }
+
+  isQueued(delivery) {
+    return this.#queue.has(delivery);
   }
 
   /**
-   * Send `outcome` and return its key in the run's summary. Outages and lost access are retried for as long as the
-   * lease lasts, because giving up would waste the handler's work.
+   * Queue `outcome`, and resolve to its key in the run's summary once the server has responded. A turn, a large outcome
+   * and an outcome with unsent progress get their own request at once.
    */
-  async settle(delivery, outcome) {
-    // A cancellation does not end the retries, because an ack takes precedence over it.
-    const mustStop = () => ![null, "cancel_requested"].includes(delivery.stopReason);
+  settle(delivery, outcome) {
+    if (outcome instanceof Turn || delivery.unsentProgress !== null) return this.#sendAlone(delivery, outcome);
+    const item = settlementItem(delivery.event, outcome);
+    const bytes = jsonSize(item) + 1;
+    if (bytes > MAX_BATCH_BYTES) return this.#sendAlone(delivery, outcome);
+    if (this.#queueBytes + bytes > MAX_BATCH_BYTES) this.flush();
+    if (!this.queued) {
+      this.flushAt = this.#worker.clock.now() + MAX_QUEUE_SECONDS;
+      this.#worker.notify();
+    }
+    this.#queueBytes += bytes;
+    return new Promise((resolve) => this.#queue.set(delivery, { delivery, outcome, item, resolve }));
+  }
+
+  /** Send the queued outcomes in a settle request. Never rejects: errors go to the callers of settle(). */
+  flush() {
+    return this.#sendBatch(this.#takeQueue());
+  }
+
+  /**
+   * Call `sendClaim` with the queued outcomes as request fields, and return its response. If it throws, the outcomes
+   * are sent again without the claim.
+   */
+  async sendWith(sendClaim) {
+    const batch = this.#takeQueue();
+    try {
+      const claim = await sendClaim(await this.#prepare(batch));
+      this.#applyResults(batch, claim.results ?? []);
+      return claim;
+    } catch (error) {
+      const results = error instanceof errors.CursorGone ? error.member("results") : null;
+      if (results) this.#applyResults(batch, parseResults(results));
+      else this.#sendBatch(batch, error);
+      throw error;
+    }
+  }
+
+  #takeQueue() {
+    const batch = [...this.#queue.values()];
+    this.#queue.clear();
+    this.#queueBytes = 0;
+    this.flushAt = Infinity;
+    return batch;
+  }
+
+  /** Make the results of a batch durable in the state store, and return the batch as request fields. */
+  async #prepare(batch) {
+    const fields = {};
+    for (const { outcome, item } of batch) (fields[operationOf(outcome)] ??= []).push(item);
+    if (fields.ack) await this.#worker.state.sync?.();
+    return fields;
+  }
+
+  /** Send a batch, with the same retries as #sendAlone(). `claimError` is the error of a claim that carried it. */
+  async #sendBatch(batch, claimError = null) {
+    const allMustStop = () => batch.every(({ delivery }) => this.#mustStop(delivery));
+    if (batch.length && claimError?.retryAfterSeconds) await this.#backOff(claimError, 0, allMustStop);
+    for (let failures = 0; batch.length; failures += 1) {
+      try {
+        const results = await this.#client.settle(await this.#prepare(batch));
+        return this.#applyResults(batch, results, { isRetry: failures > 0 || claimError !== null });
+      } catch (error) {
+        // One outcome may have failed the whole request, or a proxy may limit its size.
+        if (!isTemporary(error) || error.status === 413) return this.#applyResults(batch, []);
+        if (failures === 0) this.#warn("Settling failed and will be retried", batch[0].delivery, error);
+        await this.#backOff(error, failures, allMustStop);
+        for (const { delivery, resolve } of batch) if (this.#mustStop(delivery)) resolve("unsettled");
+        batch = batch.filter(({ delivery }) => !this.#mustStop(delivery));
+      }
+    }
+  }
+
+  /** Resolve each entry of a batch. An outcome that was not accepted is sent alone, which finds out what is wrong. */
+  #applyResults(batch, results, { isRetry = false } = {}) {
+    const errorsById = new Map(results.map(({ event_id, error }) => [event_id, error]));
+    for (const { delivery, outcome, item, resolve } of batch) {
+      const error = errorsById.get(item.event_id);
+      if (error === null || (isRetry && wasAppliedEarlier(outcome, error))) resolve(summaryKey(outcome));
+      else if (error instanceof errors.StaleClaim) resolve(this.#giveUp(delivery, error));
+      else resolve(this.#sendAlone(delivery, outcome));
+    }
+  }
+
+  /**
+   * Send `outcome` in its own request and return its key in the run's summary. Outages and lost access are retried for
+   * as long as the lease lasts, because giving up would waste the handler's work.
+   */
+  async #sendAlone(delivery, outcome) {
+    if (outcome instanceof Ack) await this.#worker.state.sync?.();
     for (let failures = 0; ; failures += 1) {
       try {
         return await this.#attempt(delivery, outcome);
       } catch (error) {
         if (!isTemporary(error)) return this.#giveUp(delivery, error);
         if (failures === 0) this.#warn("Settling failed and will be retried", delivery, error);
-        const maxDelay = Math.min(MAX_RETRY_SECONDS, 2 ** failures);
-        const delay = retryDelay(this.#worker.random, error.retryAfterSeconds || null, 0.1, maxDelay);
-        await this.#worker.sleep(delay, mustStop);
-        if (mustStop()) return "unsettled";
+        await this.#backOff(error, failures, () => this.#mustStop(delivery));
+        if (this.#mustStop(delivery)) return "unsettled";
       }
     }
+  }
+
+  /** Return whether to stop retrying. A cancellation is no reason, because an ack takes precedence over it. */
+  #mustStop({ stopReason }) {
+    return this.#worker.closed || ![null, "cancel_requested"].includes(stopReason);
+  }
+
+  #backOff(error, failures, isDone) {
+    const maxDelay = Math.min(MAX_RETRY_SECONDS, 2 ** failures);
+    return this.#worker.sleep(retryDelay(this.#worker.random, error.retryAfterSeconds || null, 0.1, maxDelay), isDone);
   }
 
   /** Send the outcome once. An invalid result rejects the event, and any other invalid content fails the attempt. */
@@ -189,12 +305,25 @@ export class Settler {
   }
 }
 
-/** Make the request for an outcome. Every settle request of the worker goes through this function. */
-function sendOutcome(client, { event_id, claim_generation, project }, outcome) {
+/** Return whether `error` shows that an earlier request applied `outcome`. A repeated ack succeeds instead. */
+const wasAppliedEarlier = (outcome, error) =>
+  error instanceof errors.StaleClaim &&
+  error.reason === { release: "released", reject: "quarantined" }[operationOf(outcome)];
+
+/** Return an Ack, Release or Reject as an item of a batch or a turn. */
+const settlementItem = ({ event_id, claim_generation }, settlement) => ({
+  event_id,
+  claim_generation,
+  ...omitNulls(settlement),
+});
+
+/** Make the request for one outcome. */
+function sendOutcome(client, event, outcome) {
+  const { event_id, claim_generation, project } = event;
   const settlement = leaseOutcome(outcome);
   const operation = operationOf(settlement);
   if (!(outcome instanceof Turn)) return client[operation](event_id, claim_generation, settlement);
-  const parts = { [operation]: [{ event_id, claim_generation, ...omitNulls(settlement) }] };
+  const parts = { [operation]: [settlementItem(event, settlement)] };
   if (outcome.memory.length) parts.memory = outcome.memory;
   if (outcome.publish.length) parts.publish = outcome.publish;
   // The key identifies the claim, so a retried turn is applied once.

@@ -192,14 +192,20 @@ class IndexedDbState {
   }
 
   add(eventId, result) {
-    return this.#write(FINISHED_STORE, (store) => {
+    const update = (store) => {
       onSuccess(store.index("event_id").getKey(eventId), (existing) => {
         if (existing !== undefined) return;
         onSuccess(store.add({ event_id: eventId, result }), (number) => {
           if (number > MAX_FINISHED_EVENTS) store.delete(IDBKeyRange.upperBound(number - MAX_FINISHED_EVENTS));
         });
       });
-    });
+    };
+    return this.#write(FINISHED_STORE, update, "relaxed");
+  }
+
+  /** A strict transaction flushes the database's log, which includes the earlier relaxed transactions. */
+  sync() {
+    return this.#write(VALUES_STORE, (store) => store.put(Date.now(), "synced_at"));
   }
 
   forget(eventId) {
@@ -266,10 +272,10 @@ class IndexedDbState {
     return (await requestResult(query(this.#db.transaction(storeName).objectStore(storeName)))) ?? null;
   }
 
-  /** Run `update` in a transaction, and resolve when the transaction is on disk. */
-  #write(storeName, update) {
+  /** Run `update` in a transaction, and resolve when it is on disk, or with "relaxed" in the operating system. */
+  #write(storeName, update, durability = "strict") {
     return new Promise((resolve, reject) => {
-      const transaction = this.#db.transaction(storeName, "readwrite", { durability: "strict" });
+      const transaction = this.#db.transaction(storeName, "readwrite", { durability });
       transaction.oncomplete = () => resolve();
       transaction.onabort = transaction.onerror = () => reject(transaction.error);
       update(transaction.objectStore(storeName));

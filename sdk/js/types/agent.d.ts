@@ -88,7 +88,7 @@ export type HandlerResult = void | undefined | wire.Result | Ack | Release | Rej
 /** Handles one event. Throwing fails the attempt. */
 export type Handler = (delivery: Delivery) => HandlerResult | Promise<HandlerResult>;
 
-/** The number of events that a run claimed, and how each of them ended. */
+/** The number of events that a run claimed, and how each ended. Events that were released unstarted do not count. */
 export interface Summary {
   claimed: number;
   acked: number;
@@ -109,6 +109,11 @@ export interface Summary {
 export interface AgentOptions {
   /** How many handlers run at once, from 1 to 1,000. Default: 1. */
   concurrency?: number;
+  /**
+   * Whether to claim up to 100 events ahead while the handler is fast. An event that has not started after 0.1 seconds
+   * is released. With false, the agent claims only as many events as it can start. Default: true.
+   */
+  prefetch?: boolean;
   /**
    * The lease (visibility timeout) in seconds, from 1 to 43,200. Default: 60. It is renewed in the
    * background, so it needs to cover only outages, not the handler's run time.

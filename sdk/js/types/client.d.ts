@@ -44,8 +44,10 @@ export interface AgentState {
   extractable: boolean;
   /** Return the result of a finished event, or null for an unknown event. */
   find(eventId: string): Promise<{ result: wire.Json } | null>;
-  /** Record a finished event, durably if the store is persistent. The oldest events beyond the limit are evicted. */
+  /** Record a finished event, so that it survives a killed process. The oldest events beyond the limit are evicted. */
   add(eventId: string, result: wire.Json): Promise<void>;
+  /** Make the added events survive a power failure. It is called before acks are sent. Omit it if add() does that. */
+  sync?(): Promise<void>;
   /** Remove an event, so that its next delivery runs the handler. */
   forget(eventId: string): Promise<void>;
   position(): Promise<Position | null>;
@@ -146,6 +148,8 @@ interface WriteOptions {
   /** Send the agent an event about its own write. It always gets one about other writers. */
   notify?: boolean;
 }
+/** The result of one settlement in a batch. */
+type SettleResult = { event_id: string; status?: wire.EventStatus; error: import("./errors.js").ApiError | null };
 /** `idempotencyKey` has at most 128 characters. Default: a random key, which covers the retries of one call. */
 type Idempotent = { idempotencyKey?: string };
 
@@ -180,8 +184,11 @@ export class Client {
   read(query?: ReadOptions): Promise<wire.Page>;
   /** Return null if the page still has the ETag `if_none_match`. */
   read(query: ReadOptions & { if_none_match: string }): Promise<wire.Page | null>;
-  /** Lease up to `limit` events (default: 10). Retries reuse the `claim_id`, so they claim nothing more. */
-  claim(options?: Omit<ReadOptions, "status"> & { lease_seconds?: number; consumer?: string; claim_id?: string }): Promise<wire.Claim>;
+  /**
+   * Lease up to `limit` events (default: 10). Retries reuse the `claim_id`, so they claim nothing more. Settlements are
+   * applied first, as in settle(), and the response then has `results`.
+   */
+  claim(options?: Omit<ReadOptions, "status"> & wire.SettleRequest & { lease_seconds?: number; consumer?: string; claim_id?: string }): Promise<wire.Claim & { results?: SettleResult[] }>;
   /** Return all active leases with their events, or only those of `consumer`. Follows all pages. */
   claims(options?: { consumer?: string }): Promise<{ events: wire.ClaimedEvent[]; sent_at: number }>;
   /** Release every event that `consumer` holds. The attempts do not count. */
@@ -204,7 +211,7 @@ export class Client {
   /** Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim. */
   renew(eventId: string, claimGeneration: number, options?: { lease_seconds?: number; progress?: wire.JsonObject }): Promise<{ claim_expires_at: string; lease_remaining_ms: number; cancel_requested: boolean; deadline_passed: boolean; sent_at: number }>;
   /** Ack, release, reject and renew several events. Each item succeeds or fails alone, so check every `error`. */
-  settle(settlements: wire.SettleRequest): Promise<{ event_id: string; status?: wire.EventStatus; error: import("./errors.js").ApiError | null }[]>;
+  settle(settlements: wire.SettleRequest): Promise<SettleResult[]>;
   /**
    * Settle events, write memory and publish in one transaction.
    * @param options.projects The projects of the settled events, which the token's scope must cover.

@@ -71,6 +71,7 @@ export interface Page {
 export interface Claim {
   events: ClaimedEvent[];
   claim_id: string;
+  /** The number of events that are still claimable. It is only a lower bound if the claim had settlements. */
   claimable: number;
   next_poll_ms: number;
   reason?: "paused" | "in_flight";

@@ -24,7 +24,7 @@ test("a finished event is acked without calling the handler again", async () => 
   const fixture = createFixture();
   const eventId = fixture.inbox.publish();
   let lost = 0;
-  fixture.inbox.before = ({ path }) => (path.endsWith("/ack") && lost++ < 1 ? networkFailure() : null);
+  fixture.inbox.before = ({ body }) => (body?.ack && lost++ < 1 ? networkFailure() : null);
   let handlerCalls = 0;
   const handler = () => ({ times: ++handlerCalls });
   fixture.client.core.retry = NO_RETRY;
@@ -138,7 +138,7 @@ test("lost access is retried and logged once, but a denied first claim ends the 
 
 test("untilEmpty does not wait for lost access", async () => {
   const fixture = createFixture();
-  fixture.inbox.publish();
+  const eventId = fixture.inbox.publish();
   fixture.inbox.before = ({ path }) => {
     const isDenied = path.endsWith("/claim") && fixture.inbox.count("/claim") > 1;
     return isDenied ? problem(403, "insufficient-scope", { required_scope: "agent:demo:claim" }) : null;
@@ -147,7 +147,7 @@ test("untilEmpty does not wait for lost access", async () => {
     runUntilEmpty(fixture, () => null),
     InsufficientScope,
   );
-  assert.equal(fixture.inbox.count("/ack"), 1);
+  assert.deepEqual(fixture.inbox.row(eventId).effects, ["ack"]);
 });
 
 test("a denied project is left out of claims for about a minute", async () => {

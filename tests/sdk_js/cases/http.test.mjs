@@ -59,7 +59,8 @@ for (const [name, response] of Object.entries(RESPONSES)) {
     const { client, inbox, clock } = createFixture();
     const eventId = inbox.publish();
     const failures = { "/oauth/token": 2, "/claims": 1, "/claim": 2, "/renew": 2, "/ack": 8 };
-    inbox.before = ({ path }) => (failures[PATHS.find((end) => path.endsWith(end))]-- > 0 ? response : null);
+    inbox.before = ({ path, body }) =>
+      failures[body?.ack ? "/ack" : PATHS.find((end) => path.endsWith(end))]-- > 0 ? response : null;
     const log = recordingLog();
     const handler = async (delivery) => {
       await clock.sleep(40);

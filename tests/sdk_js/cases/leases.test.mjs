@@ -10,8 +10,8 @@ import {
   networkFailure,
   problem,
   recordingLog,
-  requestBodies,
   runUntilEmpty,
+  settlements,
 } from "./support.mjs";
 
 test("a lease is renewed with its progress before half of it has passed", async () => {
@@ -84,7 +84,7 @@ test("a cancellation aborts the handler, and the event is released without an er
     delivery.throwIfStopped();
   });
   assert.equal(summary.released, 1);
-  assert.equal(requestBodies(fixture.inbox, "release")[0].error, undefined);
+  assert.equal(settlements(fixture.inbox, "release")[0].error, undefined);
 });
 
 /** The lease length: no planned renewal is due while a test runs. */

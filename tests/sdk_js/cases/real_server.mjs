@@ -1,5 +1,6 @@
 /** Tests against a real server. test_real_server.py starts it and passes its URL and credentials in ACCOUNTS. */
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -7,7 +8,7 @@ import { after, test } from "node:test";
 
 import { Agent, Client, MemoryView, NotFound, StaleClaim, Turn } from "restante-agent";
 
-import { recordingLog, withoutEd25519 } from "./support.mjs";
+import { importLib, recordingLog, withoutEd25519 } from "./support.mjs";
 
 const ACCOUNTS = JSON.parse(process.env.ACCOUNTS);
 const { project } = ACCOUNTS;
@@ -80,6 +81,65 @@ test("ten concurrent handlers process each ordering key in order", async () => {
     [...seen].sort((a, b) => a - b),
     numbers,
   );
+  await client.close();
+});
+
+/** Publish events with the payloads {n: 1} to {n: count}, and return their IDs. `fields(n)` adds to a publication. */
+async function publishNumbers(client, count, fields = () => ({})) {
+  const common = { recipients: [client.agentId], project, type: "n" };
+  const numbers = Array.from({ length: count }, (_, index) => index + 1);
+  const publications = numbers.map((n) => ({ ...common, payload: { n }, ...fields(n) }));
+  return (await client.publish(publications)).events.map(({ event_id }) => event_id);
+}
+
+/** A worker that the event with n = 10 kills. Its clock stands still, so a busy machine cannot change its batches. */
+const POISONED_WORKER = `
+import { writeSync } from "node:fs";
+import { Agent, Client } from "restante-agent";
+const { systemClock } = await import(new URL("lib/timing.js", process.env.PACKAGE_URL));
+const client = new Client({ ...JSON.parse(process.argv[1]), clock: { ...systemClock, now: () => 0 } });
+await new Agent(client, ({ event }) => {
+  writeSync(1, event.payload.n + " ");
+  if (event.payload.n === 10) process.kill(process.pid, "SIGKILL");
+}).run({ untilEmpty: true });
+`;
+
+for (const [account, lastChance] of [
+  ["poisoned", 20], // Event 10 is in a claim of events 8 to 15, which all lose an attempt.
+  ["lastChance", 12],
+]) {
+  test(`a poison event quarantines no other event, if event ${lastChance} has a single attempt`, async () => {
+    const { client_id: clientId, client_secret: clientSecret } = ACCOUNTS[account];
+    const client = createClient(ACCOUNTS[account], { state: "memory" });
+    const ids = await publishNumbers(client, 24, (n) => ({
+      max_attempts: { 10: 3, [lastChance]: 1 }[n] ?? 2,
+      backoff: { base_seconds: 0.001, max_seconds: 0.001 },
+    }));
+    const options = JSON.stringify({ url: ACCOUNTS.url, clientId, clientSecret, stateDir: tempDir });
+    const argv = ["--input-type=module", "--eval", POISONED_WORKER, options];
+    const runs = Array.from({ length: 4 }, () => spawnSync(process.execPath, argv, { encoding: "utf8" }));
+    const endings = runs.map(({ signal, status }) => signal ?? status);
+    assert.deepEqual(endings, ["SIGKILL", "SIGKILL", "SIGKILL", 0], runs.at(-1).stderr);
+    const handled = runs.flatMap(({ stdout }) => stdout.split(" ").filter(Boolean).map(Number));
+    for (const [index, eventId] of ids.entries()) {
+      const actual = [(await client.event(eventId)).status, handled.filter((n) => n === index + 1).length];
+      assert.deepEqual(actual, index + 1 === 10 ? ["quarantined", 3] : ["completed", 1], `event ${index + 1}`);
+    }
+    const { attempts } = await client.event(ids[12]);
+    assert.equal(attempts, lastChance === 20 ? 2 : 1, "Event 13 loses an attempt only if it was prefetched.");
+    await client.close();
+  });
+}
+
+test("releasing an unstarted event more than 100 times does not quarantine it", async () => {
+  const { releaseUnstarted } = await importLib("prefetch");
+  const client = createClient(ACCOUNTS.released, { state: "memory" });
+  await publishNumbers(client, 1, () => ({ max_attempts: 1 }));
+  for (let claims = 0; claims < 102; claims += 1) {
+    const [event] = (await client.claim()).events;
+    const { status } = await client.release(event.event_id, event.claim_generation, releaseUnstarted(event));
+    assert.equal(status, "pending");
+  }
   await client.close();
 });
 

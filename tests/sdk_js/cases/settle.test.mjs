@@ -11,8 +11,9 @@ import {
   ok,
   problem,
   recordingLog,
-  requestBodies,
   runUntilEmpty,
+  settlements,
+  settlementsIn,
 } from "./support.mjs";
 
 /** Run `handler` for the first attempt of one event. Returns the summary, the last error sent and the warnings. */
@@ -23,7 +24,7 @@ async function handleOnce(handler, before = () => null, options = {}) {
   inbox.before = before;
   const agent = new Agent(client, ({ generation }) => (generation > 1 ? null : handler()), { stream: false, log });
   const summary = await agent.run({ untilEmpty: true, handleSignals: false });
-  const failure = inbox.requests.findLast(({ body }) => body?.error)?.body.error;
+  const failure = settlements(inbox, "release").findLast(({ error }) => error)?.error;
   return { ...summary, failure, warnings: log.warnings.join("\n") };
 }
 
@@ -66,13 +67,16 @@ test("the handler's return value or error decides how the event is settled", asy
   assert.deepEqual(failed.error, { code: "no_stock", message: "none left", outcome: "none" });
   assert.equal(later.status, "pending");
   assert.equal(large.result.text.length, 9000);
-  const codes = requestBodies(fixture.inbox, "release").map(({ error }) => error?.code);
+  const codes = settlements(fixture.inbox, "release")
+    .filter(({ error, delay_seconds }) => error || delay_seconds) // The others are prefetched events.
+    .map(({ error }) => error?.code);
   assert.deepEqual(codes, ["RangeError", "no_stock", undefined]);
   assert.deepEqual([summary.acked, summary.rejected, summary.failed, summary.released], [5, 1, 2, 1]);
 });
 
 test("a result that cannot be stored rejects the event with a warning", async () => {
-  const before = ({ body }) => (body?.result?.refused ? problem(400, "malformed-json") : null);
+  const before = (request) =>
+    settlementsIn(request, "ack")[0]?.result?.refused ? problem(400, "malformed-json") : null;
   for (const result of [{ a: 1n }, { refused: true }]) {
     const { claimed, rejected, warnings } = await handleOnce(() => result, before);
     assert.deepEqual([claimed, rejected], [1, 1]);
@@ -99,7 +103,7 @@ test("a turn is one idempotent request, and a turn conflict fails the attempt", 
   assert.deepEqual(turns[0].body.memory[1], { project: "demo", key: "old", value: null });
   const scope = "scope=agent%3Ademo%3Aclaim+agent%3Ademo%3Amemory+agent%3Ademo%3Apublish";
   assert.ok(fixture.inbox.requests.some(({ path, body }) => path === "/oauth/token" && body.includes(scope)));
-  assert.equal(requestBodies(fixture.inbox, "release")[0].error.code, "turn_conflict");
+  assert.equal(settlements(fixture.inbox, "release")[0].error.code, "turn_conflict");
   assert.deepEqual([summary.failed, summary.acked], [1, 1]);
 });
 
@@ -129,9 +133,10 @@ test("a turn fails the attempt if the token function returns invalid_scope", asy
 
 test("an invalid release fails the attempt and names the field", async () => {
   const invalid = (pointer) => problem(422, "validation-error", { errors: [{ pointer, detail: "is wrong" }] });
-  const before = ({ body }) => {
-    if (body?.delay_seconds < 0) return invalid("/delay_seconds");
-    return body?.error?.outcome === "timeout" ? invalid("/error/outcome") : null;
+  const before = (request) => {
+    const [release] = settlementsIn(request, "release");
+    if (release?.delay_seconds < 0) return invalid("/delay_seconds");
+    return release?.error?.outcome === "timeout" ? invalid("/error/outcome") : null;
   };
   assertFailedWith(await handleOnce(() => new Release({ delay_seconds: -1 }), before), /delay_seconds/);
   assertFailedWith(

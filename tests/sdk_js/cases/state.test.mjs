@@ -84,7 +84,10 @@ test("the record is private to its owner, and is compacted only if no other cons
   const path = join(directory, "record.jsonl");
   await writeFile(join(directory, "consumer-9.pid"), String(process.ppid));
   for (let n = 0; n < 13; n += 1) await state.add(`evt_${n}`, null);
-  const lines = async () => (await readFile(path, "utf8")).split("\n").filter(Boolean).length;
+  const lines = async () => {
+    await state.sync();
+    return (await readFile(path, "utf8")).split("\n").filter(Boolean).length;
+  };
   assert.equal(await lines(), 13, "Another process may be appending.");
   await rm(join(directory, "consumer-9.pid"));
   await state.add("evt_13", null);

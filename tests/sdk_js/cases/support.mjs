@@ -123,7 +123,7 @@ export class FakeInbox {
     if (rest === "/inbox/claim") return this.#claim(body);
     if (rest === "/inbox/claims") return ok({ events: this.#live(query.get("consumer")) });
     if (rest === "/inbox/release") return this.#releaseAll(body);
-    if (rest === "/inbox/settle") return ok({ results: body.renew.map((item) => this.#renewResult(item)) });
+    if (rest === "/inbox/settle") return ok({ results: this.#settleAll(body) });
     if (rest === "/inbox/stats") return ok({ head: this.head, epoch: this.epoch });
     const [, eventId, operation] = /^\/inbox\/(evt_\w+)\/(\w+)$/.exec(rest) ?? [];
     if (eventId) return this.#settle(eventId, operation, body);
@@ -132,15 +132,17 @@ export class FakeInbox {
     return problem(404, "not-found");
   }
 
-  gone() {
+  gone(fields = {}) {
     const lost = { from: 1, to: this.oldest, count: this.oldest, unsettled: 1 };
     const details = { reason: "retention", oldest_cursor: this.oldest, head: this.head, epoch: this.epoch, lost };
-    return problem(410, "cursor-gone", { ...details, state_url: `${AGENT_PATH}/state` });
+    return problem(410, "cursor-gone", { ...details, ...fields, state_url: `${AGENT_PATH}/state` });
   }
 
   #claim(body) {
-    if (body.epoch && (body.epoch !== this.epoch || body.after_cursor < this.oldest)) return this.gone();
-    const response = { claim_id: body.claim_id, next_poll_ms: this.nextPollMs };
+    const results = this.#settleAll(body);
+    const settled = results.length ? { results } : {};
+    if (body.epoch && (body.epoch !== this.epoch || body.after_cursor < this.oldest)) return this.gone(settled);
+    const response = { ...settled, claim_id: body.claim_id, next_poll_ms: this.nextPollMs };
     if (this.claims.has(body.claim_id)) {
       const live = this.#live(body.consumer).filter(({ event_id }) =>
         this.claims.get(body.claim_id).includes(event_id),
@@ -162,7 +164,8 @@ export class FakeInbox {
         body.claim_id,
         claimed.map(({ event }) => event.event_id),
       );
-    return ok({ ...response, claimable: this.#claimable().length, events: claimed.map((row) => this.#serialize(row)) });
+    const claimable = results.length ? 0 : this.#claimable().length; // The lowest bound that the server may report.
+    return ok({ ...response, claimable, events: claimed.map((row) => this.#serialize(row)) });
   }
 
   #claimable() {
@@ -189,11 +192,13 @@ export class FakeInbox {
     return ok({ released: held.length });
   }
 
-  #renewResult(item) {
-    const { status, body } = this.#settle(item.event_id, "renew", item);
-    return status === 200
-      ? { event_id: item.event_id, status: "claimed", ...body }
-      : { event_id: item.event_id, problem: body };
+  #settleAll(request) {
+    return ["ack", "release", "reject", "renew"].flatMap((operation) =>
+      (request[operation] ?? []).map((item) => {
+        const { status, body } = this.#settle(item.event_id, operation, item);
+        return { event_id: item.event_id, ...(status === 200 ? body : { problem: body }) };
+      }),
+    );
   }
 
   #settle(eventId, operation, body) {
@@ -214,6 +219,7 @@ export class FakeInbox {
     }
     const status = { ack: "completed", reject: "quarantined", release: "pending" }[operation];
     Object.assign(row, { status, result: body.result, error: body.error, reason: body.reason, endedAs: "released" });
+    if (operation === "release" && !body.error) row.event.attempts -= 1;
     row.due = this.clock.now() + (body.delay_seconds ?? 0);
     return ok({ event_id: eventId, status });
   }
@@ -270,6 +276,13 @@ export async function runUntilEmpty({ client }, handler, options = {}) {
 /** Return the bodies of the requests whose last path segment is `operation`. */
 export const requestBodies = (inbox, operation) =>
   inbox.requests.filter(({ path }) => path.endsWith(`/${operation}`)).map(({ body }) => body);
+
+/** Return the acks, releases or rejects in a request, whether it is a claim, a batch or for a single event. */
+export const settlementsIn = ({ path, body }, operation) =>
+  path.endsWith(`/${operation}`) ? [body] : (body?.[operation] ?? []);
+
+/** Return all acks, releases or rejects that were sent. */
+export const settlements = (inbox, operation) => inbox.requests.flatMap((request) => settlementsIn(request, operation));
 
 /** Run `callback` with a WebCrypto that cannot generate Ed25519 keys. */
 export async function withoutEd25519(callback) {

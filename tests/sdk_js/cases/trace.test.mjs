@@ -42,8 +42,8 @@ test("a handler's requests carry the publisher's trace, and a redelivery links t
     [PUBLISHER, [PUBLISHER]],
   ]);
   assert.deepEqual(traces(fixture.inbox, "cancel"), [PUBLISHER, PUBLISHER]);
-  for (const operation of ["claim", "release", "ack"])
-    assert.deepEqual(new Set(traces(fixture.inbox, operation)), new Set([undefined]), operation);
+  for (const { path, headers } of fixture.inbox.requests)
+    if (path.includes("/inbox/")) assert.equal(headers.traceparent, undefined, path);
 });
 
 test("concurrent handlers each use the trace of their own event", async () => {
