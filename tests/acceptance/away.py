@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from restante_agent.client import Client
+from restante_agent.storage import Journal
 from tests.acceptance import effect
 from tests.acceptance.fire_consumer import PATIENT
 from tests.acceptance.roster import Member
@@ -98,6 +99,8 @@ class OfflineAgent:
         """Return the events recorded as finished. Call this only while the agent is stopped."""
         found = set()
         for file in (self.folder / "state").rglob("record.sqlite3"):
+            with closing(Journal(file)) as journal:
+                journal.sync()  # This moves the newest entries into the database.
             with closing(sqlite3.connect(file)) as kept:
                 found.update(event for (event,) in kept.execute("SELECT event_id FROM finished"))
         return found

@@ -19,7 +19,10 @@ from restante_agent import (
 from restante_agent.api_types import ClaimedEvent, decode
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.storage import Journal
+from restante_agent.worker.agent import ThreadRuntime
+from restante_agent.worker.leases import LeaseRenewer
 from restante_agent.worker.loop import Fetcher, WorkerConfig
+from restante_agent.worker.settler import Settler
 from restante_agent.worker.state import WorkerState
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
@@ -64,10 +67,14 @@ class ManualFetcher:
         self.state = WorkerState(
             clock=clock, random=Random(3), changed=Condition(), waits_for_access=waits_for_access
         )
+        api = BlockingAdapter(client)
+        renewer = LeaseRenewer(api, self.state, lease_seconds=60)
+        self.settler = Settler(api, self.state, self.journal, renewer, ThreadRuntime(1).run_io)
         self.fetcher = Fetcher(
-            BlockingAdapter(client),
+            api,
             self.state,
             self.journal,
+            self.settler,
             consumer="c",
             config=WorkerConfig(**config),
         )

@@ -208,6 +208,12 @@ class FakeInbox:
         row.consumer, row.ended_as = None, how
 
     def _claim(self, body: dict[str, Any]) -> Reply:
+        settlements = {name: body[name] for name in ("ack", "release", "reject") if name in body}
+        settled = self._settle_all(settlements)[2] if settlements else {}
+        status, headers, answer = self._lease(body)
+        return status, headers, {**answer, **settled}
+
+    def _lease(self, body: dict[str, Any]) -> Reply:
         if gone := self._gone(body.get("after_cursor"), body.get("epoch")):
             return gone
         claim_id = body["claim_id"]

@@ -37,6 +37,20 @@ def test_journal_keeps_results_after_reopening(tmp_path: Path) -> None:
     again.close()
 
 
+def test_unsynced_entries_are_visible_to_others_despite_a_torn_one(tmp_path: Path) -> None:
+    killed, other = Journal(tmp_path / "r"), Journal(tmp_path / "r")
+    killed.add("evt_1", {"n": 1}, sync=False)
+    with (tmp_path / "r-recent").open("ab") as file:
+        file.write(b"\nevt_2 31")
+    killed.add("evt_3", None, sync=False)
+    found = other.find_all(["evt_1", "evt_2", "evt_3"])
+    assert found == {"evt_1": CompletedEvent({"n": 1}), "evt_3": CompletedEvent(None)}
+    other.forget("evt_1")
+    assert killed.find("evt_1") is None
+    killed.close()
+    other.close()
+
+
 def test_journal_drops_the_oldest_entries_beyond_its_limit(tmp_path: Path) -> None:
     journal = Journal(tmp_path / "r", limit=5)
     for number in range(12):

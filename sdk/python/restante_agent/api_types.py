@@ -146,7 +146,8 @@ class Claim:
     """The response to a claim.
 
     Attributes:
-        claimable: How many more events can be claimed.
+        results: One result for each of the request's settlements.
+        claimable: How many more events can be claimed. With settlements, it is a lower bound.
         next_poll_ms: The minimum wait before the next poll.
         reason: Why the server returned no events, such as ``paused``.
         spent: This `claim_id` was used before, and all its leases have ended.
@@ -156,6 +157,7 @@ class Claim:
 
     events: tuple[ClaimedEvent, ...]
     claim_id: str
+    results: tuple[SettleResult, ...] = ()
     claimable: int = 0
     next_poll_ms: int | None = None
     reason: str | None = None
@@ -324,7 +326,7 @@ class ReleaseAllResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettleResult:
-    """One result of `Client.settle`. It has `status` on success and `error` on failure."""
+    """The result of one settlement. It has `status` on success and `error` on failure."""
 
     event_id: str
     status: str | None = None
@@ -616,42 +618,56 @@ def parse_frame(name: str, data: str) -> Frame:
 
 
 def decode(kind: type[T], fields: Any, extra: Mapping[str, Any] | None = None) -> T:
-    """Build a dataclass from a JSON object. Values in `extra` take precedence over the object.
+    """Build a dataclass with slots from a JSON object. Values in `extra` take precedence.
 
     Raises:
         UnexpectedResponse: A required field is missing, or a field has the wrong type.
 
     """
-    if not isinstance(fields, Mapping):
+    if type(fields) is not dict and not isinstance(fields, Mapping):
         raise UnexpectedResponse(f"{kind.__name__} must be an object, not {_type_name(fields)}.")
-    values: dict[str, Any] = dict(extra or {})
+    # A worker decodes every event. Filling the slots is much faster than a frozen `__init__`.
+    instance = object.__new__(kind)
     target: Any = kind
-    for name, (convert, required) in _get_field_decoders(target).items():
-        if name in values:
-            continue
-        if name == "raw":
-            values[name] = fields
-        elif name in fields:
+    for name, store, default, plain_types, convert in _get_field_decoders(target):
+        value = fields.get(name, dataclasses.MISSING)
+        if extra and name in extra:
+            value = extra[name]
+        elif type(value) in plain_types:
+            pass
+        elif name == "raw":
+            value = fields
+        elif value is not dataclasses.MISSING:
             try:
-                values[name] = convert(fields[name])
+                value = convert(value)
             except (TypeError, ValueError) as error:
                 raise UnexpectedResponse(f"{kind.__name__}.{name}: {error}") from error
-        elif required:
+        elif (value := default) is dataclasses.MISSING:
             raise UnexpectedResponse(f"The response has no field {name!r} in {kind.__name__}.")
-    return kind(**values)
+        store(instance, value)
+    return instance
 
 
 @cache
-def _get_field_decoders(kind: Any) -> dict[str, tuple[Decoder, bool]]:
+def _get_field_decoders(kind: Any) -> list[tuple[str, Any, Any, set[type], Decoder]]:
+    """Return each field's name, setter, default, types that need no conversion, and converter."""
     hints = typing.get_type_hints(kind)
-    return {
-        field.name: (
+    return [
+        (
+            field.name,
+            getattr(kind, field.name).__set__,
+            field.default,
+            _get_plain_types(hints[field.name]),
             _build_decoder(hints[field.name]),
-            field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING,
         )
         for field in dataclasses.fields(kind)
-        if field.init
-    }
+    ]
+
+
+def _get_plain_types(hint: Any) -> set[type]:
+    is_union = typing.get_origin(hint) in (types.UnionType, typing.Union)
+    allowed = typing.get_args(hint) if is_union else (hint,)
+    return {kind for kind in (str, int, bool, type(None)) if kind in allowed}
 
 
 def _build_decoder(hint: Any) -> Decoder:

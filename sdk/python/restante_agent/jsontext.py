@@ -15,13 +15,14 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import Enum
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain
 from typing import Any
 from uuid import UUID
 
 MAX_DEPTH = 64
 """The levels of nesting that the server accepts."""
+_ENCODER = json.JSONEncoder(separators=(",", ":"), allow_nan=False, ensure_ascii=False)
 _PLACEHOLDER = re.compile(rb'"([0-9a-f]{32})"')
 
 
@@ -34,6 +35,10 @@ class RawJson:
 
 def dumps(value: Any) -> bytes:
     """Return compact UTF-8 JSON. Raises ValueError for NaN and infinity."""
+    try:
+        return _ENCODER.encode(value).encode()
+    except (TypeError, UnicodeEncodeError):  # It has `RawJson` or a lone surrogate.
+        pass
     raw: dict[str, bytes] = {}
 
     def make_placeholder(item: object) -> str:
@@ -86,6 +91,7 @@ def _bounded_int(digits: str) -> int | float:
     return int(digits) if len(digits) <= 4000 else float(digits)
 
 
+@lru_cache(maxsize=64)  # The events of one response share most of their timestamps.
 def parse_timestamp(text: str) -> datetime:
     """Return an RFC 3339 timestamp as a UTC datetime. Raises ValueError if it has no offset."""
     moment = datetime.fromisoformat(text)
@@ -115,6 +121,8 @@ def to_json_value(value: Any, name: str) -> Any:
         ValueError: JSON cannot represent a part of the value. The message names that part.
 
     """
+    if value is None:
+        return None
     try:
         plain = _convert(value, name, 0)
         dumps(plain)  # Rejects integers with too many digits.

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import secrets
 import socket
 import sqlite3
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from io import FileIO
 from pathlib import Path
 from threading import Lock
 from typing import Any
@@ -30,6 +32,10 @@ LARGE_BYTES = 8 * 1024
 LARGE_TOTAL_BYTES = 64 * 1024 * 1024
 """Events with a result above `LARGE_BYTES` are kept up to this total, newest first."""
 
+_INSERT = "INSERT OR IGNORE INTO finished (event_id, result) VALUES (?, ?)"
+_RECENT_ENTRY = re.compile(
+    r"\n(\S+) ((?:[0-9a-f]{2})*);"
+)  # An entry that was cut short does not match.
 _PRUNE_LARGE = """
 DELETE FROM finished WHERE number IN (
     SELECT number FROM (
@@ -161,6 +167,9 @@ class Journal:
     The worker adds an event after the handler succeeds and before it sends the ack. If the ack is
     lost, the redelivered event is acknowledged without running the handler again. Threads and
     processes may share the file.
+
+    A SQLite commit for each event would be a fast worker's largest cost. So `add` only appends to
+    a second file, whose entries move into the database before every read and every `sync`.
     """
 
     def __init__(
@@ -171,6 +180,9 @@ class Journal:
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         self._limit, self._lock = limit, Lock()
+        self._wal_path = Path(f"{path.resolve()}-wal")
+        self._recent_path = Path(f"{path.resolve()}-recent")
+        self._recent: FileIO | None = None
         try:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             self._db = sqlite3.connect(
@@ -187,32 +199,47 @@ class Journal:
 
     def find(self, event_id: str) -> CompletedEvent | None:
         """Return the entry for an event, or None if it has none."""
-        with self._lock:
-            row = self._db.execute(
-                "SELECT result FROM finished WHERE event_id = ?", (event_id,)
-            ).fetchone()
-        if row is None:
-            return None
-        return CompletedEvent(None if row[0] is None else jsontext.loads_exact(row[0]))
+        return self.find_all([event_id]).get(event_id)
 
-    def add(self, event_id: str, result: Any) -> None:
-        """Store an event durably, and delete the oldest entries beyond the limits."""
-        text = None if result is None else jsontext.dumps(result)
-        with self._transaction() as db:
-            db.execute(
-                "INSERT OR IGNORE INTO finished (event_id, result) VALUES (?, ?)", (event_id, text)
-            )
-            db.execute(
-                "DELETE FROM finished WHERE number <= (SELECT max(number) FROM finished) - ?",
-                (self._limit,),
-            )
-            if text is not None and len(text) > LARGE_BYTES:
-                db.execute(_PRUNE_LARGE, (LARGE_BYTES, LARGE_TOTAL_BYTES))
+    def find_all(self, event_ids: Sequence[str]) -> dict[str, CompletedEvent]:
+        """Return the entries for those of the events that have one, by event ID."""
+        self._move_recent()
+        marks = ",".join("?" * len(event_ids))
+        with self._lock:
+            rows = self._db.execute(
+                f"SELECT event_id, result FROM finished WHERE event_id IN ({marks})",  # noqa: S608 - only placeholders
+                event_ids,
+            ).fetchall()
+        return {
+            event_id: CompletedEvent(None if text is None else jsontext.loads_exact(text))
+            for event_id, text in rows
+        }
+
+    def add(self, event_id: str, result: Any, *, sync: bool = True) -> None:
+        """Store an event. Until the next `sync`, it survives a killed process but not a power cut."""
+        text = b"" if result is None else jsontext.dumps(result)
+        entry = f"\n{event_id} {text.hex()};".encode() if len(text) <= LARGE_BYTES else None
+        if entry is None or fcntl is None or not self._append_recent(entry):
+            self._move_recent()
+            with self._lock:
+                self._db.execute(_INSERT, (event_id, text or None))
+                if entry is None:
+                    self._db.execute(_PRUNE_LARGE, (LARGE_BYTES, LARGE_TOTAL_BYTES))
+        if sync:
+            self.sync()
+
+    def sync(self) -> None:
+        """Delete the oldest entries beyond the limit, and write all entries to disk."""
+        self._move_recent()
+        self._write(
+            "DELETE FROM finished WHERE number <= (SELECT max(number) FROM finished) - ?",
+            (self._limit,),
+        )
 
     def forget(self, event_id: str) -> None:
         """Remove an event, so that its next delivery runs the handler."""
-        with self._transaction() as db:
-            db.execute("DELETE FROM finished WHERE event_id = ?", (event_id,))
+        self._move_recent()
+        self._write("DELETE FROM finished WHERE event_id = ?", (event_id,))
 
     def position(self) -> Position | None:
         """Return the saved position, or None if there is none."""
@@ -222,37 +249,67 @@ class Journal:
 
     def advance(self, position: Position) -> None:
         """Save a position, unless a later one in the same epoch is already saved."""
-        with self._transaction() as db:
-            db.execute(
-                "INSERT INTO position (only_row, cursor, epoch) VALUES (1, ?, ?)"
-                " ON CONFLICT (only_row) DO UPDATE SET cursor = excluded.cursor,"
-                " epoch = excluded.epoch"
-                " WHERE epoch <> excluded.epoch OR cursor < excluded.cursor",
-                (position.cursor, position.epoch),
-            )
+        self._write(
+            "INSERT INTO position (only_row, cursor, epoch) VALUES (1, ?, ?)"
+            " ON CONFLICT (only_row) DO UPDATE SET cursor = excluded.cursor,"
+            " epoch = excluded.epoch"
+            " WHERE epoch <> excluded.epoch OR cursor < excluded.cursor",
+            (position.cursor, position.epoch),
+        )
 
     def reset(self, position: Position) -> None:
         """Save a position unconditionally, to recover from `CursorGone`."""
-        with self._transaction() as db:
-            db.execute(
-                "INSERT OR REPLACE INTO position (only_row, cursor, epoch) VALUES (1, ?, ?)",
-                (position.cursor, position.epoch),
-            )
+        self._write(
+            "INSERT OR REPLACE INTO position (only_row, cursor, epoch) VALUES (1, ?, ?)",
+            (position.cursor, position.epoch),
+        )
 
     def close(self) -> None:
         with self._lock:
             self._db.close()
+            if self._recent is not None:
+                self._recent.close()
 
-    @contextmanager
-    def _transaction(self) -> Iterator[sqlite3.Connection]:
+    def _append_recent(self, entry: bytes) -> bool:
+        """Append an entry to the file of recent entries. Return False if it was cut short."""
         with self._lock:
-            self._db.execute("BEGIN IMMEDIATE")
+            file = self._lock_recent()
             try:
-                yield self._db
-            except BaseException:
-                self._db.execute("ROLLBACK")
-                raise
-            self._db.execute("COMMIT")
+                return file.write(entry) == len(entry)
+            finally:
+                fcntl.flock(file, fcntl.LOCK_UN)
+
+    def _move_recent(self) -> None:
+        """Move the recent entries of all processes, including killed ones, into the database."""
+        if fcntl is None:
+            return
+        with self._lock:
+            file = self._lock_recent()
+            try:
+                file.seek(0)
+                if entries := _RECENT_ENTRY.findall(file.readall().decode("latin-1")):
+                    rows = [(event_id, bytes.fromhex(text) or None) for event_id, text in entries]
+                    with self._db:
+                        self._db.execute("BEGIN IMMEDIATE")
+                        self._db.executemany(_INSERT, rows)
+                    file.truncate(0)
+            finally:
+                fcntl.flock(file, fcntl.LOCK_UN)
+
+    def _lock_recent(self) -> FileIO:
+        if self._recent is None:
+            self._recent = FileIO(self._recent_path, "a+")
+        fcntl.flock(self._recent, fcntl.LOCK_EX)
+        return self._recent
+
+    def _write(self, statement: str, parameters: tuple[object, ...]) -> None:
+        """Run a statement, and sync SQLite's write-ahead log, which holds all recent commits."""
+        with self._lock:
+            self._db.execute(statement, parameters)
+        # Without the lock, so that handlers can add entries meanwhile. SQLite does not lock this
+        # file, so closing it is safe. It is missing only if SQLite syncs each commit itself.
+        with suppress(FileNotFoundError), self._wal_path.open("r+b", buffering=0) as file:
+            os.fsync(file)
 
 
 def _create_schema(db: sqlite3.Connection, sleep: Callable[[float], None]) -> None:
@@ -265,5 +322,5 @@ def _create_schema(db: sqlite3.Connection, sleep: Callable[[float], None]) -> No
             if attempt == 99:
                 raise
             sleep(0.05)
-    db.execute("PRAGMA synchronous = FULL")
+    db.execute("PRAGMA synchronous = NORMAL")
     db.executescript(_SCHEMA)

@@ -7,7 +7,7 @@ so it starts a new trace that links to the publisher's.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 
 from restante_agent.api_types import Event
@@ -23,12 +23,19 @@ TRACEPARENT = "traceparent"
 _current: ContextVar[str | None] = ContextVar("restante_traceparent", default=None)
 
 
-@contextmanager
-def trace_handler(event: Event) -> Iterator[str | None]:
+def trace_handler(event: Event) -> AbstractContextManager[str | None]:
     """Run the block in the event's trace, and yield the traceparent that its requests will send."""
+    has_spans = _records_spans()
+    if not has_spans and event.traceparent == _current.get():
+        return nullcontext(event.traceparent)
+    return _enter_trace(event, has_spans=has_spans)
+
+
+@contextmanager
+def _enter_trace(event: Event, *, has_spans: bool) -> Iterator[str | None]:
     token = _current.set(event.traceparent)
     try:
-        if trace is None:
+        if not has_spans:
             yield event.traceparent
             return
         with _start_span(event):
@@ -43,6 +50,13 @@ def get_traceparent() -> str | None:
     if trace is not None:
         TraceContextTextMapPropagator().inject(carrier)
     return carrier.get(TRACEPARENT) or _current.get()
+
+
+def _records_spans() -> bool:
+    """Return whether the application has set up OpenTelemetry. Even an unused span is slow."""
+    return trace is not None and not isinstance(
+        trace.get_tracer_provider(), trace.ProxyTracerProvider
+    )
 
 
 def _start_span(event: Event) -> AbstractContextManager[object]:

@@ -182,7 +182,11 @@ def test_lost_ack_does_not_run_the_handler_twice(server: FakeServer, tmp_path: P
     event_id = inbox.publish()
 
     def before(method: str, path: str, body: Any) -> Reply | None:
-        return problem(422, "validation-error") if path.endswith("/ack") else None
+        return (
+            problem(422, "validation-error")
+            if path.endswith("/ack") or "ack" in (body or {})
+            else None
+        )
 
     def work(delivery: Delivery) -> dict[str, int]:
         worked.append(1)

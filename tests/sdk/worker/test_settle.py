@@ -44,8 +44,8 @@ from restante_agent.protocol.messages import Request
 from restante_agent.storage import CompletedEvent
 from restante_agent.worker.agent import ThreadRuntime
 from restante_agent.worker.loop import Worker, WorkerConfig
-from restante_agent.worker.settle import Outcome, action_for_error, action_for_result
-from restante_agent.worker.state import WorkerState
+from restante_agent.worker.settle import action_for_error, action_for_result
+from restante_agent.worker.state import Outcome, WorkerState
 from tests.sdk.agents import make_delivery
 
 TURN = Turn(ack=Ack({"n": 1}), memory=(MemoryWrite("p", "k", 1),))
@@ -65,6 +65,9 @@ class Recorder:
 
     def __post_init__(self) -> None:
         self.delivery, self.now = make_delivery(), 0.0
+        self.delivery.completed = self.completed
+        self.state = WorkerState(clock=self, random=Random(7), changed=Condition())
+        self.state.leases.add(self.delivery, since=0.0, remaining_seconds=60)
         self.steps: list[str] = []
         self.requests: list[Request] = []
 
@@ -77,12 +80,12 @@ class Recorder:
     def position(self) -> None:
         return None
 
-    def find(self, _: str) -> CompletedEvent | None:
-        return self.completed
-
-    def add(self, _: str, result: Any) -> None:
+    def add(self, _: str, result: Any, *, sync: bool) -> None:
         self.steps.append("journal")
         self.completed = CompletedEvent(result)
+
+    def sync(self) -> None:
+        self.steps.append("sync")
 
     def forget(self, _: str) -> None:
         self.steps.append("forget")
@@ -98,7 +101,10 @@ class Recorder:
     def monotonic(self) -> float:
         return self.now
 
-    def wait(self, _: Condition, seconds: float) -> None:
+    def wait(self, _: Condition, seconds: float | None) -> None:
+        if seconds is None:  # The settler has nothing left to send.
+            self.state.closed = True
+            return
         if self.steps[-1] != "wait":
             self.steps.append("wait")
         self.now += seconds
@@ -123,12 +129,17 @@ def process(
         BlockingAdapter(client),
         recorder.handle,
         runtime=ThreadRuntime(1),
-        state=WorkerState(clock=recorder, random=Random(7), changed=Condition()),
+        state=recorder.state,
         journal=recorder,
         consumer="c",
         config=WorkerConfig(),
     )
-    return run_blocking(worker.process(recorder.delivery)), recorder
+    run_blocking(worker.process(recorder.delivery))
+    with recorder.state.changed:
+        worker._settler.flush()
+    run_blocking(worker._settler.run())
+    (outcome,) = recorder.state.counts.elements()
+    return Outcome(outcome), recorder
 
 
 def api_error(kind: type[ApiError], status: int, slug: str = "x", **fields: Any) -> ApiError:
@@ -142,14 +153,14 @@ def turn_conflict(*parts: str) -> ApiError:
 
 def test_result_is_journaled_before_the_ack() -> None:
     outcome, run = process({"n": 1})
-    assert (outcome, run.steps) == (Outcome.ACKED, ["handle", "journal", "ack"])
+    assert (outcome, run.steps) == (Outcome.ACKED, ["handle", "journal", "sync", "ack"])
     assert run.completed == CompletedEvent({"n": 1})
     assert run.requests[0].body == {"claim_generation": 1, "result": {"n": 1}}
 
 
 def test_journaled_event_is_acked_with_its_result_without_the_handler() -> None:
     outcome, run = process(None, completed=CompletedEvent({"n": 1}))
-    assert (outcome, run.steps) == (Outcome.KNOWN, ["ack"])
+    assert (outcome, run.steps) == (Outcome.KNOWN, ["sync", "ack"])
     assert run.requests[0].body == {"claim_generation": 1, "result": {"n": 1}}
 
 
@@ -198,13 +209,16 @@ def test_permanent_error_is_not_retried(result: Any, error: Exception, expected:
 
 def test_ack_is_retried_through_an_outage() -> None:
     outcome, run = process(Ack(), Unreachable("gone"), api_error(Overloaded, 503))
-    assert (outcome, run.steps[2:]) == (Outcome.ACKED, ["ack", "wait", "ack", "wait", "ack"])
+    assert (outcome, run.steps[2:]) == (
+        Outcome.ACKED,
+        ["sync", "ack", "wait"] * 2 + ["sync", "ack"],
+    )
     assert 0.2 <= run.now <= 3
 
 
 def test_retries_end_when_the_lease_expires() -> None:
     outcome, run = process(Ack(), Unreachable("gone"), expire_while_waiting=True)
-    assert (outcome, run.steps[2:]) == (Outcome.UNSETTLED, ["ack", "wait"])
+    assert (outcome, run.steps[2:]) == (Outcome.UNSETTLED, ["sync", "ack", "wait"])
 
 
 def test_retry_waits_for_retry_after() -> None:

@@ -113,6 +113,12 @@ _PR_SET_PDEATHSIG = 1  # See prctl(2).
     help="Poll for events instead of opening the notification stream (doorbell).",
 )
 @click.option(
+    "--no-prefetch",
+    is_flag=True,
+    help="Claim an event only when a command can start. By default, fast commands get their events "
+    "in batches.",
+)
+@click.option(
     "--pass-credentials",
     is_flag=True,
     help="Let the command inherit RESTANTE_CLIENT_SECRET and RESTANTE_AGENT_KEY.",
@@ -135,6 +141,7 @@ def listen(
     until_empty: bool,
     give_up_seconds: float,
     no_stream: bool,
+    no_prefetch: bool,
     pass_credentials: bool,
     fenced: bool,
     quiet: bool,
@@ -167,7 +174,7 @@ def listen(
             raise click.BadParameter(f"Cannot find the program {argv[0]!r}.", param_hint="--exec")
         environ = os.environ if pass_credentials else remove_secrets(os.environ)
         handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced)
-    options |= {"projects": projects or None, "stream": not no_stream}
+    options |= {"projects": projects or None, "stream": not no_stream, "prefetch": not no_prefetch}
     with connection.client() as client:
         agent = Agent(client, handler, state_dir=connection.state_dir, **options)
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))

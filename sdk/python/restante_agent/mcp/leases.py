@@ -366,7 +366,7 @@ class LeaseRegistry:
     async def _write_journal(self, write: Callable[..., None], *arguments: Any) -> None:
         try:
             await anyio.to_thread.run_sync(write, *arguments)
-        except sqlite3.Error as error:
+        except (sqlite3.Error, OSError) as error:
             raise ConfigurationError(
                 f"The journal of completed events cannot be written ({error})."
             ) from error

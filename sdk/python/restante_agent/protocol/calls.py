@@ -168,6 +168,7 @@ class Calls:
         wait_seconds: int | None = None,
         after_cursor: int | None = None,
         epoch: str | None = None,
+        settlements: Sequence[Settlement] = (),
     ) -> Call[api_types.Claim]:
         """Lease events and return them. Settle each one with `ack`, `release` or `reject`.
 
@@ -180,6 +181,7 @@ class Calls:
             wait_seconds: Wait up to this long (at most 30) for an event.
             after_cursor: A cursor to validate. It does not filter events.
             epoch: An epoch to validate.
+            settlements: Applied before the claim, as by `settle`. Check the claim's `results`.
 
         Raises:
             CursorGone: The cursor or the epoch is no longer valid.
@@ -194,6 +196,7 @@ class Calls:
             wait_seconds=wait_seconds,
             after_cursor=after_cursor,
             epoch=epoch,
+            **_group_by_operation(settlements),
         )
         path, hold_seconds = self._path("inbox/claim"), wait_seconds or 0.0
 
@@ -203,7 +206,13 @@ class Calls:
             return min(response.received_at, response.sent_at + hold_seconds)
 
         request = Request(method="POST", path=path, body=body, hold_seconds=hold_seconds)
-        return Call(request, _parser(api_types.Claim, sent_at=get_lease_start))
+        parse_claim = _parser(api_types.Claim, sent_at=get_lease_start, results=lambda _: ())
+
+        def parse(response: Response) -> api_types.Claim:
+            claim = parse_claim(response)
+            return replace(claim, results=decode_results(claim.raw.get("results") or []))
+
+        return Call(request, parse)
 
     def claims(self, *, consumer: str | None = None) -> Call[api_types.ActiveClaims]:
         """Return all active leases with their payloads, or only those of `consumer`."""
@@ -729,13 +738,17 @@ def _parser(kind: type[T], **extra: Callable[[Response], Any]) -> Callable[[Resp
 
 def _parse_settled(response: Response) -> tuple[api_types.SettleResult, ...]:
     body = parse_json_body(response)
-    items = body.get("results") if isinstance(body, dict) else None
+    return decode_results(body.get("results") if isinstance(body, dict) else None)
+
+
+def decode_results(items: object) -> tuple[api_types.SettleResult, ...]:
+    """Decode the `results` of a batch of settlements, with each problem as an exception."""
     if not isinstance(items, list):
-        raise UnexpectedResponse("The settle response has no 'results' list.")
+        raise UnexpectedResponse("The response has no 'results' list.")
     results = []
     for item in items:
         result = api_types.decode(api_types.SettleResult, item)
-        if isinstance(problem := item.get("problem"), Mapping):
+        if isinstance(problem := item.get("problem"), dict):
             error = build_api_error(problem, status=int(problem.get("status") or 409))
             result = replace(result, status=None, error=error)
         results.append(result)

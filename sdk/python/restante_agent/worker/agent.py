@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+import types
+from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from contextvars import copy_context
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from random import Random
@@ -104,6 +107,8 @@ class Agent(_BaseAgent):
         recovery: Called as ``recovery(error, state)`` after `CursorGone`, before work continues.
             `state` is None if the agent cannot fetch it.
         stream: Listen to the doorbell stream. If false, the agent only polls.
+        prefetch: While the handler is fast, claim up to 100 events at once. An event that has not
+            started after 0.1 seconds is released. If false, claim only for free handlers.
         clock: Replaces the clock in tests.
         random: Replaces the source of jitter in tests.
 
@@ -125,6 +130,7 @@ class Agent(_BaseAgent):
         drain_seconds: float = 20.0,
         recovery: Recovery | None = None,
         stream: bool = True,
+        prefetch: bool = True,
         clock: Clock | None = None,
         random: Random | None = None,
     ) -> None:
@@ -135,6 +141,7 @@ class Agent(_BaseAgent):
             drain_seconds=drain_seconds,
             recovery=recovery,
             stream=stream,
+            prefetch=prefetch,
         )
         super().__init__(
             BlockingAdapter(client), handler, config, consumer, state_dir, clock, random=random
@@ -209,6 +216,7 @@ class AsyncAgent(_BaseAgent):
         drain_seconds: float = 20.0,
         recovery: Recovery | None = None,
         stream: bool = True,
+        prefetch: bool = True,
         random: Random | None = None,
     ) -> None:
         config = WorkerConfig(
@@ -218,8 +226,10 @@ class AsyncAgent(_BaseAgent):
             drain_seconds=drain_seconds,
             recovery=recovery,
             stream=stream,
+            prefetch=prefetch,
         )
-        super().__init__(client, handler, config, consumer, state_dir, None, random=random)
+        isolated = partial(_call_in_new_context, handler)
+        super().__init__(client, isolated, config, consumer, state_dir, None, random=random)
 
     async def run(
         self,
@@ -246,6 +256,8 @@ class AsyncAgent(_BaseAgent):
                     result = await worker.run()
                 except Exception as error:  # noqa: BLE001 - raised below, not as an ExceptionGroup
                     result = error
+                finally:
+                    runtime.cancel_loops()
                 group.cancel_scope.cancel()
         if isinstance(result, Exception):
             raise result
@@ -317,11 +329,25 @@ class TaskRuntime:
 
     def __init__(self, group: TaskGroup) -> None:
         self._group = group
+        self._loops: list[anyio.CancelScope] = []
 
     def start(self, job: Job) -> None:
-        self._group.start_soon(job)
+        # The loops outlive a cancellation of the run, because its shutdown still settles events.
+        scope = anyio.CancelScope(shield=True)
+        self._loops.append(scope)
 
-    submit = start
+        async def run() -> None:
+            with scope:
+                await job()
+
+        self._group.start_soon(run)
+
+    def cancel_loops(self) -> None:
+        for scope in self._loops:
+            scope.cancel()
+
+    def submit(self, job: Job) -> None:
+        self._group.start_soon(job)
 
     async def run_io(self, function: Callable[[], None]) -> None:
         await anyio.to_thread.run_sync(function)
@@ -333,6 +359,26 @@ class TaskRuntime:
 
     def shield(self) -> anyio.CancelScope:
         return anyio.CancelScope(shield=True)
+
+
+@types.coroutine
+def _call_in_new_context(
+    handler: Callable[[Delivery], Awaitable[object]], delivery: Delivery
+) -> Generator[Any, Any, object]:
+    """Await a handler with its own context variables, without the cost of a task for each event."""
+    context = copy_context()
+    steps = context.run(handler, delivery).__await__()
+    resume: Callable[[Any], Any] = steps.send
+    value: Any = None
+    while True:
+        try:
+            request = context.run(resume, value)
+        except StopIteration as stop:
+            return stop.value
+        try:
+            resume, value = steps.send, (yield request)
+        except BaseException as error:  # noqa: BLE001 - the handler receives it
+            resume, value = steps.throw, error
 
 
 @contextmanager

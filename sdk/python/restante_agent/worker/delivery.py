@@ -11,6 +11,7 @@ from restante_agent import jsontext
 from restante_agent.api_types import ClaimedEvent, FailureOutcome
 from restante_agent.clock import elapsed_seconds
 from restante_agent.errors import RestanteError
+from restante_agent.storage import CompletedEvent
 
 PROGRESS_LIMIT_BYTES = 4 * 1024
 
@@ -77,9 +78,11 @@ class Delivery:
         self.unsent_progress: Mapping[str, Any] | None = None
         self.stop_reason: StopReason | None = None
         self.stop_seen = False
+        self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
         self._monotonic = monotonic
         self._deadline = monotonic() + event.lease_remaining_ms / 1000
-        self._stop_event, self._lock = Event(), Lock()
+        self._lock = Lock()
+        self._stop_event: Event | None = None  # Created on demand, because few handlers wait.
         self._listeners: list[Callable[[StopReason], None]] = []
 
     @property
@@ -110,7 +113,10 @@ class Delivery:
 
     def wait_stopped(self, timeout_seconds: float | None = None) -> bool:
         """Block until the handler should stop. Return False if the timeout passes first."""
-        self._stop_event.wait(timeout_seconds)
+        with self._lock:
+            stop_event = self._stop_event = self._stop_event or Event()
+        if self.stop_reason is None:
+            stop_event.wait(timeout_seconds)
         return self.stopped
 
     def raise_if_stopped(self) -> None:
@@ -157,7 +163,8 @@ class Delivery:
                 return
             self.stop_reason = reason
             listeners, self._listeners = self._listeners, []
-        self._stop_event.set()
+        if self._stop_event is not None:
+            self._stop_event.set()
         for listener in listeners:
             listener(reason)
 

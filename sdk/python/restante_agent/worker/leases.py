@@ -176,6 +176,9 @@ class LeaseTable:
     def __len__(self) -> int:
         return len(self._leases)
 
+    def __contains__(self, delivery: Delivery) -> bool:
+        return delivery in self._leases
+
     def deliveries(self) -> list[Delivery]:
         return list(self._leases)
 

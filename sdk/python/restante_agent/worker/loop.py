@@ -2,6 +2,9 @@
 
 The loop is written once, as coroutines. `AsyncAgent` runs them as tasks. `Agent` runs each in a
 thread, where every ``await`` simply blocks. `Runtime` is the only part that differs.
+
+A claim starts one job for each free handler slot. Each job then works through the prefetched
+events, so a fast handler costs one request and one switch between threads for a whole batch.
 """
 
 from __future__ import annotations
@@ -37,17 +40,17 @@ from restante_agent.worker.backoff import AccessLog
 from restante_agent.worker.delivery import Delivery, Stopped, StopReason
 from restante_agent.worker.doorbell import DoorbellListener
 from restante_agent.worker.leases import LeaseRenewer
+from restante_agent.worker.prefetch import Prefetcher, can_wait, make_untried_release
 from restante_agent.worker.settle import (
     Action,
-    Outcome,
-    Settler,
     ack_or_reject,
     action_for_error,
     action_for_result,
     action_for_stop,
     make_failure,
 )
-from restante_agent.worker.state import Summary, WorkerState
+from restante_agent.worker.settler import Settler, is_refused_batch
+from restante_agent.worker.state import Outcome, Summary, WorkerState
 
 log = logging.getLogger("restante_agent")
 
@@ -74,6 +77,7 @@ class WorkerConfig:
     drain_seconds: float = 20.0
     recovery: Recovery | None = None
     stream: bool = True
+    prefetch: bool = True
     until_empty: bool = False
     give_up_seconds: float | None = None
 
@@ -105,7 +109,7 @@ class Runtime(Protocol):
         """Run a background loop."""
 
     def submit(self, job: Job) -> None:
-        """Run the job that processes one event."""
+        """Run a job in a handler slot."""
 
     def run_io(self, function: Callable[[], None]) -> Awaitable[None]:
         """Call a function that blocks on disk I/O."""
@@ -133,14 +137,18 @@ class Worker:
     ) -> None:
         self._client, self._handler, self._runtime = client, handler, runtime
         self._state, self._journal, self._consumer, self._config = state, journal, consumer, config
-        self._fetcher = Fetcher(client, state, journal, consumer=consumer, config=config)
         self._renewer = LeaseRenewer(client, state, lease_seconds=config.lease_seconds)
-        self._settler = Settler(client, state, self._renewer)
+        self._settler = Settler(client, state, journal, self._renewer, runtime.run_io)
+        self._fetcher = Fetcher(
+            client, state, journal, self._settler, consumer=consumer, config=config
+        )
+        self._prefetcher = Prefetcher(enabled=config.prefetch)
+        self._busy_slots = 0
         self._doorbell = DoorbellListener(client, state)
 
     async def run(self) -> Summary:
         """Process events until the worker stops. Return the counts, or raise the fatal error."""
-        loops: list[Job] = [self._renewer.run, self._renewer.watch_expiry]
+        loops: list[Job] = [self._settler.run, self._renewer.run, self._renewer.watch_expiry]
         if self._config.stream:
             loops += [self._doorbell.run, self._doorbell.watch_silence]
         for loop in loops:
@@ -157,73 +165,129 @@ class Worker:
         with self._state.changed:
             return Summary(**self._state.counts)
 
-    async def process(self, delivery: Delivery) -> Outcome:
-        """Handle and settle one event.
-
-        A successful result is journaled before the ack, so a lost ack does not repeat the work.
-        A turn is not journaled: if its event comes again, none of the turn was applied.
-        """
-        event_id = delivery.event.event_id
-        completed = self._journal.find(event_id)
-        action = await self._run_handler(delivery) if completed is None else Ack(completed.result)
-        if action is None:
-            return Outcome.STOPPED
-        if isinstance(action, Ack) and completed is None:
-            await self._write_journal(partial(self._journal.add, event_id, action.result))
-        outcome = await self._settler.settle(delivery, action)
-        if isinstance(action, Ack) and outcome is Outcome.REJECTED:
-            # The server refused the result, so a redrive must run the handler again.
-            await self._write_journal(partial(self._journal.forget, event_id))
-        return Outcome.KNOWN if completed is not None and outcome is Outcome.ACKED else outcome
+    async def process(self, delivery: Delivery) -> None:
+        """Handle one event unless it is in the journal, and pass the outcome to the settler."""
+        if completed := delivery.completed:
+            await self._settler.settle(delivery, Ack(completed.result), known=True)
+        elif action := await self._run_handler(delivery):
+            await self._settler.settle(delivery, action)
+        else:
+            with self._state.changed:
+                self._state.finish(delivery, Outcome.STOPPED)
 
     async def _claim_events(self) -> None:
-        while limit := await self._wait_for_capacity():
+        state = self._state
+        must_confirm = False
+        while free := await self._wait_for_capacity(claim_when_idle=must_confirm):
+            with state.changed:
+                limit, was_idle = self._prefetcher.get_limit(free), not len(state.leases)
             claim = await self._fetcher.fetch(limit)
             if claim is None:
                 continue
-            for event in claim.events:
-                delivery = self._state.add_lease(event, since=claim.sent_at)
-                self._runtime.submit(
-                    partial(self._guard, partial(self._process_and_count, delivery))
-                )
+            with state.changed:
+                self._prefetcher.record_claim(claim.events, state.clock.monotonic())
+                # After a claim with settlements, `claimable` is only a lower bound.
+                if claim.events and (claim.results or len(claim.events) >= free):
+                    state.schedule.wake()
+            await self._start_handlers(self._accept(claim))
             # Only a claim made while no event was held proves that the inbox is empty, because
             # settling an event can make the next event of its ordering key claimable.
-            was_idle = limit == self._config.concurrency
             is_empty = not (claim.events or claim.claimable or claim.spent)
             if self._config.until_empty and was_idle and is_empty:
                 return
+            must_confirm = self._config.until_empty and (bool(claim.events) or not was_idle)
 
-    async def _wait_for_capacity(self) -> int:
-        """Wait until a claim is due, and return how many events to claim. 0 means stop."""
-        state = self._state
+    async def _wait_for_capacity(self, *, claim_when_idle: bool) -> int:
+        """Wait until a claim is due, and return the number of free handler slots. 0 means stop."""
+        state, prefetcher = self._state, self._prefetcher
         with state.changed:
             while not state.stopping:
-                free = self._config.concurrency - len(state.leases)
-                delay = state.schedule.due_at() - state.clock.monotonic()
+                now = state.clock.monotonic()
+                self._release_overdue(now)
+                if prefetcher.waiting:
+                    await state.wait(prefetcher.release_at() - now)
+                    continue
+                if claim_when_idle and not len(state.leases):
+                    state.schedule.wake()
+                free = self._config.concurrency - self._busy_slots - self._settler.backlog
+                delay = state.schedule.due_at() - now
                 if free > 0 and delay <= 0:
                     return free
+                if delay > 0:
+                    self._settler.flush()  # No claim is coming that could carry them.
                 await state.wait(delay if free > 0 else None)
         return 0
 
-    async def _process_and_count(self, delivery: Delivery) -> None:
-        state, outcome = self._state, Outcome.UNSETTLED
+    def _accept(self, claim: Claim) -> list[Delivery]:
+        """Return a claim's deliveries, with their journal entries, and track their leases."""
+        deliveries = self._state.add_leases(claim.events, since=claim.sent_at)
         try:
-            outcome = await self.process(delivery)
-        finally:
-            log.info("Finished event_id=%s outcome=%s", delivery.event.event_id, outcome.value)
+            completed = self._journal.find_all([event.event_id for event in claim.events])
+        except (sqlite3.Error, OSError) as error:
+            with self._state.changed:
+                self._settler.release_untried(deliveries)
+            raise ConfigurationError(
+                f"The journal of completed events cannot be read ({error}). Check the disk space"
+                " and the permissions of the state directory."
+            ) from error
+        for delivery in deliveries:
+            delivery.completed = completed.get(delivery.event.event_id)
+        return deliveries
+
+    async def _start_handlers(self, deliveries: list[Delivery]) -> None:
+        """Start a claim's first events in the free slots, and let the others wait if they may."""
+        state = self._state
+        with state.changed:
+            free = self._config.concurrency - self._busy_slots
+            first, rest = deliveries[:free], deliveries[free:]
+            # The server must confirm these releases before a handler can crash the process.
+            unsafe = [delivery for delivery in rest if not can_wait(delivery.event)]
+            self._settler.release_untried(unsafe)
+            while any(delivery in state.leases for delivery in unsafe) and not state.stopping:
+                await state.wait(None)
+            self._prefetcher.waiting.extend(item for item in rest if can_wait(item.event))
+            if unsafe and state.stopping:
+                self._settler.release_untried(first)
+                return
+            self._busy_slots += len(first)
+        for delivery in first:
+            self._runtime.submit(partial(self._guard, partial(self._run_slot, delivery)))
+
+    async def _run_slot(self, first: Delivery) -> None:
+        """Process `first`, and then prefetched events until none is waiting."""
+        state, prefetcher = self._state, self._prefetcher
+        delivery, started_at = first, state.clock.monotonic()
+        try:
+            while True:
+                await self.process(delivery)
+                with state.changed:
+                    now = state.clock.monotonic()
+                    prefetcher.record_handled(now - started_at)
+                    self._release_overdue(now)
+                    if not prefetcher.waiting:
+                        self._free_slot()
+                        return
+                    delivery, started_at = prefetcher.waiting.popleft(), now
+        except BaseException:
             with state.changed:
-                state.leases.remove(delivery)
-                state.counts[outcome.value] += 1
-                expired = delivery.stop_reason is StopReason.LEASE_EXPIRED
-                if expired and outcome in (Outcome.STOPPED, Outcome.UNSETTLED):
-                    state.presumed_lost.append(delivery)
-                    state.schedule.wake()  # The next fetch releases it.
-                if delivery.event.ordering_key is not None or self._config.until_empty:
-                    state.schedule.wake()  # The key's next event may have become claimable.
-                state.changed.notify_all()
+                state.finish(delivery, Outcome.UNSETTLED)
+                self._free_slot()
+            raise
+
+    def _free_slot(self) -> None:
+        self._busy_slots -= 1
+        self._state.changed.notify_all()
+
+    def _release_overdue(self, now: float) -> None:
+        """Release the waiting events if they have waited too long or the worker is stopping."""
+        prefetcher = self._prefetcher
+        if prefetcher.waiting and (self._state.stopping or prefetcher.release_at() <= now):
+            self._settler.release_untried(prefetcher.take_all())
 
     async def _run_handler(self, delivery: Delivery) -> Action | None:
         """Call the handler and return what to send to the server, or None if the lease is gone."""
+        if not delivery.lease_remaining_ms:  # The machine was suspended since the claim.
+            delivery.stop(StopReason.LEASE_EXPIRED)
         if delivery.stop_reason is None:
             with self._runtime.cancel_on_stop(delivery):
                 try:
@@ -241,18 +305,6 @@ class Worker:
                     return action_for_error(delivery, error)
         return action_for_stop(delivery)
 
-    async def _write_journal(self, write: Callable[[], None]) -> None:
-        try:
-            await self._runtime.run_io(write)
-        except sqlite3.Error as error:
-            # The work is done, so the event is still settled. Then the worker stops.
-            self._state.fail(
-                ConfigurationError(
-                    f"The journal of completed events cannot be written ({error}). Check the"
-                    " disk space and the permissions of the state directory."
-                )
-            )
-
     async def _guard(self, job: Job) -> None:
         """Run a background job, and stop the worker if the job crashes."""
         try:
@@ -267,6 +319,8 @@ class Worker:
         state = self._state
         if not state.stopping:
             state.stop()
+        with state.changed:
+            self._release_overdue(state.clock.monotonic())
         drain_seconds = self._config.drain_seconds if state.fatal_error is None else 0.0
         if not await self._wait_until_idle(lambda: state.stopped_at + drain_seconds):
             with state.changed:
@@ -310,12 +364,14 @@ class Fetcher:
         client: AsyncApi,
         state: WorkerState,
         journal: Journal,
+        settler: Settler,
         *,
         consumer: str,
         config: WorkerConfig,
     ) -> None:
         self._client = client.with_options(retry=NO_RETRY)
         self._state, self._journal, self._consumer, self._config = state, journal, consumer, config
+        self._settler = settler
         self._position = journal.position()
         self._cursor_error: CursorGone | None = None
         self._cursor_errors_in_a_row = 0
@@ -352,19 +408,31 @@ class Fetcher:
             self._on_access_denied(error)
         return None
 
-    async def _claim(self, limit: int) -> Claim:
+    async def _claim(self, limit: int) -> Claim | None:
+        """Claim events, and settle a batch of finished events in the same request."""
         state = self._state
         self._pending_claim_id = self._pending_claim_id or generate_key()
         head, position = state.head, self._position
-        claim = await self._client.claim(
-            limit=limit,
-            lease_seconds=self._config.lease_seconds,
-            consumer=self._consumer,
-            claim_id=self._pending_claim_id,
-            projects=self._get_allowed_projects() or self._config.projects,
-            after_cursor=position.cursor if position else None,
-            epoch=position.epoch if position else None,
-        )
+        batch = self._settler.take_batch()
+        try:
+            claim = await self._client.claim(
+                limit=limit,
+                lease_seconds=self._config.lease_seconds,
+                consumer=self._consumer,
+                claim_id=self._pending_claim_id,
+                projects=self._get_allowed_projects() or self._config.projects,
+                after_cursor=position.cursor if position else None,
+                epoch=position.epoch if position else None,
+                settlements=await self._settler.prepare(batch),
+            )
+        except BaseException as error:
+            self._settler.on_error(batch, error)
+            if not (batch and is_refused_batch(error)):
+                raise
+            with state.changed:
+                state.schedule.wake()
+            return None
+        self._settler.on_results(batch, claim.results)
         self._pending_claim_id, self._cursor_errors_in_a_row = None, 0
         if not self._denied_until:
             self._access.granted()
@@ -411,7 +479,8 @@ class Fetcher:
         for delivery in deliveries:
             event_id = delivery.event.event_id
             try:
-                await self._client.release(event_id, delivery.generation)
+                delay = make_untried_release(delivery.event).delay_seconds
+                await self._client.release(event_id, delivery.generation, delay_seconds=delay)
             except TRANSIENT_ERRORS:
                 raise
             except RestanteError as error:  # Usually 409, because the lease did expire.

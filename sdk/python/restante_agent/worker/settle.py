@@ -6,13 +6,13 @@ import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
-from enum import StrEnum
 from typing import Any
 
 from restante_agent import jsontext
 from restante_agent.api_types import (
     Ack,
     AckResult,
+    Event,
     Failure,
     FailureOutcome,
     MemoryWrite,
@@ -32,79 +32,22 @@ from restante_agent.errors import (
     IdempotencyInFlight,
     InsufficientScope,
     InvalidScope,
-    NotFound,
     PayloadTooLarge,
-    RestanteError,
-    StaleClaim,
     TurnConflict,
     ValidationFailed,
-    get_retry_after,
 )
 from restante_agent.jsontext import to_json_value
 from restante_agent.protocol.calls import fill_in_project
-from restante_agent.protocol.messages import NO_RETRY
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
-from restante_agent.worker.leases import LeaseRenewer
-from restante_agent.worker.state import WorkerState
+from restante_agent.worker.state import Outcome
 
 log = logging.getLogger("restante_agent")
 
 Action = Ack | Release | Reject | Turn
 
-MAX_RETRY_SECONDS = 5.0
 MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 1_000, 2_000
 TRUNCATED = "[truncated]"
-_RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
-
-
-class Outcome(StrEnum):
-    """How a delivery ended. Each value is a field of `Summary`, which describes it."""
-
-    ACKED = "acked"
-    KNOWN = "known"
-    RELEASED = "released"
-    FAILED = "failed"
-    REJECTED = "rejected"
-    STALE = "stale"
-    STOPPED = "stopped"
-    UNSETTLED = "unsettled"
-
-
-class Settler:
-    """Settles a worker's events, and retries through outages for as long as the lease lasts."""
-
-    def __init__(self, client: AsyncApi, state: WorkerState, renewer: LeaseRenewer) -> None:
-        self._client, self._state, self._renewer = client, state, renewer
-
-    async def settle(self, delivery: Delivery, action: Action) -> Outcome:
-        """Send the delivery's unsent progress and then `action`. API errors are not raised."""
-        event_id, failures = delivery.event.event_id, 0
-        while True:
-            if delivery.unsent_progress is not None:
-                await self._renewer.renew(delivery, self._client.with_options(retry=NO_RETRY))
-            try:
-                return await settle_once(self._client, delivery, action)
-            except (StaleClaim, NotFound, TurnConflict):
-                delivery.stop(StopReason.LEASE_LOST)
-                return Outcome.STALE
-            except _RETRIED_ERRORS as error:
-                if not failures:
-                    log.warning(
-                        "Settling failed and will be retried event_id=%s error=%s", event_id, error
-                    )
-                delay = self._get_retry_delay(error, failures)
-            except RestanteError as error:
-                log.warning("Settling failed event_id=%s error=%s", event_id, error)
-                return Outcome.UNSETTLED
-            failures += 1
-            await self._state.sleep(delay, unless=lambda: delivery.must_stop)
-            if delivery.must_stop or self._state.closed:
-                return Outcome.UNSETTLED
-
-    def _get_retry_delay(self, error: RestanteError, failures: int) -> float:
-        if retry_after := get_retry_after(error):
-            return retry_after * self._state.random.uniform(1.0, 1.25)
-        return self._state.random.uniform(0.1, min(MAX_RETRY_SECONDS, 2.0 ** min(failures, 10)))
+RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
 
 
 async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> Outcome:
@@ -128,6 +71,12 @@ async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> O
             "The server rejected the handler's outcome event_id=%s error=%s", event_id, error
         )
         return Outcome.FAILED
+    return get_outcome(action)
+
+
+def get_outcome(action: Action) -> Outcome:
+    """Return the outcome of an action that the server accepted."""
+    ending = _get_ending(action)
     if isinstance(ending, Release):
         return Outcome.FAILED if ending.error else Outcome.RELEASED
     return Outcome.ACKED if isinstance(ending, Ack) else Outcome.REJECTED
@@ -158,11 +107,14 @@ async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> A
         [*response.release, *response.reject] if isinstance(response, TurnResult) else [response]
     )
     if any(getattr(part, "status", None) == "quarantined" for part in parts):
-        message = (
-            "Quarantined event_id=%s attempts=%d. It runs again only if an operator redrives it."
-        )
-        log.warning(message, event.event_id, event.attempts)
+        log_quarantine(event)
     return response
+
+
+def log_quarantine(event: Event) -> None:
+    """Warn that a settlement moved `event` to quarantine."""
+    message = "Quarantined event_id=%s attempts=%d. It runs again only if an operator redrives it."
+    log.warning(message, event.event_id, event.attempts)
 
 
 async def ack_or_reject(
@@ -188,8 +140,8 @@ async def ack_or_reject(
 
 def action_for_result(delivery: Delivery, result: object) -> Action | None:
     """Return the action for a handler's return value, or None if there is no lease to settle."""
-    if result is None and delivery.stop_seen:
-        return action_for_stop(delivery)
+    if result is None:
+        return action_for_stop(delivery) if delivery.stop_seen else Ack()
     if isinstance(result, Turn):
         return _normalize_turn(delivery, result)
     if isinstance(result, Reject):
@@ -311,7 +263,7 @@ def _is_caused_by_content(action: Action, error: ApiError | InvalidScope) -> boo
     if isinstance(error, TurnConflict):
         return not error.is_stale
     return isinstance(error, InsufficientScope | InvalidScope) or not isinstance(
-        error, _RETRIED_ERRORS
+        error, RETRIED_ERRORS
     )
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 import math
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from random import Random
 from threading import Condition
 
@@ -17,7 +18,7 @@ from restante_agent.clock import SLICE_SECONDS, Clock
 from restante_agent.errors import ACCESS_ERRORS, InsufficientScope, RestanteError
 from restante_agent.storage import Position
 from restante_agent.worker.backoff import PollSchedule
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import Delivery, StopReason
 from restante_agent.worker.leases import LeaseTable
 
 log = logging.getLogger("restante_agent")
@@ -31,7 +32,7 @@ class Summary:
         claimed: All deliveries.
         acked: Handled and acknowledged.
         known: Acknowledged without running the handler, because it had already succeeded.
-        released: Released without an error.
+        released: Released without an error, by the handler or before it started.
         failed: Released as a failed attempt.
         rejected: Moved to quarantine.
         stale: The lease had ended before the event was settled.
@@ -49,6 +50,19 @@ class Summary:
     stale: int = 0
     stopped: int = 0
     unsettled: int = 0
+
+
+class Outcome(StrEnum):
+    """How a delivery ended. Each value is a field of `Summary`, which describes it."""
+
+    ACKED = "acked"
+    KNOWN = "known"
+    RELEASED = "released"
+    FAILED = "failed"
+    REJECTED = "rejected"
+    STALE = "stale"
+    STOPPED = "stopped"
+    UNSETTLED = "unsettled"
 
 
 class AsyncCondition:
@@ -97,15 +111,32 @@ class WorkerState:
 
     def add_lease(self, event: ClaimedEvent, *, since: float) -> Delivery:
         """Start tracking an event that was claimed at the time `since`, and return its delivery."""
-        delivery = Delivery(event, monotonic=self.clock.monotonic)
+        return self.add_leases([event], since=since)[0]
+
+    def add_leases(self, events: Sequence[ClaimedEvent], *, since: float) -> list[Delivery]:
+        """Track the events of one claim like `add_lease`."""
+        deliveries = [Delivery(event, monotonic=self.clock.monotonic) for event in events]
         with self.changed:
-            self.leases.add(
-                delivery, since=since, remaining_seconds=event.lease_remaining_ms / 1000
-            )
-            self.counts["claimed"] += 1
+            for delivery in deliveries:
+                event = delivery.event
+                seconds = event.lease_remaining_ms / 1000
+                self.leases.add(delivery, since=since, remaining_seconds=seconds)
+                log.info("Claimed event_id=%s generation=%d", event.event_id, delivery.generation)
+            self.counts["claimed"] += len(deliveries)
             self.changed.notify_all()
-        log.info("Claimed event_id=%s generation=%d", event.event_id, event.claim_generation)
-        return delivery
+        return deliveries
+
+    def finish(self, delivery: Delivery, outcome: Outcome) -> None:
+        """Stop tracking an event and count its outcome. The caller holds `changed` and notifies."""
+        log.info("Finished event_id=%s outcome=%s", delivery.event.event_id, outcome)
+        self.leases.remove(delivery)
+        self.counts[outcome] += 1
+        expired = delivery.stop_reason is StopReason.LEASE_EXPIRED
+        if expired and outcome in (Outcome.STOPPED, Outcome.UNSETTLED):
+            self.presumed_lost.append(delivery)
+            self.schedule.wake()  # The next fetch releases it.
+        if delivery.event.ordering_key is not None or outcome is Outcome.RELEASED:
+            self.schedule.wake()  # The event, or the next one of its key, may be claimable now.
 
     def stop(self) -> None:
         """Stop claiming. A second call also ends the wait for running handlers."""
