@@ -219,7 +219,7 @@ class Journal:
         """Store an event. Until the next `sync`, it survives a killed process but not a power cut."""
         text = b"" if result is None else jsontext.dumps(result)
         entry = f"\n{event_id} {text.hex()};".encode() if len(text) <= LARGE_BYTES else None
-        if entry is None or fcntl is None or not self._append_recent(entry):
+        if entry is None or not self._append_recent(entry):
             self._move_recent()
             with self._lock:
                 self._db.execute(_INSERT, (event_id, text or None))
@@ -271,7 +271,9 @@ class Journal:
                 self._recent.close()
 
     def _append_recent(self, entry: bytes) -> bool:
-        """Append an entry to the file of recent entries. Return False if it was cut short."""
+        """Append an entry to the file of recent entries. Return False if that is not possible."""
+        if fcntl is None:
+            return False
         with self._lock:
             file = self._lock_recent()
             try:

@@ -54,9 +54,9 @@ def get_traceparent() -> str | None:
 
 def _records_spans() -> bool:
     """Return whether the application has set up OpenTelemetry. Even an unused span is slow."""
-    return trace is not None and not isinstance(
-        trace.get_tracer_provider(), trace.ProxyTracerProvider
-    )
+    if trace is None:
+        return False
+    return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
 def _start_span(event: Event) -> AbstractContextManager[object]:

@@ -18,7 +18,7 @@ HOLD_SECONDS = 0.1
 FILL_FRACTION = 0.75
 """A claim fills only this part of `HOLD_SECONDS`, so that small delays release nothing."""
 SINGLE_CLAIMS = 10
-"""The number of claims without prefetching after an event for which `can_wait` is false."""
+"""The number of claims without prefetching after an event that is retried or on its last attempt."""
 RELEASE_DELAY_SECONDS = 0.001
 
 
