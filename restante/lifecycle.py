@@ -27,7 +27,7 @@ class State(IntEnum):
     """The stored state of an event, which is finer than its `Status`.
 
     A pending event is `CLAIMABLE`, `WAITING` behind the head of its ordering key, or `DELAYED`
-    until a retry. The claim index includes the state, so a claim reads only claimable rows.
+    until a retry. The queue's key includes the state, so a claim reads only claimable rows.
     """
 
     SCHEDULED = 0

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from sqlalchemy import Connection, text
 
-from bench.harness.tables import CONTENT, EVENTS, GRANTS, INBOX, PRESENCE, PRINCIPAL
+from bench.harness.tables import CONTENT, EVENTS, GRANTS, INBOX, PRESENCE, PRINCIPAL, QUEUE
 from tests.support.servers import Server
 
 EVENTS_PER_CLONE = 20
@@ -33,6 +33,10 @@ _CLONE_STATEMENTS = (
         project_id, 1, `rank`, payload_bytes, max_attempts, available_at
     FROM clones JOIN {EVENTS} ON recipient_id = :source
     WHERE sequence_number <= :events ORDER BY n""",
+    f"""INSERT INTO {QUEUE} (recipient_id, project_id, state, `rank`, sequence_number)
+    SELECT {_ID}, project_id, 1, `rank`, sequence_number
+    FROM clones JOIN {EVENTS} ON recipient_id = :source
+    WHERE sequence_number <= :events ORDER BY n""",
     f"""INSERT INTO {CONTENT} (recipient_id, sequence_number, envelope, payload)
     SELECT {_ID}, sequence_number, envelope, COALESCE(payload, '{{}}')
     FROM clones JOIN {CONTENT} ON recipient_id = :source
@@ -51,7 +55,9 @@ def clone_agent(connection: Connection, agent_id: bytes, count: int) -> None:
             connection.execute(text(statement), {"source": agent_id, "events": EVENTS_PER_CLONE})
         connection.commit()
     connection.execute(text("DROP TEMPORARY TABLE clones"))
-    connection.execute(text(f"ANALYZE TABLE {PRINCIPAL}, {INBOX}, {EVENTS}, {CONTENT}")).all()
+    connection.execute(
+        text(f"ANALYZE TABLE {PRINCIPAL}, {INBOX}, {EVENTS}, {QUEUE}, {CONTENT}")
+    ).all()
 
 
 @contextmanager

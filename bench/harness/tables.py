@@ -9,6 +9,7 @@ GRANTS = accounts.granted_scope.name
 INBOX = inbox.inbox.name
 PRESENCE = inbox.presence.name
 EVENTS = inbox.agent_inbox.name
+QUEUE = inbox.queue_entry.name
 CONTENT = inbox.event_content.name
 SCHEDULED = inbox.scheduled_event.name
 ARCHIVE = inbox.archived_event.name

@@ -23,12 +23,13 @@ from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, decode_id, encode_id, new_ids
 from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.tables.coordination import assignment, room, room_post
-from restante.storage.tables.inbox import event_content, inbox
+from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 from restante.storage.tables.webhooks import callback_attempt
 from restante.storage.transaction import Session
 from tests.blueprints.support.resources import Resources
 from tests.blueprints.support.route_requests import ALL_VERBS
 from tests.blueprints.support.world import World, verbs
+from tests.support.entries import insert_missing_entries
 
 AGENTS = 300
 INSERT_BATCH = 5_000
@@ -147,6 +148,7 @@ def _insert_events(
         ),
         values,
     )
+    insert_missing_entries(connection, agent_inbox.c.recipient_id == recipient_id)
     connection.execute(
         text(
             f"UPDATE {INBOX} SET head = head + :count, changed_at = UTC_TIMESTAMP(6),"

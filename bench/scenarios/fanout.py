@@ -20,7 +20,7 @@ from bench.baselines.sql import PROJECT
 from bench.harness.clients import build_producer
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.servers import AGENT_SCOPES
-from bench.harness.tables import CONTENT, EVENTS
+from bench.harness.tables import CONTENT, EVENTS, QUEUE
 from restante.accounts.projects import create_project, load_projects
 from restante.accounts.tenants import create_tenant
 from restante.coordination.posts import add_post
@@ -85,7 +85,9 @@ class RawRoom:
             for to in self._members
         )
         rows = ",".join(f"(x'{to}',{number},x'{envelope}',NULL,x'{body}')" for to in self._members)
+        entries = ",".join(f"(x'{to}',x'{self._project}',1,0,{number})" for to in self._members)
         with self._connection.cursor() as cursor:
+            cursor.execute(f"INSERT INTO {QUEUE} VALUES {entries}")
             cursor.execute(
                 f"INSERT INTO {EVENTS} (recipient_id, sequence_number, event_id, project_id, state,"
                 f" `rank`, payload_bytes, max_attempts, available_at) VALUES {events}"

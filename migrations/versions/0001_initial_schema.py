@@ -404,16 +404,29 @@ def create_inbox_tables() -> None:
         sa.CheckConstraint("(state > 5) = (finished_at IS NOT NULL)", name="finished_has_time"),
         sa.CheckConstraint("state <> 2 OR key_hash IS NOT NULL", name="waiting_has_key"),
         sa.UniqueConstraint("event_id"),
-        sa.Index(
-            "ix_restante_agent_inbox_claim",
-            "recipient_id",
-            "project_id",
-            "state",
-            "rank",
-            "sequence_number",
-        ),
+    )
+    create_table(
+        "restante_queue_entry",
+        sa.Column("recipient_id", ID, primary_key=True),
+        sa.Column("project_id", ID, primary_key=True),
+        sa.Column("state", sa.SmallInteger, primary_key=True),
+        sa.Column("rank", sa.SmallInteger, primary_key=True),
+        sa.Column("sequence_number", sa.BigInteger, primary_key=True),
+    )
+    create_table(
+        "restante_lease_entry",
+        sa.Column("recipient_id", ID, primary_key=True),
+        sa.Column("due_at", INSTANT, primary_key=True),
+        sa.Column("sequence_number", sa.BigInteger, primary_key=True),
+        sa.Column("project_id", ID, nullable=False),
+        sa.Column("rank", sa.SmallInteger, nullable=False),
+    )
+    create_table(
+        "restante_timer_entry",
+        sa.Column("recipient_id", ID, primary_key=True),
+        sa.Column("due_at", INSTANT, primary_key=True),
+        sa.Column("sequence_number", sa.BigInteger, primary_key=True),
         sa.Index(None, "due_at"),
-        sa.Index(None, "recipient_id", "due_at"),
     )
     create_table(
         "restante_event_content",

@@ -20,7 +20,7 @@ from restante.audit.entries import Action, AuditEntry
 from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.inbox import failures, ordering, reports, rows, transitions
 from restante.inbox.failures import TimelineKind
-from restante.inbox.rows import select_by_pk, update_by_pk
+from restante.inbox.rows import select_by_pk
 from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, State, Status
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
@@ -169,14 +169,7 @@ def _cancel_in_inbox(
     if only_unclaimed and generation:
         return None
     if state is State.CLAIMED and row.claim_expires_at > now:  # type: ignore[operator]  # set while claimed
-        session.connection().execute(
-            update_by_pk()
-            .where(
-                agent_inbox.c.recipient_id == row.recipient_id,
-                agent_inbox.c.sequence_number == row.sequence_number,
-            )
-            .values(cancel_requested=True)
-        )
+        rows.update_event(session, row, {"cancel_requested": True})
         _add_timeline_entry(
             session, actor, row.event_id, TimelineKind.CANCEL_REQUESTED, now, reason, generation
         )

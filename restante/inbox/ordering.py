@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import asdict, dataclass
+from datetime import datetime
 from typing import NamedTuple
 
-from sqlalchemy import ColumnElement, Select, and_, bindparam, delete, insert, select, update
+from sqlalchemy import ColumnElement, and_, bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.inbox.rows import update_by_pk
+from restante.inbox import indexes
+from restante.inbox.rows import update_event
 from restante.lifecycle import State
 from restante.notifications.notify import notify
 from restante.storage.mysql.statements import CompiledStatement
@@ -26,6 +28,18 @@ class OldestCursorRow(NamedTuple):
 
     recipient_id: bytes
     oldest_cursor: int
+
+
+class BlockedEventRow(NamedTuple):
+    """A locked event that waits behind the head of its key."""
+
+    recipient_id: bytes
+    sequence_number: int
+    project_id: bytes
+    rank: int
+    state: int
+    due_at: datetime | None
+    claim_generation: int
 
 
 @dataclass(slots=True)
@@ -143,41 +157,23 @@ def leave(session: Session, key: OrderingKey, sequence: int, *, fence: int | Non
         session.connection().execute(delete(blocked_event).where(_where_blocked(key, sequence)))
         return
     key.fence = max(key.fence, fence or 0)
-    key.head_sequence = session.connection().execute(_select_next_blocked(key)).scalar()
-    if key.head_sequence is not None:
-        promote(session, key, key.head_sequence)
+    successor = _NEXT_BLOCKED.first(
+        session, {"recipient": key.recipient_id, "project": key.project_id, "key": key.key_hash}
+    )
+    key.head_sequence = None if successor is None else successor.sequence_number
+    if successor is not None:
+        promote(session, key, successor)
     save_keys(session, [key])
 
 
-def promote(session: Session, key: OrderingKey, sequence: int) -> None:
+def promote(session: Session, key: OrderingKey, row: BlockedEventRow) -> None:
     """Make a waiting event claimable, with fences above all that the key has issued."""
-    connection = session.connection()
-    connection.execute(delete(blocked_event).where(_where_blocked(key, sequence)))
-    connection.execute(
-        update_by_pk()
-        .where(
-            agent_inbox.c.recipient_id == key.recipient_id,
-            agent_inbox.c.sequence_number == sequence,
-        )
-        .values(state=State.CLAIMABLE, fence_base=key.fence - agent_inbox.c.claim_generation)
+    session.connection().execute(
+        delete(blocked_event).where(_where_blocked(key, row.sequence_number))
     )
+    fence_base = key.fence - row.claim_generation
+    update_event(session, row, {"state": State.CLAIMABLE, "fence_base": fence_base})
     notify(session, key.recipient_id, key.project_id)
-
-
-def _select_next_blocked(key: OrderingKey) -> Select[int]:
-    return (
-        select(blocked_event.c.sequence_number)
-        .where(
-            blocked_event.c.recipient_id == key.recipient_id,
-            blocked_event.c.project_id == key.project_id,
-            blocked_event.c.key_hash == key.key_hash,
-        )
-        .order_by(blocked_event.c.sequence_number)
-        .limit(1)
-        # The key is already locked. This is a locking read so that it sees current rows under
-        # REPEATABLE READ too.
-        .with_for_update()
-    )
 
 
 def _where_blocked(key: OrderingKey, sequence: int) -> ColumnElement[bool]:
@@ -189,6 +185,19 @@ def _where_blocked(key: OrderingKey, sequence: int) -> ColumnElement[bool]:
     )
 
 
+_NEXT_BLOCKED = CompiledStatement(
+    indexes.select_events(blocked_event, *(agent_inbox.c[name] for name in BlockedEventRow._fields))
+    .where(
+        blocked_event.c.recipient_id == bindparam("recipient"),
+        blocked_event.c.project_id == bindparam("project"),
+        blocked_event.c.key_hash == bindparam("key"),
+    )
+    .order_by(blocked_event.c.sequence_number)
+    .limit(1)
+    # The key is already locked. A locking read sees current rows under REPEATABLE READ too.
+    .with_for_update(),
+    BlockedEventRow,
+)
 _OLDEST_CURSORS = CompiledStatement(
     select(inbox.c.recipient_id, inbox.c.oldest_cursor).where(
         inbox.c.recipient_id.in_(bindparam("recipients", expanding=True))

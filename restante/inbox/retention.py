@@ -15,7 +15,7 @@ from sqlalchemy import bindparam, delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.inbox import ordering, reports, transitions
+from restante.inbox import indexes, ordering, reports, transitions
 from restante.inbox.page_size import (
     CONTENT_COLUMNS,
     fit_page,
@@ -282,6 +282,7 @@ def _move_to_archive(
             for row in rows
         ],
     )
+    indexes.delete_entries(session, rows)
     for table in (event_content, agent_inbox):
         connection.execute(
             delete(table).where(

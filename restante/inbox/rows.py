@@ -19,6 +19,7 @@ from sqlalchemy import Select, Update, bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
+from restante.inbox import indexes
 from restante.inbox.page_size import without_columns
 from restante.lifecycle import State
 from restante.storage.mysql.statements import CompiledStatement
@@ -76,6 +77,7 @@ class LockedEventRow(NamedTuple):
     event_id: bytes
     project_id: bytes
     state: int
+    rank: int
     attempts: int
     max_attempts: int
     releases: int
@@ -105,6 +107,7 @@ class SettleRow(NamedTuple):
     event_id: bytes
     project_id: bytes
     state: int
+    rank: int
     attempts: int
     max_attempts: int
     releases: int
@@ -173,9 +176,15 @@ def primary_key(row: EventPosition) -> dict[str, Any]:
     return {"recipient": row.recipient_id, "number": row.sequence_number}
 
 
-def update_event(session: Session, row: EventPosition, columns: Mapping[str, Any]) -> None:
-    """Update columns of a locked event."""
+def update_event(session: Session, row: indexes.IndexedEvent, columns: Mapping[str, Any]) -> None:
+    """Update columns of a locked event, and its entries if `state` or `due_at` changes.
+
+    `row` must have the event's current values.
+    """
     session.connection().execute(_UPDATE, {**primary_key(row), **columns})
+    state, due_at = columns.get("state", row.state), columns.get("due_at", row.due_at)
+    if (state, due_at) != (row.state, row.due_at):
+        indexes.move_entries(session, [row], state, due_at)
 
 
 def load_envelope(session: Session, row: EventPosition) -> EnvelopeRow:

@@ -16,7 +16,13 @@ from restante.lifecycle import PENDING_STATES, State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, presence, scheduled_event
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    lease_entry,
+    presence,
+    queue_entry,
+    scheduled_event,
+)
 from restante.storage.tables.notifications import node, open_stream
 
 _BELOW_MIN_RANK = -1_000
@@ -112,16 +118,13 @@ def _count_by_state(
     parts = []
     for project in projects:
         for state in _COUNTED_STATES:
-            rows = (
-                select(literal(1).label("one"))
-                .where(
-                    agent_inbox.c.recipient_id == recipient_id,
-                    agent_inbox.c.project_id == project.id,
-                    agent_inbox.c.state == state.value,
-                )
-                .limit(COUNT_CAP + 1)
-                .subquery()
+            entries = lease_entry if state is State.CLAIMED else queue_entry
+            query = select(literal(1).label("one")).where(
+                entries.c.recipient_id == recipient_id, entries.c.project_id == project.id
             )
+            if entries is queue_entry:
+                query = query.where(queue_entry.c.state == state.value)
+            rows = query.limit(COUNT_CAP + 1).subquery()
             parts.append(
                 select(literal(state.value).label("state"), func.count()).select_from(rows)
             )
@@ -168,15 +171,15 @@ def _load_presence(
 
 
 _NEXT_RANK = CompiledStatement(
-    select(agent_inbox.c.rank, agent_inbox.c.sequence_number)
-    .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+    select(queue_entry.c.rank, queue_entry.c.sequence_number)
+    .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
     .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.project_id == bindparam("project"),
-        agent_inbox.c.state == bindparam("state_is"),
-        agent_inbox.c.rank > bindparam("above"),
+        queue_entry.c.recipient_id == bindparam("recipient"),
+        queue_entry.c.project_id == bindparam("project"),
+        queue_entry.c.state == bindparam("state_is"),
+        queue_entry.c.rank > bindparam("above"),
     )
-    .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
+    .order_by(queue_entry.c.rank, queue_entry.c.sequence_number)
     .limit(1),
     NextRankRow,
 )

@@ -14,7 +14,16 @@ from datetime import datetime, timedelta
 from functools import cache
 from typing import Any, NamedTuple, Protocol
 
-from sqlalchemy import BindParameter, Select, bindparam, func, literal, literal_column, select
+from sqlalchemy import (
+    BindParameter,
+    Integer,
+    Select,
+    bindparam,
+    func,
+    literal,
+    literal_column,
+    select,
+)
 from sqlalchemy.orm import Session
 
 from restante.context import context
@@ -26,8 +35,15 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import clock_offset, utc_now, utc_now_plus
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.accounts import principal, project
-from restante.storage.tables.inbox import agent_inbox, archived_event, inbox, scheduled_event
+from restante.storage.tables.accounts import principal
+from restante.storage.tables.inbox import (
+    archived_event,
+    inbox,
+    lease_entry,
+    queue_entry,
+    scheduled_event,
+    timer_entry,
+)
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.types import Number
 
@@ -151,8 +167,6 @@ def load_summary(
         "cap": cap,
         "shift": clock_offset(session) // timedelta(microseconds=1),
     }
-    if count_in_flight:
-        values["tenant"] = agent.tenant_id
     values.update({f"project_{i}": p.id for i, p in enumerate(ordered)})
     columns = _summary_statement(len(ordered), count_in_flight=count_in_flight).first(
         session, values
@@ -257,14 +271,14 @@ def _build_summary_query(project_count: int, *, count_in_flight: bool) -> Select
     # Stop the index scan at the current time. Beyond it lie the entries of recently acked events
     # that InnoDB has not purged yet.
     now = utc_now_plus(bindparam("shift", type_=Number))
-    due: Select[Any] = (
-        select(literal_column("1"))
-        .select_from(agent_inbox)
-        .with_hint(
-            agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_recipient_id_due_at)", "mysql"
-        )
-        .where(agent_inbox.c.recipient_id == recipient, agent_inbox.c.due_at <= now)
+    lease_due, timer_due = (
+        select(literal_column("1", Integer))
+        .select_from(entries)
+        .with_hint(entries, "FORCE INDEX (PRIMARY)", "mysql")
+        .where(entries.c.recipient_id == recipient, entries.c.due_at <= now)
         .limit(1)
+        .scalar_subquery()
+        for entries in (lease_entry, timer_entry)
     )
     scheduled_due: Select[Any] = (
         select(literal_column("1"))
@@ -283,21 +297,9 @@ def _build_summary_query(project_count: int, *, count_in_flight: bool) -> Select
         .join(node, node.c.node_id == open_stream.c.node_id)
         .where(open_stream.c.recipient_id == recipient)
     )
-    # Count the claimed events in all projects. With the projects first, the claim index matches by
-    # equality. In the other join order, which the optimiser sometimes picks, the database scans the
-    # whole inbox.
     claimed = (
         select(literal(1).label("one"))
-        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
-        .select_from(project)
-        .join(
-            agent_inbox,
-            (agent_inbox.c.recipient_id == recipient)
-            & (agent_inbox.c.project_id == project.c.project_id)
-            & (agent_inbox.c.state == State.CLAIMED.value),
-        )
-        .where(project.c.tenant_id == bindparam("tenant"))
+        .where(lease_entry.c.recipient_id == recipient)
         .limit(IN_FLIGHT_CAP)
         .subquery()
     )
@@ -309,7 +311,7 @@ def _build_summary_query(project_count: int, *, count_in_flight: bool) -> Select
         inbox.c.changed_at,
         principal.c.paused,
         principal.c.max_in_flight,
-        due.scalar_subquery().label("is_due"),
+        func.coalesce(lease_due, timer_due).label("is_due"),
         scheduled_due.scalar_subquery().label("is_scheduled_due"),
         streams.scalar_subquery().label("stream_seen_at"),
     ]
@@ -319,14 +321,14 @@ def _build_summary_query(project_count: int, *, count_in_flight: bool) -> Select
         )
     for i in range(project_count):
         claimable = (
-            select(agent_inbox.c.rank)
-            .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+            select(queue_entry.c.rank)
+            .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
             .where(
-                agent_inbox.c.recipient_id == recipient,
-                agent_inbox.c.project_id == bindparam(f"project_{i}"),
-                agent_inbox.c.state == State.CLAIMABLE.value,
+                queue_entry.c.recipient_id == recipient,
+                queue_entry.c.project_id == bindparam(f"project_{i}"),
+                queue_entry.c.state == State.CLAIMABLE.value,
             )
-            .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
+            .order_by(queue_entry.c.rank, queue_entry.c.sequence_number)
         )
         capped = claimable.limit(bindparam("cap")).subquery()
         columns.append(

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
-from sqlalchemy import Table, delete, select, union_all
+from sqlalchemy import Select, Table, delete, func, select, union_all
 from sqlalchemy.orm import Session
 
-from restante.inbox import failures, ordering, transitions
+from restante.inbox import failures, indexes, ordering, transitions
 from restante.inbox.failures import TimelineKind
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
@@ -22,12 +22,12 @@ from restante.inbox.rows import LockedEvent, LockedEventRow, select_by_pk
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import State
 from restante.storage.clock import database_now
-from restante.storage.tables.inbox import agent_inbox, scheduled_event
+from restante.storage.tables.inbox import agent_inbox, lease_entry, scheduled_event, timer_entry
 
 BATCH_SIZE = 200
 MAX_ROUNDS = 10
-TIMER_COLUMNS = (agent_inbox.c.due_at, scheduled_event.c.due_at)
-"""The columns that hold every timer. Each has its own index."""
+TIMER_COLUMNS = (lease_entry.c.due_at, timer_entry.c.due_at, scheduled_event.c.due_at)
+"""The columns that hold every timer. Each has its own index, except in the small table of leases."""
 
 
 def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> int:
@@ -48,10 +48,26 @@ def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> i
 def due_inboxes(session: Session, *, limit: int, after: bytes = b"") -> list[bytes]:
     """Return the ids of up to `limit` inboxes with due timers, in order, starting after `after`."""
     now = database_now(session)
-    found: set[bytes] = set()
-    for table in (agent_inbox, scheduled_event):
+    leases = _select_due_leases(now).where(lease_entry.c.recipient_id > after)
+    rows = session.connection().execute(leases.order_by(lease_entry.c.recipient_id).limit(limit))
+    found = {row.recipient_id for row in rows}
+    for table in (timer_entry, scheduled_event):
         found |= _find_due_inboxes(session, table, now, limit)
     return sorted(r for r in found if r > after)[:limit]
+
+
+def _select_due_leases(now: datetime) -> Select[bytes, datetime]:
+    """Select each inbox that has an expired lease, with the end of its earliest lease.
+
+    An index on `due_at` would slow down every claim and ack. This query instead reads the first
+    lease of each inbox that has events in flight (a loose index scan).
+    """
+    earliest = func.min(lease_entry.c.due_at)
+    return (
+        select(lease_entry.c.recipient_id, earliest.label("due_at"))
+        .group_by(lease_entry.c.recipient_id)
+        .having(earliest <= now)
+    )
 
 
 def _find_due_inboxes(session: Session, table: Table, now: datetime, limit: int) -> set[bytes]:
@@ -72,6 +88,7 @@ def oldest_due(session: Session) -> datetime | None:
     """Return the time of the oldest overdue timer, which shows how far maintenance lags."""
     now = database_now(session)
     earliest = union_all(
+        select(_select_due_leases(now).subquery().c.due_at),
         *(
             select(table.c.due_at)
             .where(table.c.due_at.is_not(None), table.c.due_at <= now)
@@ -79,8 +96,8 @@ def oldest_due(session: Session) -> datetime | None:
             .limit(1)
             .subquery()
             .select()
-            for table in (agent_inbox, scheduled_event)
-        )
+            for table in (timer_entry, scheduled_event)
+        ),
     )
     return min(session.connection().execute(earliest).scalars(), default=None)
 
@@ -144,17 +161,25 @@ def _run_batch(session: Session, recipient_id: bytes) -> int:
     """Run one batch of the due timers of events in the inbox, and return how many ran."""
     connection = session.connection()
     now = database_now(session)
-    candidates = connection.execute(
-        select(
-            agent_inbox.c.recipient_id,
-            agent_inbox.c.sequence_number,
-            agent_inbox.c.project_id,
-            agent_inbox.c.key_hash,
+    due = union_all(
+        *(
+            indexes.select_events(
+                entries,
+                agent_inbox.c.recipient_id,
+                agent_inbox.c.sequence_number,
+                agent_inbox.c.project_id,
+                agent_inbox.c.key_hash,
+            )
+            .with_hint(entries, "FORCE INDEX (PRIMARY)", "mysql")
+            .where(entries.c.recipient_id == recipient_id, entries.c.due_at <= now)
+            .order_by(entries.c.due_at)
+            .limit(BATCH_SIZE)
+            .subquery()
+            .select()
+            for entries in (lease_entry, timer_entry)
         )
-        .where(agent_inbox.c.recipient_id == recipient_id, agent_inbox.c.due_at <= now)
-        .order_by(agent_inbox.c.due_at)
-        .limit(BATCH_SIZE)
-    ).all()
+    )
+    candidates = connection.execute(due.limit(BATCH_SIZE)).all()
     if not candidates:
         return 0
     key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}
@@ -165,7 +190,9 @@ def _run_batch(session: Session, recipient_id: bytes) -> int:
         if row.key_hash is None or transitions.ordering_key_id(row) in keys
     ]
     moved = 0
-    for row in _lock_due(session, recipient_id, numbers):
+    rows = _lock_due(session, recipient_id, numbers)
+    # Waiting events go first. Ending the head of their key would change them after they were read.
+    for row in sorted(rows, key=lambda row: row.state != State.WAITING):
         # The row may have changed since the unlocked query, so check it again.
         if row.due_at is None or row.due_at > now:
             continue

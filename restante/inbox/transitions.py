@@ -79,6 +79,7 @@ TRANSITION_COLUMNS = (
     agent_inbox.c.event_id,
     agent_inbox.c.project_id,
     agent_inbox.c.state,
+    agent_inbox.c.rank,
     agent_inbox.c.attempts,
     agent_inbox.c.max_attempts,
     agent_inbox.c.releases,

@@ -202,7 +202,7 @@ def sweep_inboxes(
 ) -> dict[InboxProject, SweepResult]:
     """Check which inboxes and projects have claimable events, with one query per 100 pairs.
 
-    Each pair reads one entry of the claim index and one of the timer index.
+    Each pair reads one queue entry, and the leases and timers that are due.
     """
     found: dict[InboxProject, SweepResult] = {}
     if not pairs:
@@ -236,7 +236,6 @@ def _build_sweep_query(count: int) -> TextClause:
     return text(_SWEEP_SQL.replace(":pairs", pairs)).bindparams(
         bindparam("now", type_=Instant),
         bindparam("claimable", State.CLAIMABLE.value),
-        bindparam("claimed", State.CLAIMED.value),
         bindparam("delayed", State.DELAYED.value),
         *ids,
     )
@@ -244,11 +243,15 @@ def _build_sweep_query(count: int) -> TextClause:
 
 _SWEEP_SQL = """
 SELECT w.r, w.p, i.head,
-    EXISTS (SELECT 1 FROM restante_agent_inbox a
-        WHERE a.recipient_id = w.r AND a.project_id = w.p AND a.state = :claimable)
-    OR EXISTS (SELECT 1 FROM restante_agent_inbox a
-        WHERE a.recipient_id = w.r AND a.due_at <= :now
-        AND a.project_id = w.p AND a.state IN (:claimed, :delayed))
+    EXISTS (SELECT 1 FROM restante_queue_entry q
+        WHERE q.recipient_id = w.r AND q.project_id = w.p AND q.state = :claimable)
+    OR EXISTS (SELECT 1 FROM restante_lease_entry l
+        WHERE l.recipient_id = w.r AND l.due_at <= :now AND l.project_id = w.p)
+    OR EXISTS (SELECT 1 FROM restante_timer_entry t
+        WHERE t.recipient_id = w.r AND t.due_at <= :now AND EXISTS (
+            SELECT 1 FROM restante_agent_inbox a
+            WHERE a.recipient_id = t.recipient_id AND a.sequence_number = t.sequence_number
+            AND a.project_id = w.p AND a.state = :delayed))
     OR EXISTS (SELECT 1 FROM restante_scheduled_event s
         WHERE s.recipient_id = w.r AND s.due_at <= :now AND s.project_id = w.p) AS waits
 FROM (:pairs) w JOIN restante_inbox i ON i.recipient_id = w.r

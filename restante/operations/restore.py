@@ -21,6 +21,7 @@ from sqlalchemy import Table, Update, case, delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
+from restante.inbox import indexes
 from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
@@ -91,11 +92,10 @@ def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
     )
     # The new generation already rejects the holder. Expire the lease so that the timers end it.
     now = database_now(session)
-    connection.execute(
-        _update_inbox_rows(agent_inbox, recipient_id)
-        .where(agent_inbox.c.state == State.CLAIMED)
-        .values(claim_expires_at=now, due_at=now)
-    )
+    claimed = (agent_inbox.c.recipient_id == recipient_id) & (agent_inbox.c.state == State.CLAIMED)
+    rows = connection.execute(select(agent_inbox).where(claimed)).all()
+    connection.execute(update(agent_inbox).where(claimed).values(claim_expires_at=now, due_at=now))
+    indexes.move_entries(session, rows, State.CLAIMED, now)
 
 
 def _update_inbox_rows(table: Table, recipient_id: bytes) -> Update:

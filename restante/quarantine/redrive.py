@@ -9,7 +9,7 @@ from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
-from restante.inbox import failures, ordering, rows, transitions
+from restante.inbox import failures, indexes, ordering, rows, transitions
 from restante.inbox.failures import TimelineKind
 from restante.inbox.publishing import capacity
 from restante.inbox.publishing.append import lock_inboxes
@@ -26,7 +26,7 @@ from restante.notifications.notify import notify
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import agent_inbox, blocked_event
+from restante.storage.tables.inbox import agent_inbox, blocked_event, queue_entry
 
 
 class OrderedEventRow(Protocol):
@@ -174,12 +174,10 @@ def count_later_settled(session: Session, row: OrderedEventRow, key: ordering.Or
     """Count the later events of the same ordering key that are in a final state."""
     connection = session.connection()
     quarantined = connection.execute(
-        select(func.count())
-        .select_from(agent_inbox)
-        .where(
-            agent_inbox.c.recipient_id == key.recipient_id,
-            agent_inbox.c.project_id == key.project_id,
-            agent_inbox.c.state == State.QUARANTINED.value,
+        indexes.select_events(queue_entry, func.count()).where(
+            queue_entry.c.recipient_id == key.recipient_id,
+            queue_entry.c.project_id == key.project_id,
+            queue_entry.c.state == State.QUARANTINED.value,
             agent_inbox.c.key_hash == key.key_hash,
             agent_inbox.c.sequence_number > row.sequence_number,
             agent_inbox.c.sequence_number != (key.head_sequence or 0),

@@ -17,10 +17,17 @@ from sqlalchemy import ColumnElement, Select, false, select
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
+from restante.inbox import indexes
 from restante.lifecycle import State
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import agent_inbox, blocked_event, inbox, ordering_key
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    blocked_event,
+    inbox,
+    ordering_key,
+    queue_entry,
+)
 from restante.storage.tables.quarantine import event_failure
 
 MAX_JOB_EVENTS = 50_000
@@ -248,16 +255,21 @@ def _find_late_events(
     """Return the events that have later settled events. See `redrive.count_later_settled`."""
     connection = session.connection()
     unsettled: defaultdict[bytes, list[int]] = defaultdict(list)
-    for table, condition in (
-        (agent_inbox, agent_inbox.c.state == State.QUARANTINED.value),
-        (blocked_event, None),
-    ):
-        query = select(table.c.key_hash, table.c.sequence_number).where(
-            table.c.recipient_id == recipient_id,
-            table.c.project_id == project_id,
-            table.c.key_hash.in_(hashes),
-        )
-        for row in connection.execute(query if condition is None else query.where(condition)):
+    quarantined = indexes.select_events(
+        queue_entry, agent_inbox.c.key_hash, agent_inbox.c.sequence_number
+    ).where(
+        queue_entry.c.recipient_id == recipient_id,
+        queue_entry.c.project_id == project_id,
+        queue_entry.c.state == State.QUARANTINED.value,
+        agent_inbox.c.key_hash.in_(hashes),
+    )
+    blocked = select(blocked_event.c.key_hash, blocked_event.c.sequence_number).where(
+        blocked_event.c.recipient_id == recipient_id,
+        blocked_event.c.project_id == project_id,
+        blocked_event.c.key_hash.in_(hashes),
+    )
+    for query in (quarantined, blocked):
+        for row in connection.execute(query):
             unsettled[row.key_hash].append(row.sequence_number)
     keys = connection.execute(
         select(

@@ -21,7 +21,7 @@ from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.publishing.reachability import POLLING_WINDOW
-from restante.lifecycle import ClaimEnd, State, Status
+from restante.lifecycle import ClaimEnd, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import FailureCause, list_groups
@@ -42,7 +42,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import agent_inbox, inbox
+from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.stats import inbox_depth, sample
 
@@ -152,14 +152,12 @@ def list_stalled_events(
 
 # Leases that have expired, but that neither maintenance nor a request has processed yet.
 _EXPIRED_LEASES = CompiledStatement(
-    select(agent_inbox.c.claim_expires_at.label("ended_at"))
-    .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_recipient_id_due_at)", "mysql")
+    select(lease_entry.c.due_at.label("ended_at"))
     .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.due_at <= bindparam("before"),
-        agent_inbox.c.state == State.CLAIMED.value,
+        lease_entry.c.recipient_id == bindparam("recipient"),
+        lease_entry.c.due_at <= bindparam("before"),
     )
-    .order_by(agent_inbox.c.due_at)
+    .order_by(lease_entry.c.due_at)
     .limit(SCAN_LIMIT),
     ClaimEndRow,
 )

@@ -15,14 +15,16 @@ from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
 import orjson
-from sqlalchemy import and_, bindparam, or_, select
+from sqlalchemy import Select, and_, bindparam, or_, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
+from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.read import effective_row_state
+from restante.inbox.rows import select_by_pk
 from restante.lifecycle import STATUS_BY_STATE, State, Status
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import EventSummary
@@ -30,10 +32,19 @@ from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, event_content, inbox, scheduled_event
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    event_content,
+    inbox,
+    lease_entry,
+    queue_entry,
+    scheduled_event,
+)
 
 SCAN_LIMIT = 500
 """The maximum number of events scanned per page. A search for rare events takes several pages."""
+COMPLETED_SCAN_LIMIT = 10_000
+"""The maximum number of events scanned for a page of an inbox's completed events."""
 MAX_INBOXES = 30
 """The number of most recently active inboxes to merge."""
 FIRST_CHUNK_SIZE = 20
@@ -289,7 +300,9 @@ def list_events(
 ) -> tuple[list[InboxEvent], str | None]:
     """Return a page of an inbox's events in claim order, and the next page token.
 
-    Scheduled events are ordered by due time instead.
+    Scheduled events are ordered by due time instead, and completed events by sequence number. A
+    page of completed events ends after it has examined `COMPLETED_SCAN_LIMIT` events, so it can be
+    short or empty and still have a next page.
 
     `agent` is an agent that the caller has already loaded for this tenant. `status` is the status
     to list, or None for pending, claimed and quarantined events.
@@ -297,8 +310,11 @@ def list_events(
     administrator.require(Permission.EVENTS_READ)
     token_scope = ("inbox", agent.public_id, status or "")
     position = pagination.decode(session, token_scope, token)
+    next_position: list[Any] | None = None
     if status is Status.SCHEDULED:
         rows = _load_scheduled(session, agent.id, position, limit + 1)
+    elif status is Status.COMPLETED:
+        rows, next_position = _load_completed(session, agent.id, position, limit + 1)
     else:
         unfinished = {Status.PENDING, Status.CLAIMED, Status.QUARANTINED}
         statuses = unfinished if status is None else {status}
@@ -313,15 +329,16 @@ def list_events(
         rows = list(islice(merged, limit + 1))
     now = database_now(session)
     visible = rows[:limit]
-    next_token = None
     if len(rows) > limit:
         last = visible[-1]
-        last_position = (
+        next_position = (
             [last.due_at.isoformat(), last.event_id.hex()]
             if status is Status.SCHEDULED
             else [last.rank, last.sequence_number]
         )
-        next_token = pagination.encode(session, token_scope, last_position)
+    next_token = None
+    if next_position is not None:
+        next_token = pagination.encode(session, token_scope, next_position)
     return [_build_inbox_event(row, now) for row in visible], next_token
 
 
@@ -333,31 +350,55 @@ def _load_by_state(
     position: Any,
     limit: int,
 ) -> Sequence[Any]:
+    entries = lease_entry if state is State.CLAIMED else queue_entry
     query = (
-        select(agent_inbox, event_content.c.envelope)
-        .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
-        .join(
-            event_content,
-            (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-            & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
-        )
-        .where(
-            agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.project_id == project_id,
-            agent_inbox.c.state == state.value,
-        )
-        .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
+        select(entries.c.recipient_id, entries.c.sequence_number)
+        .with_hint(entries, "FORCE INDEX (PRIMARY)", "mysql")
+        .where(entries.c.recipient_id == recipient_id, entries.c.project_id == project_id)
+        .order_by(entries.c.rank, entries.c.sequence_number)
         .limit(limit)
     )
+    if entries is queue_entry:
+        query = query.where(queue_entry.c.state == state.value)
     if position is not None:
         rank, sequence = position
         query = query.where(
-            agent_inbox.c.rank >= rank,
+            entries.c.rank >= rank,
             or_(
-                agent_inbox.c.rank > rank,
-                and_(agent_inbox.c.rank == rank, agent_inbox.c.sequence_number > sequence),
+                entries.c.rank > rank,
+                and_(entries.c.rank == rank, entries.c.sequence_number > sequence),
             ),
         )
+    rows = _load_with_envelopes(session, query)
+    return sorted(rows, key=lambda row: (row.rank, row.sequence_number))
+
+
+def _load_completed(
+    session: Session, recipient_id: bytes, position: Any, limit: int
+) -> tuple[Sequence[Any], list[Any] | None]:
+    """Scan for completed events. Return them, and the position of the scan if it hit its limit."""
+    number = agent_inbox.c.sequence_number
+    following = (
+        select_by_pk(agent_inbox.c.recipient_id, number)
+        .where(
+            agent_inbox.c.recipient_id == recipient_id, number > (position[1] if position else 0)
+        )
+        .order_by(number)
+    )
+    connection = session.connection()
+    unscanned = connection.execute(following.offset(COMPLETED_SCAN_LIMIT).limit(1)).first()
+    if unscanned is not None:
+        following = following.where(number < unscanned.sequence_number)
+    completed = following.where(agent_inbox.c.state == State.COMPLETED.value).limit(limit)
+    rows = sorted(_load_with_envelopes(session, completed), key=lambda row: row.sequence_number)
+    return rows, None if unscanned is None else [0, unscanned.sequence_number - 1]
+
+
+def _load_with_envelopes(session: Session, keys: Select[Any]) -> Sequence[Any]:
+    """Load the events whose recipient id and sequence number `keys` selects, in any order."""
+    query = indexes.select_events(keys.subquery(), agent_inbox, event_content.c.envelope).join(
+        event_content, indexes.is_event_of(event_content)
+    )
     return session.connection().execute(query).all()
 
 

@@ -14,14 +14,15 @@ from restante.accounts.grants import ALL_PROJECTS, ScopeChange, count_reachable,
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
+from restante.inbox import indexes
 from restante.inbox.summary import STREAM_TIMEOUT
-from restante.lifecycle import PENDING_STATES, State
+from restante.lifecycle import PENDING_STATES
 from restante.permissions.principal import PrincipalKind, Project
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import agent_inbox
+from restante.storage.tables.inbox import agent_inbox, lease_entry, queue_entry
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.webhooks import callback
 
@@ -160,12 +161,11 @@ def _list_leases(
     if not slugs:
         return []
     rows = session.connection().execute(
-        select(agent_inbox)
+        indexes.select_events(lease_entry, agent_inbox)
         .where(
-            agent_inbox.c.recipient_id == agent_id,
-            agent_inbox.c.project_id.in_(sorted(slugs)),
-            agent_inbox.c.state == State.CLAIMED.value,
-            agent_inbox.c.claim_expires_at > database_now(session),
+            lease_entry.c.recipient_id == agent_id,
+            lease_entry.c.due_at > database_now(session),
+            lease_entry.c.project_id.in_(sorted(slugs)),
         )
         .limit(MAX_LEASES + 1)
     )
@@ -188,12 +188,11 @@ def _count_pending(
     counts = {}
     for project in projects:
         rows = (
-            select(agent_inbox.c.sequence_number)
-            .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+            select(queue_entry.c.sequence_number)
             .where(
-                agent_inbox.c.recipient_id == agent_id,
-                agent_inbox.c.project_id == project.id,
-                agent_inbox.c.state.in_([state.value for state in PENDING_STATES]),
+                queue_entry.c.recipient_id == agent_id,
+                queue_entry.c.project_id == project.id,
+                queue_entry.c.state.in_([state.value for state in PENDING_STATES]),
             )
             .limit(COUNT_CAP + 1)
             .subquery()

@@ -44,6 +44,7 @@ from restante.accounts.clients import (
 )
 from restante.accounts.operators import Administrator
 from restante.context import context
+from restante.inbox.indexes import select_in_states
 from restante.inbox.publishing.reachability import POLLING_WINDOW, has_active_callback
 from restante.inbox.summary import STREAM_TIMEOUT
 from restante.lifecycle import PENDING_STATES, State, Status
@@ -52,8 +53,8 @@ from restante.permissions.roles import Permission
 from restante.stats.inbox_history import latest_slot, load_fresh_depths
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import principal, project
-from restante.storage.tables.inbox import agent_inbox, inbox, presence, scheduled_event
+from restante.storage.tables.accounts import principal
+from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, presence, scheduled_event
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.stats import inbox_depth
 
@@ -136,23 +137,15 @@ _COUNTED_STATUSES = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QU
 
 def _select_in_states(*states: State) -> Select[Any]:
     """Build a limited query for the recipient's sequence numbers in these states."""
-    events = agent_inbox.alias()
-    return (
-        select(events.c.sequence_number)
-        .with_hint(events, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
-        .select_from(inbox)
-        .join(project, project.c.tenant_id == inbox.c.tenant_id)
-        .join(
-            events,
-            (events.c.recipient_id == inbox.c.recipient_id)
-            & (events.c.project_id == project.c.project_id)
-            & events.c.state.in_([state.value for state in states]),
-        )
-        .where(inbox.c.recipient_id == bindparam("recipient"))
-        .limit(_LIMIT)
-    )
+    rows = select_in_states(*states).where(inbox.c.recipient_id == bindparam("recipient"))
+    return rows.limit(_LIMIT)
 
 
+_CLAIMED = (
+    select(lease_entry.c.sequence_number)
+    .where(lease_entry.c.recipient_id == bindparam("recipient"))
+    .limit(_LIMIT)
+)
 _SCHEDULED = (
     select(literal(1).label("one"))
     .where(
@@ -169,14 +162,11 @@ _OVERVIEW = (
         inbox.c.oldest_cursor,
         select(func.count()).select_from(_SCHEDULED).scalar_subquery().label("scheduled"),
         *(
-            select(func.count())
-            .select_from(_select_in_states(*states).subquery())
-            .scalar_subquery()
-            .label(name)
-            for name, states in (
-                ("pending", PENDING_STATES),
-                ("claimed", (State.CLAIMED,)),
-                ("quarantined", (State.QUARANTINED,)),
+            select(func.count()).select_from(rows.subquery()).scalar_subquery().label(name)
+            for name, rows in (
+                ("pending", _select_in_states(*PENDING_STATES)),
+                ("claimed", _CLAIMED),
+                ("quarantined", _select_in_states(State.QUARANTINED)),
             )
         ),
         select(agent_inbox.c.available_at)

@@ -1,4 +1,4 @@
-"""Measure the depth and oldest pending event of each inbox, in batches, using the claim index."""
+"""Measure the depth and oldest pending event of each inbox, in batches."""
 
 from __future__ import annotations
 
@@ -11,7 +11,13 @@ from sqlalchemy.orm import Session
 from restante.lifecycle import PENDING_STATES, State
 from restante.storage.ids import not_self_test
 from restante.storage.tables.accounts import project
-from restante.storage.tables.inbox import agent_inbox, inbox, scheduled_event
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    inbox,
+    lease_entry,
+    queue_entry,
+    scheduled_event,
+)
 
 INBOXES_PER_BATCH = 200
 
@@ -51,6 +57,10 @@ def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], by
         row.recipient_id: row.number
         for row in connection.execute(_SCHEDULED_COUNTS, {"recipients": ids})
     }
+    claimed = {
+        row.recipient_id: row.number
+        for row in connection.execute(_CLAIMED_COUNTS, {"recipients": ids})
+    }
     result = []
     for row in inboxes:
         counts = counts_by_inbox.get(row.recipient_id)
@@ -61,7 +71,7 @@ def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], by
                 head=row.head,
                 pending=0 if counts is None else int(counts.pending),
                 scheduled=scheduled.get(row.recipient_id, 0),
-                claimed=0 if counts is None else int(counts.claimed),
+                claimed=claimed.get(row.recipient_id, 0),
                 quarantined=0 if counts is None else int(counts.quarantined),
                 oldest_at=None if counts is None else counts.available_at,
             )
@@ -75,13 +85,9 @@ _NEXT_INBOXES = (
     .order_by(inbox.c.recipient_id)
     .limit(INBOXES_PER_BATCH)
 )
-_EVENTS = agent_inbox.alias("lies")
-_KINDS = dict.fromkeys(PENDING_STATES, "pending") | {
-    State.CLAIMED: "claimed",
-    State.QUARANTINED: "quarantined",
-}
-# Join on one state at a time. With `IN`, the database would read all of an inbox's completed
-# entries.
+_KINDS = dict.fromkeys(PENDING_STATES, "pending") | {State.QUARANTINED: "quarantined"}
+# Join on one state at a time. With `IN`, the database would also read the entries of an inbox's
+# cancelled and expired events.
 _STATES = union_all(
     *(
         select(literal(state.value).label("state"), literal(kind).label("kind"))
@@ -93,22 +99,23 @@ _COUNTS = (
         inbox.c.recipient_id,
         *(
             func.sum(case((_STATES.c.kind == kind, 1), else_=0)).label(kind)
-            for kind in ("pending", "claimed", "quarantined")
+            for kind in ("pending", "quarantined")
         ),
-        func.min(case((_STATES.c.kind == "pending", _EVENTS.c.sequence_number))).label("lowest"),
+        func.min(case((_STATES.c.kind == "pending", queue_entry.c.sequence_number))).label(
+            "lowest"
+        ),
     )
-    # The primary key would scan all completed events.
-    .with_hint(_EVENTS, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+    .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
     # Otherwise MySQL joins the states last and reads the whole inbox.
     .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     .select_from(inbox)
     .join(project, project.c.tenant_id == inbox.c.tenant_id)
     .join(_STATES, true())
     .join(
-        _EVENTS,
-        (_EVENTS.c.recipient_id == inbox.c.recipient_id)
-        & (_EVENTS.c.project_id == project.c.project_id)
-        & (_EVENTS.c.state == _STATES.c.state),
+        queue_entry,
+        (queue_entry.c.recipient_id == inbox.c.recipient_id)
+        & (queue_entry.c.project_id == project.c.project_id)
+        & (queue_entry.c.state == _STATES.c.state),
     )
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .group_by(inbox.c.recipient_id)
@@ -118,6 +125,11 @@ _COUNTS_WITH_OLDEST = select(_COUNTS, agent_inbox.c.available_at).outerjoin(
     agent_inbox,
     (agent_inbox.c.recipient_id == _COUNTS.c.recipient_id)
     & (agent_inbox.c.sequence_number == _COUNTS.c.lowest),
+)
+_CLAIMED_COUNTS = (
+    select(lease_entry.c.recipient_id, func.count().label("number"))
+    .where(lease_entry.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+    .group_by(lease_entry.c.recipient_id)
 )
 _SCHEDULED_COUNTS = (
     select(scheduled_event.c.recipient_id, func.count().label("number"))

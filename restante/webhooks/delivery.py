@@ -18,19 +18,19 @@ from enum import StrEnum
 from typing import Any
 
 import orjson
-from sqlalchemy import func, select
+from sqlalchemy import func
 from sqlalchemy.orm import Session
 
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import EgressResponse
+from restante.inbox import indexes
 from restante.inbox.leasing.claim import ClaimRequest, claim
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.instrumentation import read_traceparent
-from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.inbox import agent_inbox
+from restante.storage.tables.inbox import lease_entry
 from restante.webhooks.callbacks import CallbackMode
 from restante.webhooks.scheduler import (
     CallbackLease,
@@ -252,11 +252,8 @@ def _build_delivery(
 def _count_in_flight(session: Session, lease: CallbackLease) -> int:
     """Count the callback's claimed events, including those that its receiver settles later."""
     count = session.connection().execute(
-        select(func.count())
-        .select_from(agent_inbox)
-        .where(
-            agent_inbox.c.recipient_id == lease.callback.agent_id,
-            agent_inbox.c.state == State.CLAIMED.value,
+        indexes.select_events(lease_entry, func.count()).where(
+            lease_entry.c.recipient_id == lease.callback.agent_id,
             claimed_by(consumer_name(lease)),
         )
     )

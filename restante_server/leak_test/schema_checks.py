@@ -19,6 +19,7 @@ from restante.storage.tables.inbox import (
     claim_record,
     idempotency_key,
     publication_key,
+    queue_entry,
 )
 from restante_server.leak_test.sandbox import Sandbox, expect
 
@@ -66,10 +67,12 @@ def check_unique_idempotency(sandbox: Sandbox) -> str:
 
 def check_claim_index(sandbox: Sandbox) -> str:
     """Check for the index that lets a claim read and lock only the events it takes."""
-    indexes = inspect(sandbox.database.engine).get_indexes(agent_inbox.name)
-    columns = [index["column_names"] for index in indexes]
-    expect(CLAIM_INDEX in columns, f"restante_agent_inbox has no index on {', '.join(CLAIM_INDEX)}")
-    return f"restante_agent_inbox has an index on {', '.join(CLAIM_INDEX)}"
+    key = inspect(sandbox.database.engine).get_pk_constraint(queue_entry.name)
+    columns = ", ".join(CLAIM_INDEX)
+    expect(
+        key["constrained_columns"] == CLAIM_INDEX, f"{queue_entry.name} has no index on {columns}"
+    )
+    return f"{queue_entry.name} has an index on {columns}"
 
 
 def check_row_constraints(sandbox: Sandbox) -> str:

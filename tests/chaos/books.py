@@ -19,6 +19,7 @@ from restante.storage.tables.inbox import (
     ordering_key,
     scheduled_event,
 )
+from tests.support.entries import find_wrong_entries
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,6 +49,8 @@ class DatabaseState:
     heads: Mapping[str, int]
     key_heads: frozenset[tuple[str, int]] = frozenset()
     """The recipient and sequence number of each event that an ordering key names as its head."""
+    wrong_entries: tuple[str, ...] = ()
+    """The queue, lease and timer entries that differ from the event rows."""
 
 
 def read_database_state(connection: Connection) -> DatabaseState:
@@ -72,7 +75,9 @@ def read_database_state(connection: Connection) -> DatabaseState:
         for row in connection.execute(select(ordering_key))
         if row.head_sequence is not None
     )
-    return DatabaseState([_row(row) for row in found], heads, key_heads)
+    return DatabaseState(
+        [_row(row) for row in found], heads, key_heads, tuple(find_wrong_entries(connection))
+    )
 
 
 def _row(row: Any) -> Row:

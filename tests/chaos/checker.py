@@ -75,6 +75,11 @@ def nothing_lost(run: Run) -> Iterator[str]:
                 )
 
 
+def entries_match_rows(run: Run) -> Iterator[str]:
+    """The queue, lease and timer tables hold exactly the entries that the event rows require."""
+    yield from run.books.wrong_entries
+
+
 def publish_atomic(run: Run) -> Iterator[str]:
     """A publish creates all of its events or none, and no other events exist."""
     there = {(row.name, row.recipient_id) for row in run.published}
@@ -449,6 +454,7 @@ def _wanted(call: Call) -> list[tuple[str, str]]:
 
 RULES: dict[str, Callable[[Run], Iterator[str]]] = {
     "nothing_lost": nothing_lost,
+    "entries_match_rows": entries_match_rows,
     "publish_atomic": publish_atomic,
     "publish_idempotent": publish_idempotent,
     "no_sequence_gaps": no_sequence_gaps,

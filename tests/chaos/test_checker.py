@@ -111,6 +111,7 @@ def broken(
     rows: dict[int, Row | None],
     head: int = 2,
     heads: tuple[int, ...] = (),
+    wrong_entries: tuple[str, ...] = (),
 ) -> set[str]:
     """The rules that find something once these calls and rows are exchanged, added or taken away."""
     made = [c for c in (HISTORY | history).values() if c is not None]
@@ -118,7 +119,8 @@ def broken(
     waiting = [r.sequence for r in there if r.status == "pending" and r.key and r.sequence]
     key_heads = frozenset(("a", number) for number in (heads or waiting[:1]))
     found = violations(
-        sorted(made, key=lambda c: c.sent_at), DatabaseState(there, {"a": head}, key_heads)
+        sorted(made, key=lambda c: c.sent_at),
+        DatabaseState(there, {"a": head}, key_heads, wrong_entries),
     )
     return {violation.rule for violation in found}
 
@@ -136,6 +138,7 @@ def test_ambiguous_call_may_or_may_not_have_taken_effect() -> None:
 
 WRONG: dict[str, Callable[[], set[str]]] = {
     "nothing_lost": lambda: broken({}, {2: None}, 1),
+    "entries_match_rows": lambda: broken({}, {}, wrong_entries=("An entry is missing.",)),
     "publish_atomic": lambda: broken({"p2": None}, {}),
     "publish_idempotent": lambda: broken({}, {3: row(3, name="n1", key=None, status="pending")}, 3),
     "no_sequence_gaps": lambda: broken({}, {}, 3),

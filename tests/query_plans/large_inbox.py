@@ -12,8 +12,9 @@ from typing import Any
 from sqlalchemy import Connection, select, text
 
 from restante.lifecycle import State
-from restante.storage.tables.inbox import event_content, inbox
+from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 from tests.factories import Mailbox
+from tests.support.entries import insert_missing_entries
 
 KEYS = 1_000
 DIGITS = 1_000
@@ -91,6 +92,7 @@ def fill(
         if state is State.WAITING:
             _keys(connection, values, head, head - amounts.claimable)
         head += count
+    insert_missing_entries(connection, agent_inbox.c.recipient_id == recipient_id)
     _scheduled(connection, values, amounts.scheduled)
     connection.execute(
         text(
@@ -101,6 +103,8 @@ def fill(
     connection.commit()
     for table in (
         "restante_agent_inbox",
+        "restante_queue_entry",
+        "restante_timer_entry",
         "restante_event_content",
         "restante_scheduled_event",
         "restante_blocked_event",

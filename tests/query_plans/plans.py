@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -18,6 +19,8 @@ from restante.storage.transaction import Database
 
 LARGE = (
     "restante_agent_inbox",
+    "restante_queue_entry",
+    "restante_timer_entry",
     "restante_event_content",
     "restante_scheduled_event",
     "restante_blocked_event",
@@ -107,8 +110,9 @@ def plan(engine: Engine, statement: str) -> list[Step]:
     """Return the steps of a statement's plan that use large tables."""
     # MySQL 9 returns the tabular format only on request. It is MariaDB's default.
     words = "EXPLAIN " if engine.dialect.is_mariadb else "EXPLAIN FORMAT=TRADITIONAL "  # type: ignore[attr-defined]  # of MySQL's dialect
+    explain = re.sub(r"^(SET STATEMENT \S+ FOR )?", rf"\1{words}", statement, count=1)
     with engine.connect() as connection:
-        rows = connection.exec_driver_sql(words + statement.replace("%", "%%")).mappings()
+        rows = connection.exec_driver_sql(explain.replace("%", "%%")).mappings()
         steps = [
             Step(statement, row["table"] or "", row["type"] or "", row["key"], row["Extra"] or "")
             for row in rows
@@ -120,7 +124,7 @@ def faults(engine: Engine, cost: Cost, *, sorts: bool = False) -> list[Step]:
     """Return the steps that scan a large table or index, merge indexes or sort unexpectedly."""
     found = []
     for statement in cost.statements:
-        if not statement.upper().startswith(("SELECT", "UPDATE", "DELETE")):
+        if not statement.upper().startswith(("SELECT", "UPDATE", "DELETE", "SET STATEMENT")):
             continue
         for step in plan(engine, statement):
             wrong = step.access in ("ALL", "index", "index_merge")

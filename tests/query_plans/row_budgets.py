@@ -24,10 +24,16 @@ from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.read import ReadRequest, read_page
 from restante.inbox.stats import load_stats
+from restante.lifecycle import Status
 from restante.permissions.roles import Role
 from restante.reporting.alerts import SCAN_LIMIT, list_stalled_events
-from restante.reporting.events import EventFilter, list_tenant_events
-from restante.reporting.inboxes import InboxSort, list_inboxes
+from restante.reporting.events import (
+    COMPLETED_SCAN_LIMIT,
+    EventFilter,
+    list_events,
+    list_tenant_events,
+)
+from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
 from tests.factories import Mailbox, pass_time
 from tests.query_plans.large_inbox import Large
 
@@ -59,7 +65,7 @@ def claims(large: Large) -> Iterator[Guard]:
             yield Guard(
                 f"claim {limit} of {slugs}",
                 partial(tried, mail=mail, request=request),
-                LOOK + 8 * limit,
+                LOOK + 10 * limit,
             )
 
 
@@ -92,7 +98,8 @@ def scavenging(large: Large) -> Iterator[Guard]:
     if len(taken) != 5:
         raise RuntimeError(f"{len(taken)} of 5 events were there to be taken")
     yield Guard("inboxes due, a few", lambda s: timers.due_inboxes(s, limit=100), 30)
-    yield Guard("the oldest due, a few", timers.oldest_due, 10)
+    # The server may scan a tiny table of leases whole.
+    yield Guard("the oldest due, a few", timers.oldest_due, 10 + len(taken))
     yield Guard("timers of an inbox, a few", lambda s: timers.run_due(s, mail.id), 300, sorts=True)
     # Remove events in backoff, so that none becomes due during later checks.
     pass_time(mail.database, 6)
@@ -161,6 +168,17 @@ def listings(large: Large) -> Iterator[Guard]:
         )
 
 
+def states(large: Large) -> Iterator[Guard]:
+    """Return budgets for the console's list of one inbox's events, for each status."""
+    mail = large.mail
+    who = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    agent = mail.run(lambda s: read_inbox(s, who, mail.agent.public_id)).agent
+    for status in Status:
+        work = partial(list_events, administrator=who, agent=agent, status=status, limit=25)
+        scanned = 2 * COMPLETED_SCAN_LIMIT if status is Status.COMPLETED else 0
+        yield Guard(f"{status} events", work, 1_000 + scanned, sorts=True)
+
+
 def tables(large: Large) -> Iterator[Guard]:
     """Return budgets for the console's table of inboxes."""
     mail = large.mail
@@ -177,6 +195,7 @@ def tables(large: Large) -> Iterator[Guard]:
 GUARDS: dict[str, Guards] = {
     "tables": tables,
     "list": listings,
+    "states": states,
     "claim": claims,
     "read": reads,
     "scavenge": scavenging,

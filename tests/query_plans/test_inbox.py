@@ -64,10 +64,11 @@ def test_claim_uses_its_index_without_sorting(large: Large) -> None:
     locks = [s for s in cost.statements if "SKIP LOCKED" in s]
     assert locks
     for statement in locks:
-        (step,) = plan(mail.database.engine, statement)
-        assert (step.access, step.key) == ("ref", "ix_restante_agent_inbox_claim")
-        assert "filesort" not in step.extra
-        assert "temporary" not in step.extra
+        entries, events = plan(mail.database.engine, statement)
+        assert (entries.table, entries.access) == ("restante_queue_entry", "ref")
+        assert (events.access, events.key) == ("eq_ref", "PRIMARY")
+        assert "filesort" not in entries.extra
+        assert "temporary" not in entries.extra
 
 
 def test_claim_across_projects_locks_by_whole_primary_keys(large: Large) -> None:

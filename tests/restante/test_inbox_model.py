@@ -21,6 +21,7 @@ from restante.storage.tables.inbox import agent_inbox, blocked_event, ordering_k
 from tests.factories import Event, Tenant, make_tenant, pass_time
 from tests.restante.inbox_model import InboxModel, ModelEvent
 from tests.support.databases import TestDatabase
+from tests.support.entries import find_wrong_entries
 
 pytestmark = pytest.mark.slow
 
@@ -172,6 +173,10 @@ class Inbox(RuleBasedStateMachine):
             assert (row.claim_generation, bool(row.redriven)) == (mail.generation, mail.redriven)
         assert len(rows) == self.model.head == self.mail.inbox_row().head
         self.same_keys(rows)
+
+    @invariant()
+    def entries_match_rows(self) -> None:
+        assert self.mail.run(lambda s: find_wrong_entries(s.connection())) == []
 
     def same_keys(self, rows: Any) -> None:
         """Check that the ordering tables agree with the inbox rows."""

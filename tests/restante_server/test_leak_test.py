@@ -131,7 +131,7 @@ def test_a_broken_build_is_caught(
 
 
 SCHEMA_DAMAGE = {
-    "claim_index": "DROP INDEX ix_restante_agent_inbox_claim ON restante_agent_inbox",
+    "claim_index": "ALTER TABLE restante_queue_entry DROP PRIMARY KEY",
     "unique_idempotency": "ALTER TABLE restante_publication_key DROP PRIMARY KEY",
     "checked_rows": "ALTER TABLE restante_agent_inbox DROP CONSTRAINT"
     " ck_restante_agent_inbox_finished_has_time",

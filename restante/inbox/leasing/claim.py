@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from restante.cache import LRUCache
 from restante.context import context
-from restante.inbox import failures, timers
+from restante.inbox import failures, indexes, timers
 from restante.inbox.leasing.claim_id import (
     ClaimId,
     delete_claim_id,
@@ -234,6 +234,13 @@ def _grant_leases(
             "lease_end": lease_end,
         },
     )
+    claimable = [
+        indexes.IndexedValues(
+            recipient_id, row.sequence_number, row.project_id, row.rank, State.CLAIMABLE, row.due_at
+        )
+        for row in rows
+    ]
+    indexes.move_entries(session, claimable, State.CLAIMED, lease_end)
     contents = {
         content.sequence_number: content
         for content in _CONTENT.rows(session, {"recipient": recipient_id, "numbers": numbers})
@@ -261,7 +268,7 @@ class _Estimate:
 class InFlightEstimator:
     """A per-process estimate of how many events each agent has in flight.
 
-    It lets most claims skip the count, which is slow on a busy inbox because it scans index entries
+    It lets most claims skip the count, which is slow on a busy inbox because it scans lease entries
     that InnoDB has not purged yet. Each process remembers its last count and adds what it has
     claimed since. It counts again after one second, or when the estimate passes 1/8 of the limit.
     The margin allows for claims by other processes.

@@ -22,6 +22,7 @@ from sqlalchemy import ColumnElement, LargeBinary, Select, cast, delete, insert,
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
+from restante.inbox import indexes
 from restante.inbox.envelope import EventFieldsRow, serialize_event, timestamp_json
 from restante.inbox.page_size import fit_page, stored_size
 from restante.lifecycle import State
@@ -30,7 +31,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.tables.inbox import agent_inbox, claim_record, event_content
+from restante.storage.tables.inbox import agent_inbox, claim_record, event_content, lease_entry
 from restante.storage.transaction import RetryTransaction
 
 _GENERATED_PREFIX = "clm_"
@@ -188,8 +189,12 @@ def list_live_claims(
 
 def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> Select[Any]:
     return (
-        select(
-            agent_inbox, event_content.c.envelope, event_content.c.payload, event_content.c.progress
+        indexes.select_events(
+            lease_entry,
+            agent_inbox,
+            event_content.c.envelope,
+            event_content.c.payload,
+            event_content.c.progress,
         )
         .join(
             event_content,
@@ -197,10 +202,9 @@ def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime
             & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
         )
         .where(
-            agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.project_id.in_([p.id for p in projects]),
-            agent_inbox.c.state == State.CLAIMED.value,
-            agent_inbox.c.claim_expires_at > now,
+            lease_entry.c.recipient_id == recipient_id,
+            lease_entry.c.due_at > now,
+            lease_entry.c.project_id.in_([p.id for p in projects]),
         )
         .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)  # This is the claim order.
     )

@@ -1,7 +1,7 @@
 """Lock the events that a claim takes: highest priority first, then lowest sequence number.
 
 Concurrent claims skip each other's rows, so a claim must lock only the rows that it takes. Within
-one project a single index range does that. No index is ordered across projects, so a claim over
+one project a single range of `queue_entry` does that. No key is ordered across projects, so a claim over
 several projects merges their queues without locks and then locks the first rows by primary key
 (decision 0001).
 """
@@ -17,12 +17,13 @@ from typing import Any, NamedTuple
 from sqlalchemy import Select, bindparam, select
 from sqlalchemy.orm import Session
 
+from restante.inbox import indexes
 from restante.inbox.rows import select_by_pk
 from restante.lifecycle import State
 from restante.permissions.principal import Project
 from restante.storage.clock import utc_now
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox
+from restante.storage.tables.inbox import agent_inbox, queue_entry
 
 SPARE_CANDIDATES = 16
 """Candidates offered beyond the limit, so that skipping other claims' rows costs no round trip."""
@@ -45,6 +46,8 @@ class ClaimRow(NamedTuple):
 
     sequence_number: int
     event_id: bytes
+    project_id: bytes
+    rank: int
     payload_bytes: int
     attempts: int
     max_attempts: int
@@ -53,6 +56,7 @@ class ClaimRow(NamedTuple):
     fence_base: int | None
     available_at: datetime
     expires_at: datetime | None
+    due_at: datetime | None
     redriven: bool
     now: datetime
 
@@ -103,15 +107,18 @@ def lock_next(
 
 def select_claimable(*columns: Any) -> Select[Any]:
     """Select columns of the claimable events of `recipient` in `project`, in claim order."""
+    return _in_claim_order(indexes.select_events(queue_entry, *columns))
+
+
+def _in_claim_order(query: Select[Any]) -> Select[Any]:
     return (
-        select(*columns)
-        .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+        query.with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
         .where(
-            agent_inbox.c.recipient_id == bindparam("recipient"),
-            agent_inbox.c.project_id == bindparam("project"),
-            agent_inbox.c.state == State.CLAIMABLE.value,
+            queue_entry.c.recipient_id == bindparam("recipient"),
+            queue_entry.c.project_id == bindparam("project"),
+            queue_entry.c.state == State.CLAIMABLE.value,
         )
-        .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
+        .order_by(_RANK, _NUMBER)
     )
 
 
@@ -150,9 +157,9 @@ def _project_queue(
         yield from page
 
 
-_RANK, _NUMBER = agent_inbox.c.rank, agent_inbox.c.sequence_number
+_RANK, _NUMBER = queue_entry.c.rank, queue_entry.c.sequence_number
 _PEEK = CompiledStatement(
-    select_claimable(_RANK, _NUMBER)
+    _in_claim_order(select(_RANK, _NUMBER))
     .where(
         (bindparam("after_rank") < _RANK)
         | ((bindparam("after_rank") == _RANK) & (bindparam("after_number") < _NUMBER))
@@ -163,6 +170,8 @@ _PEEK = CompiledStatement(
 _COLUMNS = (
     agent_inbox.c.sequence_number,
     agent_inbox.c.event_id,
+    agent_inbox.c.project_id,
+    agent_inbox.c.rank,
     agent_inbox.c.payload_bytes,
     agent_inbox.c.attempts,
     agent_inbox.c.max_attempts,
@@ -171,6 +180,7 @@ _COLUMNS = (
     agent_inbox.c.fence_base,
     agent_inbox.c.available_at,
     agent_inbox.c.expires_at,
+    agent_inbox.c.due_at,
     agent_inbox.c.redriven,
     # The statement never waits for a lock, so its clock is current.
     utc_now().label("now"),
@@ -183,11 +193,11 @@ _LOCK_LISTED = CompiledStatement(
     select_by_pk(*_COLUMNS)
     .where(
         agent_inbox.c.recipient_id == bindparam("recipient"),
-        _NUMBER.in_(bindparam("numbers", expanding=True)),
+        agent_inbox.c.sequence_number.in_(bindparam("numbers", expanding=True)),
         # MySQL and MariaDB unlock a row that fails this condition.
         agent_inbox.c.state == State.CLAIMABLE.value,
     )
-    .order_by(_NUMBER)
+    .order_by(agent_inbox.c.sequence_number)
     .limit(bindparam("max_rows"))
     .with_for_update(skip_locked=True),
     ClaimRow,

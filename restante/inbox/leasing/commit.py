@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from sqlalchemy import bindparam, select
+from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
-from restante.inbox import ordering, transitions
+from restante.inbox import indexes, ordering, transitions
 from restante.inbox.leasing.settle import COMPLETE, DROP_PAYLOADS
 from restante.inbox.read import refresh_summary
 from restante.inbox.rows import select_by_pk
@@ -24,7 +24,7 @@ from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import as_range
-from restante.storage.tables.inbox import agent_inbox
+from restante.storage.tables.inbox import agent_inbox, queue_entry
 
 MAX_EVENTS = 1_000
 
@@ -72,6 +72,7 @@ def commit_through(
         }
         COMPLETE.defer(session, {**values, "completed": now})
         DROP_PAYLOADS.defer(session, values)
+        indexes.delete_entries(session, completed)
     # Go backwards, so that a completed event never becomes the head of its ordering key.
     for row in reversed(completed):
         transitions.remove_from_ordering_key(session, row, keys)
@@ -96,22 +97,23 @@ def _find_candidates(
 
 _PENDING_VALUES = frozenset(state.value for state in PENDING_STATES)
 _PENDING_ROWS = (
-    select(
+    indexes.select_events(
+        queue_entry,
         agent_inbox.c.recipient_id,
         agent_inbox.c.sequence_number,
         agent_inbox.c.project_id,
         agent_inbox.c.key_hash,
     )
     .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.project_id == bindparam("project"),
-        agent_inbox.c.state == bindparam("state_is"),
-        agent_inbox.c.rank == bindparam("rank_is"),
-        agent_inbox.c.sequence_number <= bindparam("through"),
+        queue_entry.c.recipient_id == bindparam("recipient"),
+        queue_entry.c.project_id == bindparam("project"),
+        queue_entry.c.state == bindparam("state_is"),
+        queue_entry.c.rank == bindparam("rank_is"),
+        queue_entry.c.sequence_number <= bindparam("through"),
         agent_inbox.c.claim_generation == 0,
         agent_inbox.c.claim_only.is_(False),
     )
-    .order_by(agent_inbox.c.sequence_number)
+    .order_by(queue_entry.c.sequence_number)
     .limit(MAX_EVENTS + 1)
 )
 _LOCK = (

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol, cast
 
-from sqlalchemy import bindparam, select, update
+from sqlalchemy import bindparam, update
 from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.errors import PayloadTooLarge, RestanteError, StaleClaim
-from restante.inbox import failures, transitions
+from restante.inbox import failures, indexes, transitions
 from restante.inbox.delays import delay_error
 from restante.inbox.envelope import format_timestamp
 from restante.inbox.failures import Failure, FailureOutcome, TimelineKind
@@ -29,7 +29,7 @@ from restante.inbox.leasing.fence import (
     find_archived,
     lock_for_settle,
 )
-from restante.inbox.rows import LockedEvent, SettleRow, update_by_pk
+from restante.inbox.rows import LockedEvent, SettleRow, update_by_pk, update_event
 from restante.inbox.transitions import TransitionResult, emit_finished
 from restante.instrumentation import EngineMetric, record_metric, record_metric_now
 from restante.lifecycle import STATUS_BY_STATE, ClaimEnd, State
@@ -37,7 +37,7 @@ from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement, as_range, not_null
-from restante.storage.tables.inbox import agent_inbox, event_content
+from restante.storage.tables.inbox import agent_inbox, event_content, lease_entry
 
 SettleResult = dict[str, Any]
 """The result of one settlement, as it appears in the JSON response."""
@@ -173,10 +173,11 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
     """Release all events that one consumer has claimed, and return how many there were."""
     projects = [p.id for p in agent.require_any(ScopeAction.CLAIM)]
     rows = session.connection().execute(
-        select(agent_inbox.c.event_id, agent_inbox.c.claim_generation).where(
-            agent_inbox.c.recipient_id == agent.id,
-            agent_inbox.c.project_id.in_(projects),
-            agent_inbox.c.state == State.CLAIMED.value,
+        indexes.select_events(
+            lease_entry, agent_inbox.c.event_id, agent_inbox.c.claim_generation
+        ).where(
+            lease_entry.c.recipient_id == agent.id,
+            lease_entry.c.project_id.in_(projects),
             claimed_by(consumer),
         )
     )
@@ -209,6 +210,7 @@ def _complete(
     """Complete the acked events, delete their payloads and advance their ordering keys."""
     numbers = as_range([row.sequence_number for _, row in acked])
     COMPLETE.defer(session, {"recipient": agent.id, "numbers": numbers, "completed": locked.now})
+    indexes.delete_leases(session, [row for _, row in acked])
     without_result = [row.sequence_number for settlement, row in acked if settlement.result is None]
     if without_result:
         DROP_PAYLOADS.defer(session, {"recipient": agent.id, "numbers": as_range(without_result)})
@@ -301,13 +303,9 @@ def renew(
     lease_seconds = settlement.lease_seconds or context(session).limits.lease_seconds
     latest_end = not_null(row.claimed_at) + timedelta(seconds=MAX_CLAIM_SECONDS)
     lease_end = min(now + timedelta(seconds=lease_seconds), latest_end)
-    connection = session.connection()
-    connection.execute(
-        _RENEW,
-        {"recipient": row.recipient_id, "number": row.sequence_number, "lease_end": lease_end},
-    )
+    update_event(session, row, {"claim_expires_at": lease_end, "due_at": lease_end})
     if settlement.progress is not None:
-        connection.execute(
+        session.connection().execute(
             _SAVE_PROGRESS,
             {
                 "recipient": row.recipient_id,
@@ -427,16 +425,6 @@ _SAVE_RESULT = (
         event_content.c.sequence_number == bindparam("number"),
     )
     .values(payload=None, result=bindparam("new_result"))
-)
-
-
-_RENEW = (
-    update_by_pk()
-    .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.sequence_number == bindparam("number"),
-    )
-    .values(claim_expires_at=bindparam("lease_end"), due_at=bindparam("lease_end"))
 )
 _SAVE_PROGRESS = (
     update(event_content)

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import bindparam, func, select, update
 from sqlalchemy.orm import Session
 
-from restante.inbox import ordering
+from restante.inbox import indexes, ordering
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import State
 from restante.notifications.notify import notify
@@ -87,6 +87,7 @@ def append(
     basic_rows: list[tuple[Any, ...]] = []
     extended_rows: list[tuple[Any, ...]] = []
     content_rows: list[tuple[Any, ...]] = []
+    indexed: list[indexes.IndexedValues] = []
     blocked: list[tuple[ordering.OrderingKey, int]] = []
     for event in events:
         recipient_id = event.recipient_id
@@ -129,12 +130,18 @@ def append(
                 )
             )
         content_rows.append((recipient_id, number, event.envelope, event.options, event.payload))
+        indexed.append(
+            indexes.IndexedValues(
+                recipient_id, number, event.project_id, event.rank, state, event.expires_at
+            )
+        )
         if event.published is not None:
             event.published.sequence_number = number
             event.published.state = state
     _INSERT_BASIC.defer(session, basic_rows)
     _INSERT_EXTENDED.defer(session, extended_rows)
     _INSERT_CONTENT.defer(session, content_rows)
+    indexes.add_entries(session, indexed)
     if keys:
         ordering.block_events(session, blocked)
         ordering.save_keys(session, keys.values())

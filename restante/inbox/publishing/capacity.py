@@ -27,14 +27,14 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import InboxFull
+from restante.inbox.indexes import select_in_states
 from restante.inbox.publishing.append import LockedInboxRow
 from restante.inbox.summary import IN_FLIGHT_CAP
-from restante.lifecycle import PENDING_STATES, State
+from restante.lifecycle import PENDING_STATES
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.session import FastSession
-from restante.storage.tables.accounts import project
-from restante.storage.tables.inbox import agent_inbox, inbox, scheduled_event
+from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event
 
 COUNT_LIFETIME = timedelta(seconds=60)
 """How long a count is used. A redrive adds a pending event that only a new count finds."""
@@ -201,44 +201,23 @@ def _capped_count(rows: Select[int]) -> Select[int]:
     return select(func.count()).select_from(rows.limit(bindparam("max_rows")).subquery())
 
 
-def _select_in_states(*states: State) -> Select[int]:
-    """Select one row for each event in these states.
-
-    The join starts from the projects, so that the first three columns of the claim index match by
-    equality.
-    """
-    return (
-        select(literal(1).label("one"))
-        .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
-        .select_from(project)
-        .join(inbox, inbox.c.tenant_id == project.c.tenant_id)
-        .join(
-            agent_inbox,
-            (agent_inbox.c.recipient_id == inbox.c.recipient_id)
-            & (agent_inbox.c.project_id == project.c.project_id)
-            & agent_inbox.c.state.in_([state.value for state in states]),
-        )
-    )
-
-
-_PENDING_ROWS = _select_in_states(*PENDING_STATES)
+_PENDING_ROWS = select_in_states(*PENDING_STATES)
+_CLAIMED_ROWS = select(lease_entry.c.sequence_number).join_from(
+    inbox, lease_entry, lease_entry.c.recipient_id == inbox.c.recipient_id
+)
 _SCHEDULED_ROWS = (
     select(literal(1).label("one"))
     .select_from(inbox)
     .join(scheduled_event, scheduled_event.c.recipient_id == inbox.c.recipient_id)
     .where(scheduled_event.c.due_at.is_not(None))
 )
-_CLAIMED = _capped_count(
-    _select_in_states(State.CLAIMED).where(inbox.c.recipient_id == bindparam("recipient"))
-)
+_CLAIMED = _capped_count(_CLAIMED_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
 _PENDING = _capped_count(_PENDING_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
 _SCHEDULED = _capped_count(_SCHEDULED_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
 _TENANT_PENDING = _capped_count(_PENDING_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
-_TENANT_UNSETTLED = _capped_count(
-    _select_in_states(*PENDING_STATES, State.CLAIMED).where(
-        inbox.c.tenant_id == bindparam("tenant")
-    )
-)
+_TENANT_CLAIMED = _capped_count(_CLAIMED_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
+# One statement, so that an event that is claimed or released meanwhile is counted exactly once.
+_TENANT_UNSETTLED = select(_TENANT_PENDING.scalar_subquery() + _TENANT_CLAIMED.scalar_subquery())
 _TENANT_SCHEDULED = _capped_count(_SCHEDULED_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
 _TENANT_TOTALS = CompiledStatement(
     select(

@@ -217,7 +217,7 @@ class NewEvent:
     event_id: bytes
     recipient_id: bytes
     project_id: bytes
-    # The negated priority, so that the claim index is in ascending order.
+    # The negated priority, so that the queue's key is in ascending order.
     rank: int
     max_attempts: int
     key_hash: bytes | None

@@ -11,17 +11,17 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, bindparam, exists, func, literal, select
+from sqlalchemy import ColumnElement, bindparam, exists, func, select
 from sqlalchemy.orm import Session
 
 from restante.cache import LRUCache
 from restante.inbox.envelope import format_timestamp
+from restante.inbox.indexes import select_in_states
 from restante.inbox.summary import MAX_POLL_MS, STREAM_TIMEOUT
 from restante.lifecycle import PENDING_STATES
 from restante.storage.clock import clock_offset, utc_now
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.accounts import project
-from restante.storage.tables.inbox import agent_inbox, inbox, presence
+from restante.storage.tables.inbox import inbox, presence
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.webhooks import callback
 
@@ -149,17 +149,7 @@ def has_active_callback(agent_id: Any) -> ColumnElement[bool]:
 
 
 _PENDING = (
-    select(literal(1).label("one"))
-    # Without the hint, the database may scan the inbox's whole history.
-    .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
-    .select_from(inbox)
-    .join(project, project.c.tenant_id == inbox.c.tenant_id)
-    .join(
-        agent_inbox,
-        (agent_inbox.c.recipient_id == inbox.c.recipient_id)
-        & (agent_inbox.c.project_id == project.c.project_id)
-        & agent_inbox.c.state.in_([state.value for state in PENDING_STATES]),
-    )
+    select_in_states(*PENDING_STATES)
     .where(inbox.c.recipient_id == bindparam("recipient"))
     .limit(COUNT_CAP + 1)
     .subquery()

@@ -17,7 +17,7 @@ from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.inbox import ordering, reports, transitions
+from restante.inbox import indexes, ordering, reports, transitions
 from restante.inbox.failures import TimelineKind
 from restante.inbox.ordering import OrderingKeyId
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
@@ -43,10 +43,9 @@ class SupersedeKeyRow(Protocol):
     ordering_hash: bytes | None
 
 
-class SupersededEventRow(EndingEvent, Protocol):
+class SupersededEventRow(EndingEvent, indexes.IndexedEvent, Protocol):
     """An earlier event in an inbox, locked for cancellation."""
 
-    state: int
     claim_expires_at: datetime | None
 
 
@@ -229,6 +228,7 @@ def _cancel_in_inbox(
             consumer=None,
         )
     )
+    indexes.move_entries(session, rows, State.CANCELLED, None)
     # Go backwards, so that an event that is about to be cancelled never becomes the head of its
     # key.
     for row in sorted(rows, key=lambda row: -row.sequence_number):

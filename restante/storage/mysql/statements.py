@@ -7,12 +7,23 @@ SQLite that overhead does not matter, so SQLAlchemy executes them as usual.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
-from sqlalchemy import CompoundSelect, Connection, Dialect, Select, Table, Update, insert
+from sqlalchemy import (
+    CompoundSelect,
+    Connection,
+    Dialect,
+    Select,
+    Table,
+    Update,
+    bindparam,
+    delete,
+    insert,
+)
 from sqlalchemy.orm import Session
 
 from restante.storage.mysql.protocol import StatementResult
@@ -26,6 +37,9 @@ MIN_SAVED_BYTES = 16_000
 
 A smaller saving does not pay for the two extra SET statements.
 """
+
+MAX_DELETE_KEYS = 500
+"""The number of keys at which a DELETE is split. MariaDB turns 1,000 IN values into a join."""
 
 Values = Mapping[str, Any]
 
@@ -205,11 +219,8 @@ class BulkInsert:
         if connection.dialect.name == "sqlite":
             named = [dict(zip(self._columns, row, strict=True)) for row in rows]
             connection.execute(insert(self._table), named)
-        elif isinstance(session, FastSession):
-            session.defer(*self._render(connection, rows))
         else:
-            for text in self._render(connection, rows):
-                execute_raw(connection, [text])
+            _defer(session, connection, self._render(connection, rows))
 
     def _render(self, connection: Connection, rows: Sequence[tuple[Any, ...]]) -> list[str]:
         prefix = self._prefix(connection.dialect)
@@ -235,6 +246,60 @@ class BulkInsert:
             prefix = f"INSERT INTO {quote(self._table.name)} ({names}) VALUES "  # noqa: S608 - not user input
             self._prefixes[dialect.is_mariadb] = prefix
         return prefix
+
+
+class BulkDelete:
+    """A DELETE of existing rows by primary key that reads and locks no other row.
+
+    The last column of the table's primary key must be an integer.
+    """
+
+    __slots__ = ("_columns", "_core", "_table")
+
+    def __init__(self, table: Table) -> None:
+        self._table, self._columns = table.name, table.primary_key.columns.keys()
+        self._core = delete(table).where(*(key == bindparam(key.name) for key in table.primary_key))
+
+    def defer(self, session: Session, keys: Sequence[tuple[Any, ...]]) -> None:
+        """Delete rows with the session's next statement, or at once if the session cannot defer."""
+        if not keys:
+            return
+        connection = _get_connection(session)
+        if connection.dialect.name == "sqlite":
+            named = [dict(zip(self._columns, key, strict=True)) for key in keys]
+            connection.execute(self._core, named)
+            return
+        starts = range(0, len(keys), MAX_DELETE_KEYS)
+        chunks = (keys[start : start + MAX_DELETE_KEYS] for start in starts)
+        _defer(session, connection, [self._render(connection.dialect, chunk) for chunk in chunks])
+
+    def _render(self, dialect: Any, keys: Sequence[tuple[Any, ...]]) -> str:
+        numbers_by_prefix: dict[tuple[Any, ...], list[int]] = defaultdict(list)
+        for key in keys:
+            numbers_by_prefix[key[:-1]].append(key[-1])
+        where = " OR ".join(self._match(*group) for group in numbers_by_prefix.items())
+        # Both servers prefer to scan a small table, even with FORCE INDEX, and the scan waits for
+        # the rows of other transactions. These two forms make them use the key. With a LIMIT,
+        # sql_safe_updates never rejects the statement.
+        verb = (
+            "SET STATEMENT sql_safe_updates=1 FOR DELETE"
+            if dialect.is_mariadb
+            else f"DELETE /*+ INDEX({self._table} PRIMARY) */"
+        )
+        return f"{verb} FROM {self._table} WHERE {where} LIMIT {len(keys)}"
+
+    def _match(self, prefix: tuple[Any, ...], numbers: list[int]) -> str:
+        """Return the condition for the keys that differ only in their last column."""
+        *names, last = self._columns
+        equal = "".join(
+            f"`{name}`={literal(None, value)} AND "
+            for name, value in zip(names, prefix, strict=True)
+        )
+        run = as_range(numbers)
+        if isinstance(run, range) and len(run) > 2:
+            # A range scan also locks the row after its end, so the range stops one row early.
+            return f"{equal}(`{last}` {literal(None, run[:-1])} OR `{last}`={run[-1]})"
+        return f"{equal}`{last}` {literal(None, numbers)}"
 
 
 def _render_column(driver: Any, values: Sequence[Any]) -> str | list[str]:
@@ -310,6 +375,14 @@ def _get_connection(session: Session) -> Connection:
         if isinstance(session, FastSession)
         else session.connection()
     )
+
+
+def _defer(session: Session, connection: Connection, statements: list[str]) -> None:
+    if isinstance(session, FastSession):
+        session.defer(*statements)
+    else:
+        for text in statements:
+            execute_raw(connection, [text])
 
 
 def _execute(

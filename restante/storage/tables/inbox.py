@@ -1,7 +1,8 @@
 """Tables for inboxes and their events.
 
-Events are stored as live state, content, scheduled events and an archive. The other tables hold
-ordering keys, presence, idempotency keys, supersede keys, read ranges and unread escalations.
+Events are stored as live state, content, scheduled events and an archive. Three narrow tables
+index the live state. The other tables hold ordering keys, presence, idempotency keys, supersede
+keys, read ranges and unread escalations.
 """
 
 from __future__ import annotations
@@ -81,18 +82,44 @@ agent_inbox = Table(
     CheckConstraint("state < 5 OR due_at IS NULL", name="ended_has_no_timer"),
     CheckConstraint("(state > 5) = (finished_at IS NOT NULL)", name="finished_has_time"),
     CheckConstraint("state <> 2 OR key_hash IS NOT NULL", name="waiting_has_key"),
-    # Serves claims and counts by state. Equality on the first three columns ensures that a claim
-    # locks only rows that it can take.
-    Index(
-        "ix_restante_agent_inbox_claim",
-        "recipient_id",
-        "project_id",
-        "state",
-        "rank",
-        "sequence_number",
-    ),
-    # Finds the due timers of one inbox.
-    Index(None, "recipient_id", "due_at"),
+    # No index has a column that changes. The next three tables take the place of such indexes, and
+    # restante/inbox/indexes.py writes them.
+    **TABLE_OPTIONS,
+)
+
+# An event of agent_inbox that is neither claimed nor completed. The key is in claim order. Equality
+# on its first three columns ensures that a claim locks only rows that it can take.
+queue_entry = Table(
+    "restante_queue_entry",
+    metadata,
+    Column("recipient_id", Id, primary_key=True),
+    Column("project_id", Id, primary_key=True),
+    Column("state", SmallInteger, primary_key=True),
+    Column("rank", SmallInteger, primary_key=True),
+    Column("sequence_number", Number, primary_key=True),
+    **TABLE_OPTIONS,
+)
+
+# A claimed event of agent_inbox.
+lease_entry = Table(
+    "restante_lease_entry",
+    metadata,
+    Column("recipient_id", Id, primary_key=True),
+    # The end of the lease.
+    Column("due_at", Instant, primary_key=True),
+    Column("sequence_number", Number, primary_key=True),
+    Column("project_id", Id, nullable=False),
+    Column("rank", SmallInteger, nullable=False),
+    **TABLE_OPTIONS,
+)
+
+# A pending event of agent_inbox that has a delay or an expiry.
+timer_entry = Table(
+    "restante_timer_entry",
+    metadata,
+    Column("recipient_id", Id, primary_key=True),
+    Column("due_at", Instant, primary_key=True),
+    Column("sequence_number", Number, primary_key=True),
     # Finds due timers across all inboxes, for maintenance.
     Index(None, "due_at"),
     **TABLE_OPTIONS,

@@ -6,6 +6,7 @@ RETURNING.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -23,7 +24,7 @@ def record_statements(database: Database, call: Callable[[], Any]) -> list[str]:
     statements: list[str] = []
 
     def hear(_c: Any, _cursor: Any, statement: str, *_rest: Any) -> None:
-        words = statement.replace("`", "").split()
+        words = re.sub(r"^SET STATEMENT \S+ FOR ", "", statement).replace("`", "").split()
         if "restante_inbox.changed_at," in words and words[0] == "SELECT":
             statements.append(SUMMARY_QUERY)
             return
@@ -49,6 +50,7 @@ TABLES = {
         "restante_blocked_event",
         "restante_notification",
     ),
+    *("restante_queue_entry", "restante_lease_entry", "restante_timer_entry"),
     *("restante_principal", "restante_publication_key", "restante_claim_record"),
 }
 SUMMARY_QUERY = "look"
@@ -66,7 +68,7 @@ def test_publish_statements(mail: Mailbox, size: int) -> None:
     content = ["INSERT restante_event_content"]
     if mail.database.dialect == "mysql" and size == 100:
         content = ["SET", *content, "SET"]  # the envelope that all have in common, sent once
-    rows = ["INSERT restante_agent_inbox", *content]
+    rows = ["INSERT restante_agent_inbox", *content, "INSERT restante_queue_entry"]
     advance = [] if mail.database.dialect == "mysql" else ["UPDATE restante_inbox"]
     assert sent == [
         "SELECT restante_principal",
@@ -83,8 +85,10 @@ def test_claim_statements(mail: Mailbox, size: int) -> None:
     sent = record_statements(mail.database, lambda: mail.take("p", limit=size))
     assert sent == [
         SUMMARY_QUERY,
-        "SELECT restante_agent_inbox",
+        "SELECT restante_queue_entry",
         "UPDATE restante_agent_inbox",
+        "DELETE restante_queue_entry",
+        "INSERT restante_lease_entry",
         "SELECT restante_event_content",
     ]
 
@@ -93,7 +97,7 @@ def test_claim_id_adds_two_statements(mail: Mailbox) -> None:
     mail.publish()
     sent = record_statements(mail.database, lambda: mail.take("p", claim_id="n" * 16))
     assert sent[1:3] == ["SELECT restante_claim_record", "INSERT restante_claim_record"]
-    assert len(sent) == 6
+    assert len(sent) == 8
 
 
 def test_empty_claim_sends_only_the_summary_query(mail: Mailbox) -> None:
@@ -108,6 +112,7 @@ def test_ack_statements(mail: Mailbox, size: int) -> None:
     assert sent == [
         "SELECT restante_agent_inbox",
         "UPDATE restante_agent_inbox",
+        "DELETE restante_lease_entry",
         "UPDATE restante_event_content",
     ]
 
@@ -133,6 +138,7 @@ def test_ordering_key_statements(mail: Mailbox) -> None:
         "SELECT restante_agent_inbox",
         "SELECT restante_ordering_key",
         "UPDATE restante_agent_inbox",
+        "DELETE restante_lease_entry",
         "UPDATE restante_event_content",
         "SELECT restante_blocked_event",
         "UPDATE restante_ordering_key",

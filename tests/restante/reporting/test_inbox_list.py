@@ -171,3 +171,22 @@ def test_alerts_use_each_inboxs_pending_bound(mail: Mailbox) -> None:
         [],
     )
     assert found.oldest_pending_at is not None
+
+
+def test_page_of_completed_events_ends_at_the_scan_limit_and_continues(
+    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante.reporting.events.COMPLETED_SCAN_LIMIT", 2)
+    mail.publish_many(mail.publication(project=slug) for slug in "qqpqp")
+    for event in mail.take("p"):
+        mail.ack(event)
+    who = operator(mail.tenant.id)
+    agent = mail.run(lambda s: read_inbox(s, who, mail.agent.public_id)).agent
+
+    def numbers_from(token: str | None) -> list[list[int | None]]:
+        rows, token = mail.run(
+            lambda s: list_events(s, who, agent, Status.COMPLETED, limit=9, token=token)
+        )
+        return [[row.sequence_number for row in rows], *(numbers_from(token) if token else [])]
+
+    assert numbers_from(None) == [[], [3], [5]]

@@ -1,0 +1,39 @@
+"""Derive the queue, lease and timer entries from the event rows, without the product's code."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import Connection, Select, Table, insert, select
+
+from restante.lifecycle import State
+from restante.storage.tables.inbox import agent_inbox, lease_entry, queue_entry, timer_entry
+
+_STATE = agent_inbox.c.state
+_HAS_ENTRY = {
+    queue_entry: _STATE.not_in([State.CLAIMED.value, State.COMPLETED.value]),
+    lease_entry: State.CLAIMED.value == _STATE,
+    timer_entry: (State.CLAIMED.value != _STATE) & agent_inbox.c.due_at.is_not(None),
+}
+
+
+def find_wrong_entries(connection: Connection) -> list[str]:
+    """Describe each entry that is missing or has no matching event. No writer may be running."""
+    wrong = []
+    for table in _HAS_ENTRY:
+        expected = set(connection.execute(_select_expected(table)))
+        stored = set(connection.execute(select(table)))
+        wrong += [f"{table.name} lacks {row}." for row in expected - stored]
+        wrong += [f"{table.name} has the stray row {row}." for row in stored - expected]
+    return wrong
+
+
+def insert_missing_entries(connection: Connection, *conditions: Any) -> None:
+    """Add the entries of the events that match `conditions` and were inserted with plain SQL."""
+    for table in _HAS_ENTRY:
+        missing = _select_expected(table).where(*conditions)
+        connection.execute(insert(table).from_select(table.c.keys(), missing).prefix_with("IGNORE"))
+
+
+def _select_expected(table: Table) -> Select[Any]:
+    return select(*(agent_inbox.c[column.name] for column in table.c)).where(_HAS_ENTRY[table])
