@@ -8,7 +8,7 @@ Caches and listeners are declared as protocols here, so that this module imports
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Protocol
@@ -56,36 +56,14 @@ class KeySchedule:
 class InFlightEstimates(Protocol):
     """Estimates of how many events each agent holds, which let most claims skip the count."""
 
-    def try_reserve(self, recipient_id: bytes, count: int) -> bool:
-        """Add `count` to the estimate and return whether it is still far below the limit."""
+    def try_reserve(self, recipient_id: bytes, count: int) -> int | None:
+        """Add `count` to the estimate. Return the limit that it is far below, or None to count."""
 
-    def limit_changed(self, recipient_id: bytes, limit: int) -> bool:
-        """Return whether the estimate was made for a different limit."""
+    def subtract(self, recipient_id: bytes, count: int) -> None:
+        """Lower the estimate by the number of events that were completed."""
 
-    def record(self, recipient_id: bytes, in_flight: int, *, limit: int) -> None:
+    def record(self, recipient_id: bytes, in_flight: int, limit: int) -> None:
         """Replace the estimate with an exact count."""
-
-
-class RecipientLookups(Protocol):
-    """Recent recipient lookups, which let most publishes skip the query."""
-
-    clock: Callable[[], float]
-
-    def get_limits(
-        self, tenant_id: bytes, wanted: Collection[tuple[bytes, str | None]], /
-    ) -> tuple[dict[bytes, int | None], int | None] | None:
-        """Return the `max_pending` of each recipient and of the tenant, or None on a miss."""
-
-    def record(
-        self,
-        tenant_id: bytes,
-        wanted: Collection[tuple[bytes, str | None]],
-        rows: Sequence[Any],
-        /,
-        *,
-        queried_at: float,
-    ) -> None:
-        """Store the rows of a lookup that started at `queried_at`, a value of `clock`."""
 
 
 class PendingCounts(Protocol):
@@ -122,7 +100,6 @@ class EngineContext:
         key_schedule: When signing keys rotate. Without it, they never do.
         user_codes: Required only by the device flow.
         in_flight: Without it, every claim counts the agent's events in flight.
-        recipients: Without it, every publish looks its recipients up.
         pending_counts: The latest counts of unsettled events, with the time of each.
         on_notify: Called after a commit with the notifications that it wrote.
         on_finished: Called before a commit with the assignment events that finished in it.
@@ -136,7 +113,6 @@ class EngineContext:
     key_schedule: KeySchedule | None = None
     user_codes: UserCodeHasher | None = None
     in_flight: InFlightEstimates | None = None
-    recipients: RecipientLookups | None = None
     pending_counts: PendingCounts | None = None
     on_notify: Callable[[Sequence[Any]], None] | None = None
     on_finished: Callable[[Session, Sequence[Any]], None] | None = None

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import timedelta
@@ -47,10 +47,9 @@ from restante.egress.connection import (
     PooledResolver,
     create_tls_context,
 )
-from restante.inbox.leasing.claim import InFlightEstimator
+from restante.inbox.leasing.in_flight import InFlightEstimator
 from restante.inbox.publishing.capacity import MAX_CACHED_COUNTS
 from restante.inbox.publishing.reachability import ReachabilityCache
-from restante.inbox.publishing.recipients import RecipientCache
 from restante.inbox.read_marks import ReadBuffer
 from restante.instrumentation import combine_listeners
 from restante.notifications.console_feed import ChangedTopics, ConsoleStream
@@ -59,7 +58,7 @@ from restante.notifications.presence import PresenceBuffer
 from restante.notifications.streams import OpenStreams
 from restante.stats.tenant_history import CounterBuffer
 from restante.storage.engine import configure_engine, engine_options
-from restante.storage.mysql.group_commit import GroupCommitter, RequestKind
+from restante.storage.group_commit import GroupCommitter
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database, Session
 from restante.webhooks.challenger import Challenger
@@ -144,7 +143,7 @@ class AppState:
     reachability: ReachabilityCache
     metrics: Metrics
     counters: CounterBuffer
-    group_committers: Mapping[RequestKind, GroupCommitter]
+    group_committer: GroupCommitter
     oidc_flow: OidcFlow | None
     challenger: Challenger
     tracer_provider: TracerProvider | None
@@ -163,7 +162,6 @@ def install(app: Flask, settings: Settings) -> AppState:
         key_schedule=key_schedule_from_settings(settings),
         in_flight=InFlightEstimator(),
         pending_counts=LRUCache(MAX_CACHED_COUNTS),
-        recipients=RecipientCache(),
         on_notify=hub.publish,
         on_finished=handle_finished_events,
         on_metrics=combine_listeners(metrics.observe, counters.observe),
@@ -200,7 +198,7 @@ def install(app: Flask, settings: Settings) -> AppState:
         reachability=ReachabilityCache(),
         metrics=metrics,
         counters=counters,
-        group_committers={kind: GroupCommitter(database) for kind in RequestKind},
+        group_committer=GroupCommitter(database),
         oidc_flow=_make_oidc_flow(settings, database, egress),
         challenger=Challenger(database, egress, CallbackSecrets(settings.secret_keys)),
         tracer_provider=make_tracer_provider(os.environ),

@@ -14,11 +14,12 @@ from orjson import Fragment
 from pydantic import Field
 
 from blueprints.agents.blueprint import agents, resolve_projects
-from blueprints.agents.settle import SettleRequest, SettleResult, apply_settlements
+from blueprints.agents.settle import SettleRequest, SettleResult, settle_then_claim
 from blueprints.api import schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.cloud_events import prefers_cloud_events
 from blueprints.api.endpoint import Endpoint
 from blueprints.api.fields import (
     Consumer,
@@ -38,15 +39,19 @@ from blueprints.api.fields import (
 )
 from blueprints.api.parsing import traceparent
 from blueprints.api.schemas import ClaimedEvent
-from restante.context import context
-from restante.errors import CursorGone, PageTokenInvalid
+from restante.errors import CursorGone, PageTokenInvalid, ValidationFailed
 from restante.inbox.leasing.claim import ClaimRequest as EngineClaimRequest
-from restante.inbox.leasing.claim import claim
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
+from restante.inbox.summary import COUNT_CAP
 from restante.permissions.scopes import ScopeAction
-from restante.storage.mysql.group_commit import GroupingKey, RequestKind
-from restante.storage.transaction import Session, after_commit
+from restante.storage.mysql.statements import not_null
+from restante.storage.transaction import Session
+from restante_server.extensions import app_state
+
+_SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
+_RESULTS_KEY = "restante.settle_results"
+"""The WSGI environ key for the results of settlements that a long poll has already committed."""
 
 
 class ClaimRequest(SettleRequest):
@@ -95,7 +100,10 @@ class ClaimResponse(ResponseModel):
         "result per event, in that order.",
     )
     claim_id: str = Field(description="The idempotency key of this claim.")
-    claimable: int = Field(description="The number of events that are still claimable, up to 100.")
+    claimable: int = Field(
+        description="The number of events that are still claimable, up to 100. If the request "
+        "settled events, they are counted only up to 1."
+    )
     next_poll_ms: int = Field(description="How long to wait before the next poll, in milliseconds.")
     reason: Literal["paused", "in_flight"] | None = Field(
         default=None,
@@ -138,13 +146,6 @@ class ReleaseClaimsResponse(ResponseModel):
     released: int
 
 
-def _grouping_key(call: ApiRequest) -> GroupingKey | None:
-    """Return the key that lets concurrent claims share one transaction (group commit)."""
-    if call.body.settlements():
-        return None
-    return GroupingKey(kind=RequestKind.CLAIM, order=call.principal.id, events=call.body.limit)
-
-
 @Endpoint(
     method="POST",
     access=own_agent(ScopeAction.CLAIM),
@@ -155,7 +156,10 @@ def _grouping_key(call: ApiRequest) -> GroupingKey | None:
     "reject each event before then, or renew the lease.\n\n"
     "Events are returned by highest priority, then by lowest sequence number. Set `wait_seconds` "
     "to long-poll. A request that repeats a `claim_id` claims nothing new and returns the events "
-    "that the original claim still holds.",
+    "that the original claim still holds.\n\n"
+    "To save a request, include `ack`, `release`, `reject` or `renew` as you would to settle "
+    "events in a batch. The server applies them first and commits them before a long poll waits. "
+    "They stand even if nothing can be claimed, and a 410 response includes their `results`.",
     body=ClaimRequest,
     examples={
         "basic": {"limit": 10, "lease_seconds": 60},
@@ -164,6 +168,10 @@ def _grouping_key(call: ApiRequest) -> GroupingKey | None:
             "consumer": "laptop-a",
             "claim_id": schemas.CLAIM_ID,
             "wait_seconds": 20,
+        },
+        "after an ack": {
+            "ack": [{"event_id": schemas.OTHER_EVENT_ID, "claim_generation": 1}],
+            "limit": 1,
         },
     },
     response=ClaimResponse,
@@ -184,36 +192,41 @@ def _grouping_key(call: ApiRequest) -> GroupingKey | None:
     problems=(CursorGone,),
     wait_seconds=lambda call: call.body.wait_seconds,
     traced=True,
-    grouping_key=_grouping_key,
     cloud_events=True,
     body_limit=BodyLimit.BATCH,
-).route(agents, "/inbox/claim", changes=Affects.EVENTS)
-def claim_events(session: Session, call: ApiRequest) -> ApiResponse:
-    """Claim events from the caller's inbox.
+).route_grouped(agents, "/inbox/claim", changes=Affects.EVENTS)
+def claim_events(call: ApiRequest) -> ApiResponse:
+    """Settle the events that the body lists, then claim events from the caller's inbox.
 
-    A response marked `empty` makes a long poll wait and run this view again. A paused agent, a full
-    in-flight limit and a spent `claim_id` are reported at once instead.
+    A response marked `empty` makes a long poll wait and run this view again, without the
+    settlements. A paused agent, a full in-flight limit and a spent `claim_id` are reported at once.
     """
     body: ClaimRequest = call.body
-    environ = call.http_request.environ
-    results = environ.get("restante.results")
-    if results is None and body.settlements():
-        results = apply_settlements(session, call)
-        after_commit(session, lambda: environ.update({"restante.results": results}))
-    result = claim(
-        session,
-        call.principal,
-        EngineClaimRequest(
-            projects=resolve_projects(call.principal, ScopeAction.CLAIM, body.projects),
-            limit=body.limit,
-            lease_seconds=body.lease_seconds or context(session).limits.lease_seconds,
-            consumer=body.consumer,
-            claim_id=body.claim_id,
-            after_cursor=body.after_cursor,
-            epoch=body.epoch,
-            traceparent=traceparent(call.http_request),
-        ),
+    environ, items = call.http_request.environ, body.settlements()
+    if items and prefers_cloud_events(call.http_request):
+        raise ValidationFailed.at(
+            "Accept",
+            "asks for CloudEvents, but that format cannot carry the results of settlements. Send "
+            "Accept: application/json, or settle the events in a separate request.",
+        )
+    request = EngineClaimRequest(
+        projects=resolve_projects(call.principal, ScopeAction.CLAIM, body.projects),
+        limit=body.limit,
+        lease_seconds=body.lease_seconds or app_state().settings.lease_seconds,
+        consumer=body.consumer,
+        claim_id=body.claim_id,
+        after_cursor=body.after_cursor,
+        epoch=body.epoch,
+        traceparent=traceparent(call.http_request),
+        count_cap=1 if items else COUNT_CAP,
     )
+    results, result = settle_then_claim(call, () if _RESULTS_KEY in environ else items, request)
+    results = environ.setdefault(_RESULTS_KEY, results)
+    if isinstance(result, CursorGone):
+        if items:
+            result.members["results"] = results
+        raise result
+    result = not_null(result)
     # The events are already JSON. Fragment embeds them without parsing them again.
     content = {
         "events": [Fragment(event) for event in result.events],
@@ -221,7 +234,7 @@ def claim_events(session: Session, call: ApiRequest) -> ApiResponse:
         "claimable": result.claimable,
         "next_poll_ms": result.next_poll_ms,
     }
-    if results is not None:
+    if not _SETTLEMENT_FIELDS.isdisjoint(body.model_fields_set):
         content["results"] = results
     if result.reason is not None:
         content["reason"] = result.reason

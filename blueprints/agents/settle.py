@@ -10,11 +10,12 @@ There are four kinds of settlement:
 Each one carries the `claim_generation` from the claim. It acts as a fencing token:
 once the lease has ended, the settlement fails with `StaleClaim`.
 
-This module only translates HTTP. The logic is in `restante.inbox.leasing.settle`.
+This module only translates HTTP. The logic is in `restante.inbox.leasing`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, WithJsonSchema, model_validator
@@ -25,7 +26,7 @@ from blueprints.api import schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint
+from blueprints.api.endpoint import Endpoint, grouped
 from blueprints.api.fields import (
     Generation,
     IdText,
@@ -40,21 +41,27 @@ from blueprints.api.problems import serialize_problem
 from blueprints.api.raw_json import RawJson
 from blueprints.api.schemas import Problem, Status, TimestampText
 from restante.context import PROGRESS_BYTES
-from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim, ValidationFailed
+from restante.errors import (
+    CursorGone,
+    NotFound,
+    PayloadTooLarge,
+    RestanteError,
+    StaleClaim,
+    ValidationFailed,
+)
 from restante.inbox.failures import Failure, FailureOutcome
+from restante.inbox.leasing.claim import ClaimRequest, ClaimResult
+from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
 from restante.inbox.leasing.settle import (
     Ack,
     Reject,
     Release,
     Renew,
     Settlement,
-    settle_many,
-    settle_one,
 )
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.mysql.group_commit import GroupingKey, RequestKind
-from restante.storage.transaction import Session
+from restante_server.extensions import app_state
 
 MAX_SETTLEMENTS = 1000
 
@@ -202,6 +209,9 @@ class RenewItem(RenewRequest):
     event_id: IdText = Field(description="The ID of the event whose lease to renew.")
 
 
+BatchItem = AckItem | ReleaseItem | RejectItem | RenewItem
+
+
 def validate_settlements(body: RequestModel, *fields: str) -> None:
     """Validate the settlements in a batch.
 
@@ -280,7 +290,7 @@ class SettleRequest(RequestModel):
         validate_settlements(self, "ack", "release", "reject", "renew")
         return self
 
-    def settlements(self) -> list[AckItem | ReleaseItem | RejectItem | RenewItem]:
+    def settlements(self) -> list[BatchItem]:
         """Return all settlements, in the order in which their results are reported."""
         return [*(self.ack or ()), *(self.release or ()), *(self.reject or ()), *(self.renew or ())]
 
@@ -308,25 +318,50 @@ class SettleResponse(ResponseModel):
 _MINIMAL_EXAMPLE = {"claim_generation": 1}
 
 
-def _grouping_key(call: ApiRequest) -> GroupingKey | None:
-    """Return the key that lets concurrent acks share one transaction (group commit).
-
-    Return None if the request holds any other kind of settlement. Those may publish reports, which
-    locks other inboxes.
-    """
-    body, inbox_id = call.body, call.principal.id
-    if isinstance(body, SettleRequest):
-        if body.release or body.reject or body.renew:
-            return None
-        return GroupingKey(kind=RequestKind.ACK, order=inbox_id, events=len(body.ack or ()))
-    return GroupingKey(kind=RequestKind.ACK, order=inbox_id, events=1)
+_exchange = grouped(settle_and_claim)
 
 
-def _settle_event(session: Session, call: ApiRequest) -> ApiResponse:
+def _run(call: ApiRequest, request: ExchangeRequest) -> ExchangeResult:
+    """Settle and claim in a group commit."""
+    claim, size = request.claim, len(request.settlements)
+    if claim is not None:  # Each project adds a subquery, which costs about as much as ten events.
+        size = max(size, claim.limit) + 10 * len(claim.projects)
+    return _exchange(call, request, size)
+
+
+def _settle_event(call: ApiRequest) -> ApiResponse:
     """Apply the request body's settlement to the event in the URL."""
-    return ApiResponse(
-        settle_one(session, call.principal, call.body.to_settlement(call.event_id()))
-    )
+    request = ExchangeRequest(call.principal, [call.body.to_settlement(call.event_id())])
+    (outcome,) = _run(call, request).settled
+    if isinstance(outcome, RestanteError):
+        raise outcome
+    return ApiResponse(outcome)
+
+
+def settle_then_claim(
+    call: ApiRequest, items: Sequence[BatchItem], claim: ClaimRequest | None = None
+) -> tuple[list[dict[str, Any]], ClaimResult | CursorGone | None]:
+    """Apply a batch of settlements and then a claim, in one transaction.
+
+    Returns:
+        The response's `results`, and the claim's outcome. A malformed event ID does not fail the
+        request. Its result is a `NotFound` problem.
+    """
+    event_ids = [decode_id(Prefix.EVENT, item.event_id) for item in items]
+    settlements: list[Settlement] = [
+        item.to_settlement(event_id)
+        for item, event_id in zip(items, event_ids, strict=True)
+        if event_id is not None
+    ]
+    settled, claimed = _run(call, ExchangeRequest(call.principal, settlements, claim))
+    if items and (call.body.release or call.body.reject):
+        app_state().console_changes.record(call.principal.tenant_id, Affects.QUARANTINE)
+    outcomes = iter(settled)
+    results = [
+        _serialize_outcome(index, item.event_id, NotFound() if event_id is None else next(outcomes))
+        for index, (item, event_id) in enumerate(zip(items, event_ids, strict=True))
+    ]
+    return results, claimed
 
 
 @Endpoint(
@@ -350,12 +385,11 @@ def _settle_event(session: Session, call: ApiRequest) -> ApiResponse:
         }
     },
     problems=(StaleClaim, PayloadTooLarge),
-    grouping_key=_grouping_key,
     body_limit=BodyLimit.PAYLOAD,
-).route(agents, "/inbox/<event_id>/ack", changes=Affects.EVENTS)
-def ack_event(session: Session, call: ApiRequest) -> ApiResponse:
+).route_grouped(agents, "/inbox/<event_id>/ack", changes=Affects.EVENTS)
+def ack_event(call: ApiRequest) -> ApiResponse:
     """Complete a claimed event."""
-    return _settle_event(session, call)
+    return _settle_event(call)
 
 
 @Endpoint(
@@ -388,10 +422,10 @@ def ack_event(session: Session, call: ApiRequest) -> ApiResponse:
         }
     },
     problems=(StaleClaim,),
-).route(agents, "/inbox/<event_id>/release", changes=Affects.QUARANTINE)
-def release_event(session: Session, call: ApiRequest) -> ApiResponse:
+).route_grouped(agents, "/inbox/<event_id>/release", changes=Affects.QUARANTINE)
+def release_event(call: ApiRequest) -> ApiResponse:
     """Return a claimed event to the inbox."""
-    return _settle_event(session, call)
+    return _settle_event(call)
 
 
 @Endpoint(
@@ -408,10 +442,10 @@ def release_event(session: Session, call: ApiRequest) -> ApiResponse:
         "quarantined": {"event_id": schemas.EVENT_ID, "status": "quarantined", "not_before": None}
     },
     problems=(StaleClaim,),
-).route(agents, "/inbox/<event_id>/reject", changes=Affects.QUARANTINE)
-def reject_event(session: Session, call: ApiRequest) -> ApiResponse:
+).route_grouped(agents, "/inbox/<event_id>/reject", changes=Affects.QUARANTINE)
+def reject_event(call: ApiRequest) -> ApiResponse:
     """Move a claimed event to quarantine."""
-    return _settle_event(session, call)
+    return _settle_event(call)
 
 
 @Endpoint(
@@ -439,10 +473,10 @@ def reject_event(session: Session, call: ApiRequest) -> ApiResponse:
         }
     },
     problems=(StaleClaim,),
-).route(agents, "/inbox/<event_id>/renew", changes=Affects.EVENTS)
-def renew_event(session: Session, call: ApiRequest) -> ApiResponse:
+).route_grouped(agents, "/inbox/<event_id>/renew", changes=Affects.EVENTS)
+def renew_event(call: ApiRequest) -> ApiResponse:
     """Extend the lease on a claimed event."""
-    return _settle_event(session, call)
+    return _settle_event(call)
 
 
 @Endpoint(
@@ -475,30 +509,12 @@ def renew_event(session: Session, call: ApiRequest) -> ApiResponse:
             ]
         }
     },
-    grouping_key=_grouping_key,
     body_limit=BodyLimit.BATCH,
-).route(agents, "/inbox/settle", changes=Affects.EVENTS)
-def settle_events(session: Session, call: ApiRequest) -> ApiResponse:
+).route_grouped(agents, "/inbox/settle", changes=Affects.EVENTS)
+def settle_events(call: ApiRequest) -> ApiResponse:
     """Apply a batch of settlements, each of which succeeds or fails independently."""
-    return ApiResponse({"results": apply_settlements(session, call)})
-
-
-def apply_settlements(session: Session, call: ApiRequest) -> list[dict[str, Any]]:
-    """Apply the body's settlements. The result for a malformed event ID is a `NotFound` problem."""
-    items = call.body.settlements()
-    event_ids = [decode_id(Prefix.EVENT, item.event_id) for item in items]
-    settlements: list[Settlement] = [
-        item.to_settlement(event_id)
-        for item, event_id in zip(items, event_ids, strict=True)
-        if event_id is not None
-    ]
-    outcomes = iter(settle_many(session, call.principal, settlements) if settlements else ())
-
-    results = []
-    for index, (item, event_id) in enumerate(zip(items, event_ids, strict=True)):
-        outcome = NotFound() if event_id is None else next(outcomes)
-        results.append(_serialize_outcome(index, item.event_id, outcome))
-    return results
+    results, _ = settle_then_claim(call, call.body.settlements())
+    return ApiResponse({"results": results})
 
 
 def _serialize_outcome(

@@ -65,8 +65,8 @@ from restante.errors import (
     TurnConflict,
     ValidationFailed,
 )
-from restante.inbox.publishing.addresses import report_addresses_as_given, resolve_addresses
-from restante.inbox.publishing.publication import Publication
+from restante.inbox.publishing.publication import Publication, serialize_published
+from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
@@ -387,5 +387,5 @@ def _apply_turn(
         "release": result.release,
         "reject": result.reject,
         "memory": [entry.to_summary_dict() for entry in result.memory],
-        "publish": publishing.serialize_published(result.publish),
+        "publish": serialize_published(result.publish),
     }

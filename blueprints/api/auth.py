@@ -43,7 +43,6 @@ from restante.operations.self_test import INVALID_TOKEN
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.mysql.group_commit import RequestKind
 from restante_server.extensions import app_state
 
 View = TypeVar("View", bound=Callable[..., Any])
@@ -243,7 +242,7 @@ def check_signature(request: Request, caller: Caller, read_content: Callable[[],
         build_signature_message(request.environ, state.settings.public_url),
         find_key=partial(state.authenticator.find_signing_key, caller),
         read_content=read_content,
-        consume_nonce=partial(record_nonce, state.group_committers[RequestKind.NONCE].run),
+        consume_nonce=partial(record_nonce, state.group_committer),
     )
     try:
         try:

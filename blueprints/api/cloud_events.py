@@ -205,7 +205,7 @@ def negotiate_cloud_events(response: ApiResponse, request: Request) -> ApiRespon
     A list of events becomes a batch, and the response's other fields become `Restante-*` headers.
     """
     headers = {**response.headers, "Vary": "Accept"}
-    if not _prefers_cloud_events(request) or response.status != 200:
+    if not prefers_cloud_events(request) or response.status != 200:
         return replace(response, headers=headers)
     content = response.content
     if type(content) is bytes:
@@ -221,7 +221,8 @@ def negotiate_cloud_events(response: ApiResponse, request: Request) -> ApiRespon
     return replace(response, content=events, headers=headers, media_type=BATCH_MEDIA_TYPE)
 
 
-def _prefers_cloud_events(request: Request) -> bool:
+def prefers_cloud_events(request: Request) -> bool:
+    """Return whether the Accept header prefers CloudEvents to plain JSON."""
     if "cloudevents" not in request.environ.get("HTTP_ACCEPT", ""):
         return False
     best = request.accept_mimetypes.best_match(("application/json", MEDIA_TYPE, BATCH_MEDIA_TYPE))

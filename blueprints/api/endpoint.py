@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from time import perf_counter
-from typing import Any
+from typing import Any, TypeVar
 
 from flask import Blueprint, Response, request
 from pydantic import BaseModel, ValidationError
@@ -46,7 +46,7 @@ from blueprints.api.parsing import (
     read_content,
     read_query,
 )
-from restante.auth.authenticator import CallerChanged
+from restante.auth.authenticator import Caller, CallerChanged
 from restante.coordination.memory import MAX_VALUE_BYTES
 from restante.errors import (
     InsufficientScope,
@@ -56,16 +56,26 @@ from restante.errors import (
     Unauthenticated,
     ValidationFailed,
 )
-from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
+from restante.inbox.publishing.idempotency import (
+    RequestKey,
+    replay_or_reserve,
+    request_hash,
+    store_result,
+)
+from restante.inbox.publishing.publication import hash_key
 from restante.notifications.console_feed import Topic
 from restante.permissions.principal import ActionNotAllowed
 from restante.permissions.scopes import ScopeAction
-from restante.storage.mysql.group_commit import GroupingKey
+from restante.storage.group_commit import Operation, Postponed
 from restante.storage.transaction import MAX_ATTEMPTS, Session
 from restante_server.extensions import app_state, run_in_db_session
 
 Handler = Callable[[Session, ApiRequest], ApiResponse]
-HandlerAttempt = Callable[[], ApiResponse]
+SessionlessHandler = Callable[[ApiRequest], ApiResponse]
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+_BYTES_PER_EVENT = 4096
+"""The size of request body that takes about as long to store as one more event."""
 _ENDPOINT_ATTRIBUTE = "restante_endpoint"
 LATENCY_START_KEY = "restante.began"
 """The WSGI environ key for the `perf_counter()` start time of a request whose latency is measured."""
@@ -79,10 +89,6 @@ class DbSessionBlueprint(Blueprint):
 
 class NoQuery(QueryModel):
     """No parameters."""
-
-
-def _never_group(req: ApiRequest) -> None:
-    """Return no grouping key, so that the request gets its own transaction."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,8 +131,6 @@ class Endpoint:
     conditional: bool = False
     # Accept unsigned requests even if the tenant requires signatures.
     signature_optional: bool = False
-    # Returns the key under which the request may join a group commit, or None if it may not.
-    grouping_key: Callable[[ApiRequest], GroupingKey | None] = _never_group
 
     def route(
         self, blueprint: Blueprint, rule: str, *, changes: Sequence[Topic] = Affects.TENANT
@@ -135,44 +139,44 @@ class Endpoint:
 
         `changes` names the live-update topics that the request changes. It is ignored for GET.
         """
-        prepare = (
-            _prepare_db_session_attempt
-            if isinstance(blueprint, DbSessionBlueprint)
-            else _prepare_attempt
-        )
+        run = _run_on_db_session if isinstance(blueprint, DbSessionBlueprint) else _run_on_database
 
         def decorator(handler: Handler) -> Handler:
-            self._register(
-                blueprint,
-                rule,
-                handler.__name__,
-                lambda req: prepare(self, handler, req),
-                changes,
-            )
+            self._register(blueprint, rule, handler.__name__, partial(run, handler), changes)
+            return handler
+
+        return decorator
+
+    def route_grouped(
+        self, blueprint: Blueprint, rule: str, *, changes: Sequence[Topic] = Affects.TENANT
+    ) -> Callable[[SessionlessHandler], SessionlessHandler]:
+        """Register a handler like `route`, for a handler that calls a `grouped` operation.
+
+        The handler gets no session, and may use the database only through that operation.
+        """
+
+        def decorator(handler: SessionlessHandler) -> SessionlessHandler:
+            self._register(blueprint, rule, handler.__name__, handler, changes)
             return handler
 
         return decorator
 
     def route_without_transaction(
         self, blueprint: Blueprint, rule: str, *, changes: Sequence[Topic] = Affects.TENANT
-    ) -> Callable[[Callable[[ApiRequest], ApiResponse]], Callable[[ApiRequest], ApiResponse]]:
+    ) -> Callable[[SessionlessHandler], SessionlessHandler]:
         """Register a handler like `route`, for a handler that makes an outbound HTTP request.
 
         No transaction may stay open during that request, so the handler gets no session. Its
         operation opens one transaction before the outbound request and another after it.
         """
 
-        def decorator(
-            handler: Callable[[ApiRequest], ApiResponse],
-        ) -> Callable[[ApiRequest], ApiResponse]:
+        def decorator(handler: SessionlessHandler) -> SessionlessHandler:
             def attempt(req: ApiRequest) -> ApiResponse:
                 state = app_state()
                 state.database.run(lambda s: state.authenticator.confirm(s, [req.caller]))
                 return handler(req)
 
-            self._register(
-                blueprint, rule, handler.__name__, lambda req: partial(attempt, req), changes
-            )
+            self._register(blueprint, rule, handler.__name__, attempt, changes)
             return handler
 
         return decorator
@@ -182,11 +186,11 @@ class Endpoint:
         blueprint: Blueprint,
         rule: str,
         name: str,
-        prepare_attempt: Callable[[ApiRequest], HandlerAttempt],
+        handler: SessionlessHandler,
         changes: Sequence[Topic],
     ) -> None:
         topics = () if self.method in SAFE_METHODS else changes
-        view = requires(self.access)(_build_view(self, prepare_attempt, topics))
+        view = requires(self.access)(_build_view(self, handler, topics))
         setattr(view, _ENDPOINT_ATTRIBUTE, self)
         blueprint.add_url_rule(rule, name, view, methods=[self.method])
 
@@ -199,7 +203,7 @@ def get_endpoint(view: Callable[..., Any]) -> Endpoint | None:
 
 def _build_view(
     endpoint: Endpoint,
-    prepare_attempt: Callable[[ApiRequest], HandlerAttempt],
+    handler: SessionlessHandler,
     topics: Sequence[Topic],
 ) -> Callable[..., Response]:
     access, query = endpoint.access, endpoint.query
@@ -227,7 +231,7 @@ def _build_view(
                 _authorize(endpoint, req)
             raise
 
-        attempt = partial(_run_confirmed, endpoint, req, prepare_attempt)
+        attempt = partial(_run_confirmed, endpoint, req, handler)
         seconds = (
             wait_seconds(req) if wait_seconds is not None and http_request.method != "HEAD" else 0
         )
@@ -261,14 +265,12 @@ def _authorize(endpoint: Endpoint, req: ApiRequest) -> None:
             raise
 
 
-def _run_confirmed(
-    endpoint: Endpoint, req: ApiRequest, prepare_attempt: Callable[[ApiRequest], HandlerAttempt]
-) -> ApiResponse:
+def _run_confirmed(endpoint: Endpoint, req: ApiRequest, handler: SessionlessHandler) -> ApiResponse:
     """Run the handler. If the caller was not as assumed, authorize it and run the handler again."""
     state, caller = app_state(), req.caller
     for _ in range(MAX_ATTEMPTS):
         try:
-            return prepare_attempt(req)()
+            return handler(req)
         except CallerChanged:
             state.authenticator.reload(caller)
         except (Overloaded, OutcomeUnknown):
@@ -306,30 +308,37 @@ def _load_body(endpoint: Endpoint, req: ApiRequest) -> None:
     req.body = read_body(req.raw_body, body, largest_raw=max_raw_bytes)
 
 
-def _prepare_attempt(endpoint: Endpoint, handler: Handler, req: ApiRequest) -> HandlerAttempt:
-    """Return a function that runs the handler in a transaction, grouped with others if allowed."""
-    state, key = app_state(), endpoint.grouping_key(req)
-
-    def work(session: Session) -> ApiResponse:
-        state.authenticator.confirm(session, [req.caller])
-        return handler(session, req)
-
-    if key is None:
-        return lambda: state.database.run(work)
-    committer = state.group_committers[key.kind]
-    return lambda: committer.run(work, key)
+def _run_on_database(handler: Handler, req: ApiRequest) -> ApiResponse:
+    return app_state().database.run(partial(_confirm_and_run, handler, req))
 
 
-def _prepare_db_session_attempt(
-    endpoint: Endpoint, handler: Handler, req: ApiRequest
-) -> HandlerAttempt:
-    """Return a function that runs the handler in a transaction of its own on `db.session`."""
+def _run_on_db_session(handler: Handler, req: ApiRequest) -> ApiResponse:
+    return run_in_db_session(partial(_confirm_and_run, handler, req))
 
-    def work(session: Session) -> ApiResponse:
-        app_state().authenticator.confirm(session, [req.caller])
-        return handler(session, req)
 
-    return lambda: run_in_db_session(work)
+def _confirm_and_run(handler: Handler, req: ApiRequest, session: Session) -> ApiResponse:
+    app_state().authenticator.confirm(session, [req.caller])
+    return handler(session, req)
+
+
+def grouped(operation: Operation[Item, Result]) -> Callable[[ApiRequest, Item, int], Result]:
+    """Turn an operation on a list into a function that runs one item in a group commit.
+
+    The function takes the request, its item and the item's size in events. The transaction
+    confirms all callers of the group. It may run in any of their request contexts.
+    """
+
+    def confirm_and_run(
+        session: Session, group: Sequence[tuple[Caller, Item]]
+    ) -> Sequence[Result | RestanteError | Postponed]:
+        app_state().authenticator.confirm(session, [caller for caller, _ in group])
+        return operation(session, [item for _, item in group])
+
+    def run(req: ApiRequest, item: Item, size: int) -> Result:
+        size += len(req.raw_body) // _BYTES_PER_EVENT
+        return app_state().group_committer.run(confirm_and_run, (req.caller, item), size)
+
+    return run
 
 
 def _parse_empty_query(query: type[BaseModel]) -> BaseModel | None:
@@ -392,6 +401,15 @@ def reject_idempotency_key(req: ApiRequest) -> None:
             "is not supported by this endpoint, because the response contains a secret that the "
             "server does not store. Remove the header.",
         )
+
+
+def get_request_key(req: ApiRequest) -> RequestKey | None:
+    """Return the request's Idempotency-Key with a hash of the request, or None if it has none."""
+    key, http_request = idempotency_key(req.http_request), req.http_request
+    if key is None:
+        return None
+    digest = request_hash(http_request.method, http_request.path, req.raw_body)
+    return RequestKey(req.principal.id, hash_key(key), digest)
 
 
 def idempotent(

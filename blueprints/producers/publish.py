@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Annotated, Any, Literal
 
 from flask import Blueprint
@@ -24,7 +25,7 @@ from blueprints.api.cloud_events import (
     PublishCloudEventToAgentRequest,
     cloud_event_parsers,
 )
-from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.endpoint import REPLAY_HEADERS, Endpoint, get_request_key, grouped
 from blueprints.api.fields import (
     IdText,
     NextPageToken,
@@ -65,18 +66,15 @@ from restante.errors import (
     ValidationFailed,
 )
 from restante.inbox.cancel import CANCEL_REQUESTED, cancel
-from restante.inbox.publishing.addresses import report_addresses_as_given, resolve_addresses
-from restante.inbox.publishing.publication import Publication, Published
-from restante.inbox.publishing.publish import publish, write_events
+from restante.inbox.publishing import requests
+from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.reachability import MAX_RECIPIENTS_WITH_REACHABILITY
 from restante.inbox.publishing.receipts import ReceiptQuery
 from restante.inbox.publishing.receipts import get_receipt as load_receipt
 from restante.inbox.publishing.receipts import list_receipts as load_receipts
-from restante.lifecycle import STATUS_BY_STATE
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.mysql.group_commit import LARGE_REQUEST_EVENTS, GroupingKey, RequestKind
+from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
@@ -157,102 +155,60 @@ class PublishResponse(ResponseModel):
     events: list[PublishedEvent]
 
 
-def get_grouping_key(request: ApiRequest) -> GroupingKey | None:
-    """Return the group commit key of a publish request, or None if it needs its own transaction.
-
-    Only small requests to a single inbox are grouped, so that the group can lock inbox rows in
-    order. Publications with their own idempotency key are never grouped.
-    """
-    body = request.body
-    messages: Sequence[AgentPublication] = (
-        [body] if isinstance(body, AgentPublication) else body.events
-    )
-    event_count = sum(1 + len(message.payload.siblings) for message in messages)
-    if event_count > LARGE_REQUEST_EVENTS:
-        return None
-    path_agent_id = request.path.get("agent_id")
-    recipients = (
-        {path_agent_id}
-        if path_agent_id
-        else {n for message in messages for n in message.named_recipients()}
-    )
-    if len(recipients) > 1 or any(message.idempotency_key for message in messages):
-        return None
-    (inbox,) = recipients
-    if decode_id(Prefix.AGENT, inbox) is None:  # A name does not sort like its inbox row.
-        return None
-    return GroupingKey(kind=RequestKind.PUBLISH, order=inbox.encode(), events=event_count)
-
-
-def handle_publish(
-    session: Session, request: ApiRequest, *, path_agent_id: str | None = None
-) -> ApiResponse:
+def handle_publish(call: ApiRequest, *, path_agent_id: str | None = None) -> ApiResponse:
     """Publish the events in the body. `path_agent_id` is the recipient, if the path names one."""
-    body = request.body
-    addresses = list_addresses(getattr(body, "events", [body]), path_agent_id)
-    agent_ids = resolve_addresses(session, request.principal.tenant_id, addresses)
-    publications = build_publications(
-        body,
-        app_state().settings,
-        agent_ids,
-        path_agent_id=path_agent_id,
-        traceparent=get_event_traceparent(request.http_request),
+    body = call.body
+    is_batch = not isinstance(body, AgentPublication)
+    messages: Sequence[AgentPublication] = body.events if is_batch else [body]
+    request = requests.PublishRequest(
+        producer=call.principal,
+        addresses=list_addresses(messages, path_agent_id),
+        slugs={message.project for message in messages},
+        build=partial(
+            build_publications,
+            body,
+            app_state().settings,
+            path_agent_id=path_agent_id,
+            traceparent=get_event_traceparent(call.http_request),
+        ),
+        key=get_request_key(call),
     )
-
-    def create() -> list[dict[str, Any]]:
-        try:
-            with report_addresses_as_given(agent_ids):
-                published = publish(session, request.principal, publications)
-        except ValidationFailed as error:
-            raise (
-                error if hasattr(request.body, "events") else _strip_batch_pointers(error)
-            ) from None
-        write_events(session)  # Write now, because the response includes the sequence numbers.
-        events = serialize_published(published)
-        record_published(request.http_request, events)
-        return events
-
-    return idempotent(
-        session,
-        request,
-        create,
-        render=lambda events: {"events": _with_reachability(session, events)},
-        last_available_at=lambda: get_last_available_at(session, publications),
+    event_count = sum(
+        (1 + len(message.payload.siblings)) * (len(message.named_recipients()) or 1)
+        for message in messages
     )
+    try:
+        events, replayed = _publish(call, request, event_count)
+    except ValidationFailed as error:
+        raise (error if is_batch else _strip_batch_pointers(error)) from None
+    if replayed:
+        return ApiResponse({"events": events}, 201, REPLAY_HEADERS)
+    record_published(call.http_request, events)
+    return ApiResponse({"events": events}, 201)
 
 
-def serialize_published(published: Sequence[Published]) -> list[dict[str, Any]]:
-    """Serialize published events, without their recipients' reachability."""
-    names = {r: encode_id(Prefix.AGENT, r) for r in {event.recipient_id for event in published}}
-    events: list[dict[str, Any]] = []
-    for event in published:
-        fields = {
-            "event_id": encode_id(Prefix.EVENT, event.event_id),
-            "recipient_id": names[event.recipient_id],
-            "sequence_number": event.sequence_number,
-            "status": STATUS_BY_STATE[event.state],
-        }
-        if event.existing:
-            fields["existing"] = True
-        events.append(fields)
-    return events
-
-
-def _with_reachability(session: Session, events: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Add each recipient's reachability to the events, unless there are too many recipients."""
-    last_sequence = {event["recipient_id"]: 0 for event in events}
-    if len(last_sequence) > MAX_RECIPIENTS_WITH_REACHABILITY:
-        return events
-    for event in events:
-        if (event["sequence_number"] or 0) > last_sequence[event["recipient_id"]]:
-            last_sequence[event["recipient_id"]] = event["sequence_number"]
-    raw_ids = {public_id: decode_id(Prefix.AGENT, public_id) or b"" for public_id in last_sequence}
-    reachability = app_state().reachability.get(
-        session, {raw_ids[public_id]: sequence for public_id, sequence in last_sequence.items()}
-    )
-    return [
-        {**event, "reachability": reachability[raw_ids[event["recipient_id"]]]} for event in events
+@grouped
+def _publish(
+    session: Session, group: Sequence[requests.PublishRequest]
+) -> list[requests.PublishOutcome]:
+    """Publish a group of requests, and add each recipient's reachability to their events."""
+    outcomes = requests.publish_requests(session, group)
+    events = [
+        event
+        for outcome in outcomes
+        if isinstance(outcome, requests.PublishResult)
+        and len({e["recipient_id"] for e in outcome.events}) <= MAX_RECIPIENTS_WITH_REACHABILITY
+        for event in outcome.events
     ]
+    heads: dict[str, int] = {}
+    for event in events:
+        public_id = event["recipient_id"]
+        heads[public_id] = max(heads.get(public_id, 0), event["sequence_number"] or 0)
+    raw_ids = {public_id: decode_id(Prefix.AGENT, public_id) or b"" for public_id in heads}
+    reachability = app_state().reachability.get(session, {raw_ids[p]: heads[p] for p in heads})
+    for event in events:
+        event["reachability"] = reachability[raw_ids[event["recipient_id"]]]
+    return outcomes
 
 
 def get_last_available_at(session: Session, publications: Sequence[Publication]) -> datetime | None:
@@ -422,12 +378,11 @@ READ_ACCESS = any_of(
     problems=PUBLISH_ERRORS,
     idempotent=True,
     traced=True,
-    grouping_key=get_grouping_key,
     body_limit=BodyLimit.BATCH,
-).route(blueprint, "", changes=Affects.EVENTS)
-def publish_events(session: Session, request: ApiRequest) -> ApiResponse:
+).route_grouped(blueprint, "", changes=Affects.EVENTS)
+def publish_events(request: ApiRequest) -> ApiResponse:
     """Publish to the recipients that the body names."""
-    return handle_publish(session, request)
+    return handle_publish(request)
 
 
 @Endpoint(
@@ -519,9 +474,8 @@ def cancel_event(session: Session, request: ApiRequest) -> ApiResponse:
     problems=PUBLISH_ERRORS,
     idempotent=True,
     traced=True,
-    grouping_key=get_grouping_key,
     body_limit=BodyLimit.BATCH,
-).route(agents, "/events", changes=Affects.EVENTS)
-def publish_to_agent(session: Session, request: ApiRequest) -> ApiResponse:
+).route_grouped(agents, "/events", changes=Affects.EVENTS)
+def publish_to_agent(request: ApiRequest) -> ApiResponse:
     """Publish to the agent that the path names."""
-    return handle_publish(session, request, path_agent_id=request.path["agent_id"])
+    return handle_publish(request, path_agent_id=request.path["agent_id"])

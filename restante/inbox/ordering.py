@@ -7,19 +7,21 @@ Lock keys with `lock_keys` before locking any events.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from dataclasses import asdict, dataclass
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, fields
 from datetime import datetime
-from typing import NamedTuple
+from functools import cache
+from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, and_, bindparam, delete, insert, select, update
+from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante.inbox import indexes
-from restante.inbox.rows import update_event
+from restante.inbox.rows import WHERE_PK, primary_key, update_by_pk
 from restante.lifecycle import State
 from restante.notifications.notify import notify
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.mysql.statements import BulkDelete, BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, blocked_event, inbox, ordering_key
 
 
@@ -53,6 +55,11 @@ class OrderingKey:
     fence: int = 0
     ordering_sequence: int = 0
 
+    @property
+    def id(self) -> OrderingKeyId:
+        """The row's primary key."""
+        return self.recipient_id, self.project_id, self.key_hash
+
 
 OrderingKeyId = tuple[bytes, bytes, bytes]
 """The primary key of an ordering key: recipient id, project id and key hash."""
@@ -66,27 +73,15 @@ def lock_keys(
     skip_locked: bool = False,
 ) -> dict[OrderingKeyId, OrderingKey]:
     """Lock the keys that exist, in ascending order. `skip_locked` leaves out locked ones."""
-    keys: dict[OrderingKeyId, OrderingKey] = {}
-    for project_id, key_hash in sorted({key_id[1:] for key_id in key_ids}):
-        recipients = sorted(key_id[0] for key_id in key_ids if key_id[1:] == (project_id, key_hash))
-        rows = session.connection().execute(
-            select(
-                ordering_key.c.recipient_id,
-                ordering_key.c.head_sequence,
-                ordering_key.c.fence,
-                ordering_key.c.ordering_sequence,
-            )
-            .where(
-                ordering_key.c.recipient_id.in_(recipients),
-                ordering_key.c.project_id == project_id,
-                ordering_key.c.key_hash == key_hash,
-            )
-            .with_for_update(nowait=nowait, skip_locked=skip_locked)
-        )
-        for row in rows:
-            key_id = (row.recipient_id, project_id, key_hash)
-            keys[key_id] = OrderingKey(*key_id, row.head_sequence, row.fence, row.ordering_sequence)
-    return keys
+    recipients: dict[tuple[bytes, bytes], list[bytes]] = defaultdict(list)
+    for recipient_id, project_id, key_hash in sorted(key_ids):
+        recipients[project_id, key_hash].append(recipient_id)
+    # One statement per key, in one round trip. With several keys in one statement, the database
+    # may scan a small table and wait for other rows.
+    results = _lock_statement(nowait=nowait, skip_locked=skip_locked).rows_for_each(
+        session, [{"recipients": recipients[p, k], "p": p, "k": k} for p, k in sorted(recipients)]
+    )
+    return {row[:3]: OrderingKey(*row) for rows in results for row in rows}
 
 
 def lock_or_create_keys(
@@ -107,9 +102,7 @@ def lock_or_create_keys(
         created = {
             key_id: OrderingKey(*key_id, fence=oldest_cursors[key_id[0]]) for key_id in missing
         }
-        session.connection().execute(
-            insert(ordering_key), [asdict(key) for key in created.values()]
-        )
+        _INSERT_KEYS.defer(session, [(*key_id, key.fence) for key_id, key in created.items()])
         keys |= created
     return keys
 
@@ -127,64 +120,73 @@ def save_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
         }
         for key in keys
     ]
-    if values:
-        session.connection().execute(_SAVE, values)
+    _SAVE.defer_merged(session, values)
 
 
 def block_events(session: Session, waiting: Collection[tuple[OrderingKey, int]]) -> None:
     """Queue events behind the heads of their keys. Each item is a key and a sequence number."""
-    if waiting:
-        session.connection().execute(
-            insert(blocked_event),
-            [
-                {
-                    "recipient_id": key.recipient_id,
-                    "project_id": key.project_id,
-                    "key_hash": key.key_hash,
-                    "sequence_number": sequence,
-                }
-                for key, sequence in waiting
-            ],
-        )
+    _INSERT_BLOCKED.defer(session, [(*key.id, sequence) for key, sequence in waiting])
 
 
-def leave(session: Session, key: OrderingKey, sequence: int, *, fence: int | None) -> None:
-    """Remove a finished or quarantined event from its key. If it was the head, promote the next event.
+def leave(session: Session, departures: Sequence[tuple[OrderingKey, int, int | None]]) -> None:
+    """Remove finished or quarantined events from their keys, and promote the next after each head.
 
-    `fence` is the last fence issued for the event, or None if it was never the head.
+    Each item is a key, the event's sequence number, and the last fence issued for the event or None
+    if it was never the head.
     """
-    if key.head_sequence != sequence:
-        session.connection().execute(delete(blocked_event).where(_where_blocked(key, sequence)))
-        return
-    key.fence = max(key.fence, fence or 0)
-    successor = _NEXT_BLOCKED.first(
-        session, {"recipient": key.recipient_id, "project": key.project_id, "key": key.key_hash}
+    heads = [(key, fence) for key, number, fence in departures if key.head_sequence == number]
+    waiting = [(*key.id, number) for key, number, _ in departures if key.head_sequence != number]
+    _DELETE_BLOCKED.defer(session, waiting)
+    successors = _NEXT_BLOCKED.rows_for_each(
+        session,
+        [
+            {"recipient": k.recipient_id, "project": k.project_id, "key": k.key_hash}
+            for k, _ in heads
+        ],
     )
-    key.head_sequence = None if successor is None else successor.sequence_number
-    if successor is not None:
-        promote(session, key, successor)
-    save_keys(session, [key])
+    promoted: list[tuple[OrderingKey, BlockedEventRow]] = []
+    for (key, fence), rows in zip(heads, successors, strict=True):
+        key.fence = max(key.fence, fence or 0)
+        key.head_sequence = rows[0].sequence_number if rows else None
+        promoted += [(key, row) for row in rows]
+    _promote(session, promoted)
+    save_keys(session, [key for key, _ in heads])
 
 
-def promote(session: Session, key: OrderingKey, row: BlockedEventRow) -> None:
-    """Make a waiting event claimable, with fences above all that the key has issued."""
-    session.connection().execute(
-        delete(blocked_event).where(_where_blocked(key, row.sequence_number))
+def _promote(session: Session, events: Sequence[tuple[OrderingKey, BlockedEventRow]]) -> None:
+    """Make waiting events claimable, with fences above all that their keys have issued."""
+    _DELETE_BLOCKED.defer(session, [(*key.id, row.sequence_number) for key, row in events])
+    _PROMOTE.defer_merged(
+        session,
+        [{**primary_key(row), "base": key.fence - row.claim_generation} for key, row in events],
     )
-    fence_base = key.fence - row.claim_generation
-    update_event(session, row, {"state": State.CLAIMABLE, "fence_base": fence_base})
-    notify(session, key.recipient_id, key.project_id)
+    indexes.delete_entries(session, [row for _, row in events])
+    indexes.add_entries(session, [row._replace(state=State.CLAIMABLE) for _, row in events])
+    for key, _ in events:
+        notify(session, key.recipient_id, key.project_id)
 
 
-def _where_blocked(key: OrderingKey, sequence: int) -> ColumnElement[bool]:
-    return and_(
-        blocked_event.c.recipient_id == key.recipient_id,
-        blocked_event.c.project_id == key.project_id,
-        blocked_event.c.key_hash == key.key_hash,
-        blocked_event.c.sequence_number == sequence,
+@cache
+def _lock_statement(*, nowait: bool, skip_locked: bool) -> CompiledStatement[tuple[Any, ...]]:
+    return CompiledStatement(
+        select(*(ordering_key.c[column.name] for column in fields(OrderingKey)))
+        .where(
+            ordering_key.c.recipient_id.in_(bindparam("recipients", expanding=True)),
+            ordering_key.c.project_id == bindparam("p"),
+            ordering_key.c.key_hash == bindparam("k"),
+        )
+        .with_for_update(nowait=nowait, skip_locked=skip_locked)
     )
 
 
+_INSERT_KEYS = BulkInsert(ordering_key, "recipient_id", "project_id", "key_hash", "fence")
+_INSERT_BLOCKED = BulkInsert(blocked_event, *blocked_event.c.keys())
+_DELETE_BLOCKED = BulkDelete(blocked_event)
+_PROMOTE = CompiledStatement(
+    update_by_pk()
+    .where(*WHERE_PK)
+    .values(state=State.CLAIMABLE.value, fence_base=bindparam("base"))
+)
 _NEXT_BLOCKED = CompiledStatement(
     indexes.select_events(blocked_event, *(agent_inbox.c[name] for name in BlockedEventRow._fields))
     .where(
@@ -204,7 +206,7 @@ _OLDEST_CURSORS = CompiledStatement(
     ),
     OldestCursorRow,
 )
-_SAVE = (
+_SAVE = CompiledStatement(
     update(ordering_key)
     .where(
         ordering_key.c.recipient_id == bindparam("r"),

@@ -7,7 +7,7 @@ only an event of the same producer. Triage does not go through `publish`, so it 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import orjson
 from sqlalchemy.orm import Session
@@ -72,7 +72,7 @@ def check_corrections(
     session: Session,
     producer: Principal,
     publications: Sequence[Publication],
-    unwritten: Sequence[NewEvent],
+    unwritten: Iterable[NewEvent],
 ) -> None:
     """Raise ValidationFailed unless every `corrects` names an event of this producer.
 

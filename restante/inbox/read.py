@@ -16,10 +16,10 @@ from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
-from restante.inbox import failures, rows, timers
+from restante.inbox import failures, rows
 from restante.inbox.envelope import SerializableEventRow, format_timestamp, serialize_event
 from restante.inbox.read_marks import Mark
-from restante.inbox.summary import InboxSummary, check_cursor, load_summary
+from restante.inbox.summary import check_cursor, refresh_summary
 from restante.lifecycle import FINAL_STATES, State, effective_state
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
@@ -82,16 +82,6 @@ class InboxPage:
     next_poll_ms: int
     marks: list[Mark]
     cursor_marks: list[Mark]
-
-
-def refresh_summary(
-    session: Session, agent: Principal, projects: Sequence[Project]
-) -> InboxSummary:
-    """Run the inbox's due timers and return its summary."""
-    summary = load_summary(session, agent, projects)
-    if summary.has_due_timers and timers.run_due(session, agent.id, nowait=True):
-        return load_summary(session, agent, projects)
-    return summary
 
 
 def read_page(session: Session, agent: Principal, request: ReadRequest) -> InboxPage:

@@ -142,7 +142,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     now = database_now(session)
     unsettled = [row for row in rows if row.state in _PENDING_VALUES and not row.redriven]
     for row in reversed(unsettled):
-        transitions.remove_from_ordering_key(session, row, keys)
+        transitions.leave_ordering_keys(session, [row], keys)
         reports.send_report(session, row, State.EXPIRED, now, reason=REASON)
         emit_finished(session, row, State.EXPIRED, reason=REASON)
     moved = [row.sequence_number for row in rows if row.state in _FINAL_VALUES or row in unsettled]

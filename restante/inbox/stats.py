@@ -10,8 +10,7 @@ from sqlalchemy import bindparam, func, literal, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import format_timestamp
-from restante.inbox.read import refresh_summary
-from restante.inbox.summary import STREAM_TIMEOUT
+from restante.inbox.summary import STREAM_TIMEOUT, refresh_summary
 from restante.lifecycle import PENDING_STATES, State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction

@@ -1,4 +1,4 @@
-"""Summarise an inbox in one query: its cursors, its limits, due timers and claimable events.
+"""Summarise inboxes in one query: their cursors, limits, due timers and claimable events.
 
 The query takes no locks. Each project costs one index range, which stops at the cap on the count.
 This module also validates cursors, suggests the next poll interval and loads the initial state of a
@@ -11,24 +11,15 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from functools import cache
+from functools import lru_cache
 from typing import Any, NamedTuple, Protocol
 
-from sqlalchemy import (
-    BindParameter,
-    Integer,
-    Select,
-    bindparam,
-    func,
-    literal,
-    literal_column,
-    select,
-)
+from sqlalchemy import BindParameter, ColumnElement, bindparam, case, func, literal, select
 from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import CursorGone, NotFound
-from restante.inbox.timers import run_due
+from restante.inbox import timers
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
@@ -87,16 +78,17 @@ def next_poll_ms(
 class InboxStateRow(NamedTuple):
     """The fixed columns of the inbox query. A varying number of counts follows them."""
 
-    now: datetime
+    recipient_id: bytes
     epoch: bytes
     head: int
     oldest_cursor: int
     changed_at: datetime | None
     paused: bool
     max_in_flight: int | None
-    is_due: int | None
-    is_scheduled_due: int | None
+    in_flight: int | None
     stream_seen_at: datetime | None
+    now: datetime
+    due_recipient_id: bytes | None
 
 
 _FIXED_COLUMNS = len(InboxStateRow._fields)
@@ -113,9 +105,17 @@ class CursorBounds(Protocol):
     def oldest_cursor(self) -> int: ...
 
 
-@dataclass(frozen=True, slots=True)
-class InboxSummary:
-    """A snapshot of an inbox, from one query."""
+class SummaryQuery(NamedTuple):
+    """An inbox, the projects whose claimable events to count, and the cap on each count."""
+
+    recipient_id: bytes
+    projects: Sequence[Project]
+    cap: int = COUNT_CAP
+    count_in_flight: bool = False
+
+
+class InboxSummary(NamedTuple):
+    """A snapshot of an inbox. `in_flight` is None unless the query asked for that count."""
 
     now: datetime
     epoch: bytes
@@ -124,9 +124,8 @@ class InboxSummary:
     changed_at: datetime | None
     paused: bool
     max_in_flight: int
-    has_due_timers: bool
+    in_flight: int | None
     streaming: bool
-    in_flight: int
     claimable_count: int
     claimable_projects: tuple[Project, ...]
 
@@ -144,38 +143,54 @@ class InboxSummary:
         )
 
 
-def load_summary(
-    session: Session,
-    agent: Principal,
-    projects: Sequence[Project],
-    *,
-    cap: int = COUNT_CAP,
-    count_in_flight: bool = False,
+def refresh_summary(
+    session: Session, agent: Principal, projects: Sequence[Project]
 ) -> InboxSummary:
-    """Return the summary of an agent's inbox. Raises NotFound if there is no such inbox.
+    """Run an inbox's due timers and return its summary. Raises NotFound if there is no such inbox."""
+    return refresh_summaries(session, [SummaryQuery(agent.id, projects)])[0]
 
-    Args:
-        session: The open transaction.
-        agent: The owner of the inbox.
-        projects: The projects whose claimable events are counted.
-        cap: The maximum number of claimable events to count in each project.
-        count_in_flight: Also count the agent's claimed events. Otherwise `in_flight` is 0.
+
+def refresh_summaries(
+    session: Session, queries: Sequence[SummaryQuery], *, nowait: bool = True
+) -> list[InboxSummary]:
+    """Do the work of `refresh_summary` for several inboxes. Without due timers, it takes one query.
+
+    With `nowait`, scheduled events stay scheduled for now if a publisher has locked their inbox.
     """
-    ordered = sorted(projects, key=lambda p: p.id)
+    recipient_ids = [query.recipient_id for query in queries]
     values: dict[str, Any] = {
-        "recipient": agent.id,
-        "cap": cap,
+        "recipients": recipient_ids,
+        "unchecked": list(recipient_ids),
+        "counting": [query.recipient_id for query in queries if query.count_in_flight],
         "shift": clock_offset(session) // timedelta(microseconds=1),
     }
-    values.update({f"project_{i}": p.id for i, p in enumerate(ordered)})
-    columns = _summary_statement(len(ordered), count_in_flight=count_in_flight).first(
-        session, values
-    )
-    if columns is None:
-        raise NotFound
-    row = InboxStateRow._make(columns[:_FIXED_COLUMNS])
+    counted = [(query, project) for query in queries for project in query.projects]
+    for i, (query, project) in enumerate(counted):
+        values[f"recipient_{i}"], values[f"project_{i}"] = query.recipient_id, project.id
+        values[f"cap_{i}"] = query.cap
+    while True:
+        rows = _summary_statement(len(counted)).rows(session, values)
+        if len(rows) < len(queries):
+            raise NotFound
+        due_id = rows[0][_FIXED_COLUMNS - 1]
+        if due_id is None:
+            break
+        values["unchecked"].remove(due_id)
+        if not timers.run_due(session, due_id, nowait=nowait) and not values["unchecked"]:
+            break
+    states = {row[0]: InboxStateRow._make(row[:_FIXED_COLUMNS]) for row in rows}
+    counts = iter(rows[0][_FIXED_COLUMNS:])
+    return [
+        _build_summary(session, states[q.recipient_id], [(p, next(counts)) for p in q.projects])
+        for q in queries
+    ]
+
+
+def _build_summary(
+    session: Session, row: InboxStateRow, counts: Sequence[tuple[Project, int]]
+) -> InboxSummary:
     now = row.now + clock_offset(session)
-    counts = columns[len(columns) - len(ordered) :]
+    default_limit = context(session).limits.max_in_flight
     return InboxSummary(
         now=now,
         epoch=row.epoch,
@@ -183,14 +198,11 @@ def load_summary(
         oldest_cursor=row.oldest_cursor,
         changed_at=row.changed_at,
         paused=bool(row.paused),
-        max_in_flight=context(session).limits.max_in_flight
-        if row.max_in_flight is None
-        else row.max_in_flight,
-        has_due_timers=row.is_due is not None or row.is_scheduled_due is not None,
+        max_in_flight=default_limit if row.max_in_flight is None else row.max_in_flight,
+        in_flight=row.in_flight,
         streaming=row.stream_seen_at is not None and now - row.stream_seen_at < STREAM_TIMEOUT,
-        in_flight=columns[_FIXED_COLUMNS] if count_in_flight else 0,
-        claimable_count=sum(counts),
-        claimable_projects=tuple(p for p, count in zip(ordered, counts, strict=True) if count),
+        claimable_count=sum([count for _, count in counts]),
+        claimable_projects=tuple([project for project, count in counts if count]),
     )
 
 
@@ -258,87 +270,73 @@ def _count_lost_unsettled(session: Session, recipient_id: bytes, after: int, thr
     return session.connection().execute(select(func.count()).select_from(unsettled)).scalar_one()
 
 
-@cache
-def _summary_statement(
-    project_count: int, *, count_in_flight: bool
-) -> CompiledStatement[tuple[Any, ...]]:
-    """Return the compiled summary query for this number of projects."""
-    return CompiledStatement(_build_summary_query(project_count, count_in_flight=count_in_flight))
-
-
-def _build_summary_query(project_count: int, *, count_in_flight: bool) -> Select[Any]:
-    recipient: BindParameter[bytes] = bindparam("recipient")
-    # Stop the index scan at the current time. Beyond it lie the entries of recently acked events
-    # that InnoDB has not purged yet.
-    now = utc_now_plus(bindparam("shift", type_=Number))
-    lease_due, timer_due = (
-        select(literal_column("1", Integer))
-        .select_from(entries)
-        .with_hint(entries, "FORCE INDEX (PRIMARY)", "mysql")
-        .where(entries.c.recipient_id == recipient, entries.c.due_at <= now)
-        .limit(1)
-        .scalar_subquery()
-        for entries in (lease_entry, timer_entry)
-    )
-    scheduled_due: Select[Any] = (
-        select(literal_column("1"))
-        .select_from(scheduled_event)
-        .with_hint(
-            scheduled_event,
-            "FORCE INDEX (ix_restante_scheduled_event_recipient_id_due_at_event_id)",
-            "mysql",
-        )
-        .where(scheduled_event.c.recipient_id == recipient, scheduled_event.c.due_at <= now)
-        .limit(1)
-    )
+@lru_cache(maxsize=128)
+def _summary_statement(count_columns: int) -> CompiledStatement[tuple[Any, ...]]:
+    """Return the summary query with this many counts. Each count is for one inbox and project."""
     streams = (
         select(func.max(node.c.seen_at))
         .select_from(open_stream)
         .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(open_stream.c.recipient_id == recipient)
+        .where(open_stream.c.recipient_id == inbox.c.recipient_id)
     )
-    claimed = (
-        select(literal(1).label("one"))
-        .where(lease_entry.c.recipient_id == recipient)
-        .limit(IN_FLIGHT_CAP)
-        .subquery()
-    )
-    columns: list[Any] = [
-        utc_now().label("now"),
-        inbox.c.epoch,
-        inbox.c.head,
-        inbox.c.oldest_cursor,
-        inbox.c.changed_at,
-        principal.c.paused,
-        principal.c.max_in_flight,
-        func.coalesce(lease_due, timer_due).label("is_due"),
-        scheduled_due.scalar_subquery().label("is_scheduled_due"),
-        streams.scalar_subquery().label("stream_seen_at"),
-    ]
-    if count_in_flight:
-        columns.append(
-            select(func.count()).select_from(claimed).scalar_subquery().label("in_flight")
-        )
-    for i in range(project_count):
-        claimable = (
+    leases = select(func.count()).where(lease_entry.c.recipient_id == inbox.c.recipient_id)
+    is_counting = inbox.c.recipient_id.in_(bindparam("counting", expanding=True))
+    counts = (
+        select(func.count()).select_from(
             select(queue_entry.c.rank)
             .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
             .where(
-                queue_entry.c.recipient_id == recipient,
+                queue_entry.c.recipient_id == bindparam(f"recipient_{i}"),
                 queue_entry.c.project_id == bindparam(f"project_{i}"),
                 queue_entry.c.state == State.CLAIMABLE.value,
             )
-            .order_by(queue_entry.c.rank, queue_entry.c.sequence_number)
+            .limit(bindparam(f"cap_{i}"))
+            .subquery()
         )
-        capped = claimable.limit(bindparam("cap")).subquery()
-        columns.append(
-            select(func.count()).select_from(capped).scalar_subquery().label(f"count_{i}")
+        for i in range(count_columns)
+    )
+    return CompiledStatement(
+        select(
+            inbox.c.recipient_id,
+            inbox.c.epoch,
+            inbox.c.head,
+            inbox.c.oldest_cursor,
+            inbox.c.changed_at,
+            principal.c.paused,
+            principal.c.max_in_flight,
+            case((is_counting, leases.scalar_subquery())).label("in_flight"),
+            streams.scalar_subquery().label("stream_seen_at"),
+            utc_now().label("now"),
+            _select_due_recipient().label("due_recipient_id"),
+            *(count.scalar_subquery().label(f"count_{i}") for i, count in enumerate(counts)),
         )
-    return (
-        select(*columns)
         .select_from(inbox)
         .join(principal, principal.c.principal_id == inbox.c.recipient_id)
-        .where(inbox.c.recipient_id == recipient)
+        .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+    )
+
+
+def _select_due_recipient() -> ColumnElement[bytes]:
+    """Select one of the `unchecked` inboxes that has a due timer, or NULL.
+
+    The subqueries have constant bounds, so each index scan stops at the current time. A correlated
+    subquery would read all timers of the inbox.
+    """
+    now = utc_now_plus(bindparam("shift", type_=Number))
+    unchecked: BindParameter[bytes] = bindparam("unchecked", expanding=True)
+    return func.coalesce(
+        *(
+            select(table.c.recipient_id)
+            .with_hint(table, f"FORCE INDEX ({index})", "mysql")
+            .where(table.c.recipient_id.in_(unchecked), table.c.due_at <= now)
+            .limit(1)
+            .scalar_subquery()
+            for table, index in (
+                (lease_entry, "PRIMARY"),
+                (timer_entry, "PRIMARY"),
+                (scheduled_event, "ix_restante_scheduled_event_recipient_id_due_at_event_id"),
+            )
+        )
     )
 
 
@@ -358,8 +356,6 @@ class InitialState:
 
 def load_initial_state(session: Session, principal: Principal) -> InitialState:
     """Run an inbox's due timers and return its state. Raises NotFound if there is no such inbox."""
-    summary = load_summary(session, principal, principal.require_any(ScopeAction.READ))
-    if summary.has_due_timers:
-        run_due(session, principal.id)
-        summary = load_summary(session, principal, principal.require_any(ScopeAction.READ))
+    query = SummaryQuery(principal.id, principal.require_any(ScopeAction.READ))
+    (summary,) = refresh_summaries(session, [query], nowait=False)
     return InitialState(summary.now, summary.epoch.hex(), summary.head, summary.claimable())

@@ -9,7 +9,7 @@ The inbox does not depend on the code for work assignments. That code registers
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
@@ -108,12 +108,19 @@ def ordering_key_id(row: EndingEvent) -> OrderingKeyId:
     return (row.recipient_id, row.project_id, not_null(row.key_hash))
 
 
-def remove_from_ordering_key(session: Session, row: EndingEvent, keys: LockedKeys) -> None:
-    """Remove an event from its ordering key, if it has one, so that the next event can proceed."""
-    if row.key_hash is None:
-        return
-    fence = None if row.fence_base is None else row.fence_base + row.claim_generation
-    ordering.leave(session, keys[ordering_key_id(row)], row.sequence_number, fence=fence)
+def leave_ordering_keys(session: Session, rows: Iterable[EndingEvent], keys: LockedKeys) -> None:
+    """Remove events from their ordering keys, if they have any, so that the next ones can proceed."""
+    departures = [
+        (
+            keys[ordering_key_id(row)],
+            row.sequence_number,
+            None if row.fence_base is None else row.fence_base + row.claim_generation,
+        )
+        for row in rows
+        if row.key_hash is not None
+    ]
+    if departures:
+        ordering.leave(session, departures)
 
 
 def cancel_or_expire(
@@ -127,7 +134,7 @@ def cancel_or_expire(
 ) -> TransitionResult:
     """Cancel or expire an event, and send a delivery report if the producer asked for one."""
     _end_lease(session, row, state=state, finished_at=now)
-    remove_from_ordering_key(session, row, keys)
+    leave_ordering_keys(session, [row], keys)
     reports.send_report(session, row, state, now, reason=reason)
     emit_finished(session, row, state, reason=reason)
     return TransitionResult(state)
@@ -164,7 +171,7 @@ def quarantine(
         reason=reason,
     )
     if row.key_hash is not None and not _holds_key_on_quarantine(session, row.project_id):
-        remove_from_ordering_key(session, row, keys)
+        leave_ordering_keys(session, [row], keys)
     reports.send_report(session, row, State.QUARANTINED, now, reason=reason)
     emit_finished(session, row, State.QUARANTINED, reason=reason)
     return TransitionResult(State.QUARANTINED)

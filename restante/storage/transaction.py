@@ -6,8 +6,8 @@ session and never commit.
 All code takes locks in this order, and in ascending key order within each step: the idempotency
 key, inbox rows, ordering-key rows, event rows by (recipient, sequence), all other rows, and finally
 the audit chains. A first attempt may lock out of order, but then it must not wait, because that
-could deadlock. Operations check `attempt(session)`, and on a retry they take their locks in order
-and wait for them.
+could deadlock. Operations check `retry_count(session)`, and on a retry they take their locks in
+order and wait for them.
 """
 
 from __future__ import annotations
@@ -57,6 +57,7 @@ class TransactionState:
 
     Attributes:
         attempt: How often the transaction has been retried: 0 the first time it runs.
+        may_wait: Whether the transaction may wait for an inbox that is locked.
         before_commit: Hooks that write just before COMMIT, in order.
         before_commit_last: Hooks that write after all of `before_commit`.
         after_commit: Best-effort callbacks that run after COMMIT.
@@ -66,6 +67,7 @@ class TransactionState:
     """
 
     attempt: int = 0
+    may_wait: bool = True
     before_commit: list[Callable[[Session], None]] = field(default_factory=list)
     before_commit_last: list[Callable[[Session], None]] = field(default_factory=list)
     after_commit: list[Callable[[], None]] = field(default_factory=list)
@@ -81,6 +83,7 @@ class TransactionState:
         """Return an independent copy, to restore after a rollback to a savepoint."""
         return TransactionState(
             self.attempt,
+            self.may_wait,
             list(self.before_commit),
             list(self.before_commit_last),
             list(self.after_commit),
@@ -131,6 +134,15 @@ def retry_count(session: Session) -> int:
     return 0 if state is None else state.attempt
 
 
+def may_wait(session: Session) -> bool:
+    """Return whether this transaction may wait for an inbox lock, which can be held for seconds.
+
+    A transaction that other requests are queued behind may not. See `group_commit`.
+    """
+    state: TransactionState | None = session.info.get(TransactionState)
+    return state is None or state.may_wait
+
+
 class RetryTransaction(Exception):
     """A request to run the transaction again, because a concurrent one inserted the row first.
 
@@ -172,11 +184,17 @@ def run_before_commit(session: Session) -> None:
 
 
 def run_after_commit(session: Session) -> None:
-    """Run the after-commit hooks of a transaction that has committed."""
+    """Run the after-commit hooks of a transaction that has committed.
+
+    An error is logged instead of raised, because the caller must not repeat the transaction.
+    """
     state = transaction_state(session)
     hooks, state.after_commit = state.after_commit, []
     for hook in hooks:
-        hook()
+        try:
+            hook()
+        except Exception:
+            log.exception("An after-commit hook failed.", extra={"verb": "after_commit_failed"})
 
 
 def after_commit(session: Session, hook: Callable[[], None]) -> None:
@@ -215,7 +233,11 @@ class Database:
         self._sqlite_lock = threading.Lock() if engine.dialect.name == "sqlite" else None
 
     def run(
-        self, work: Callable[[Session], T], *, open_session: Callable[..., Session] | None = None
+        self,
+        work: Callable[[Session], T],
+        *,
+        open_session: Callable[..., Session] | None = None,
+        wait: bool = True,
     ) -> T:
         """Run `work` in one transaction, commit it, and return the result of `work`.
 
@@ -226,6 +248,8 @@ class Database:
             work: The function to run. It must be safe to run again after a rollback.
             open_session: Called as `open_session(info=...)` to create the session for each attempt.
                 The default session is a `FastSession`.
+            wait: If false, `work` runs once and may not wait for an inbox (see `may_wait`). An
+                error that would cause a retry is raised instead.
 
         Raises:
             Overloaded: No connection (on SQLite, the write lock) became free within a second, the
@@ -233,10 +257,10 @@ class Database:
             OutcomeUnknown: The connection broke during COMMIT.
         """
         if self._sqlite_lock is None:
-            result, session = self._run_with_retries(work, open_session)
+            result, session = self._run_with_retries(work, open_session, wait=wait)
         elif self._sqlite_lock.acquire(timeout=SQLITE_WAIT_SECONDS):
             try:
-                result, session = self._run_with_retries(work, open_session)
+                result, session = self._run_with_retries(work, open_session, wait=wait)
             finally:
                 self._sqlite_lock.release()
         else:
@@ -244,14 +268,13 @@ class Database:
         run_after_commit(session)
         return result
 
-    def new_session(self, retries: int = 0) -> FastSession:
+    def new_session(self, retries: int = 0, *, wait: bool = True) -> FastSession:
         """Return a new session for one attempt at a transaction."""
         context = self.context
         if self.clock_offset:
             context = replace(context, clock_offset=self.clock_offset)
-        return FastSession(
-            self.engine, {EngineContext: context, TransactionState: TransactionState(retries)}
-        )
+        state = TransactionState(retries, may_wait=wait)
+        return FastSession(self.engine, {EngineContext: context, TransactionState: state})
 
     def count_retry(self, error: DBAPIError, retries: int = 0) -> None:
         """Count and log a retry that `error` caused."""
@@ -262,12 +285,16 @@ class Database:
         )
 
     def _run_with_retries(
-        self, work: Callable[[Session], T], open_session: Callable[..., Session] | None
+        self,
+        work: Callable[[Session], T],
+        open_session: Callable[..., Session] | None,
+        *,
+        wait: bool,
     ) -> tuple[T, Session]:
         started_at = time.monotonic()
         retries = 0
         while True:
-            session: Session = self.new_session(retries)
+            session: Session = self.new_session(retries, wait=wait)
             if open_session is not None:
                 session = open_session(info=session.info)
             try:
@@ -278,12 +305,18 @@ class Database:
                 raise Overloaded from None
             except RetryTransaction:
                 session.rollback()
+                if not wait:
+                    raise
                 retries += 1
                 if retries >= MAX_ATTEMPTS:
                     raise Overloaded from None
                 continue
             except DBAPIError as error:
                 session.rollback()
+                if not wait:
+                    if _error_code(error) in RETRYABLE_CODES:
+                        self.count_retry(error)
+                    raise
                 retries = self._prepare_retry(error, retries, started_at)
                 continue
             finally:

@@ -82,7 +82,7 @@ def world(database: TestDatabase) -> Iterator[World]:
             """Stop the clock, so that cache entries do not expire."""
             return 1000.0
 
-        house.database.context.recipients.clock = house.reachability._clock = frozen_clock
+        house.reachability._clock = frozen_clock
         yield world
 
 

@@ -1,7 +1,7 @@
 """A change that allows something takes effect at once, although processes cache what callers may do.
 
-The caches' clocks stand still here, and no request tells the process about a change. That is the
-position of a worker when another worker, another node or the command line made the change.
+No request tells the process about a change here. That is the position of a worker
+when another worker, another node or the command line made the change.
 """
 
 from __future__ import annotations
@@ -26,15 +26,8 @@ SERVICE = ["tenant:events:publish", "tenant:events:read", "tenant:memory:write"]
 
 
 @pytest.fixture
-def clock() -> list[float]:
-    return [1000.0]
-
-
-@pytest.fixture
-def world(database: TestDatabase, clock: list[float]) -> Iterator[World]:
+def world(database: TestDatabase) -> Iterator[World]:
     with open_world(database.url, {}) as one:
-        house = one.house
-        house.database.context.recipients.clock = lambda: clock[0]
         yield one
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from typing import Any
 
 from tests.chaos.client import Answer, Caller
@@ -16,6 +17,7 @@ FAILED = {"code": "chaos", "message": "failed on purpose", "outcome": "failed"}
 
 def _claimed(answer: dict[str, Any]) -> dict[str, Any]:
     return {
+        "results": answer.get("results", []),
         "events": [
             {
                 "event_id": event["event_id"],
@@ -26,8 +28,21 @@ def _claimed(answer: dict[str, Any]) -> dict[str, Any]:
                 "remaining_ms": event["lease_remaining_ms"],
             }
             for event in answer["events"]
-        ]
+        ],
     }
+
+
+def _is_poison(event: dict[str, Any]) -> bool:
+    return bool(event["type"] == "chaos.poison")
+
+
+def _build_acks(events: Sequence[dict[str, Any]]) -> tuple[list[Any], list[Any]]:
+    """Return the acks of events as the history records them, and as a request sends them."""
+    acks = [(event["event_id"], event["claim_generation"]) for event in events]
+    return (
+        [{"event_id": event, "generation": generation} for event, generation in acks],
+        [{"event_id": event, "claim_generation": generation} for event, generation in acks],
+    )
 
 
 def _seen(answer: dict[str, Any]) -> dict[str, Any]:
@@ -50,20 +65,24 @@ class Consumer:
         """Run until killed."""
         while True:
             events = self._claim()
+            while events and self._draw.random() < 0.3 and not any(map(_is_poison, events)):
+                events = self._claim(acking=events)
             if len(events) > 1 and self._draw.random() < 0.4:
                 self._ack_batch(events)
                 continue
             for event in events:
                 self._one(event)
 
-    def _claim(self) -> list[dict[str, Any]]:
-        body = {
+    def _claim(self, acking: Sequence[dict[str, Any]] = ()) -> list[dict[str, Any]]:
+        body: dict[str, Any] = {
             "limit": self._draw.choice((1, 3, 6)),
             "lease_seconds": LEASE_SECONDS,
             "consumer": self._caller.name,
             "claim_id": f"{self._draw.getrandbits(96):024x}",
         }
         asked = {"claim_id": body["claim_id"], "lease_seconds": LEASE_SECONDS}
+        if acking:
+            asked["ack"], body["ack"] = _build_acks(acking)
         answer: Answer = (0, {})
         for _ in range(TRIES):
             request = ("POST", f"{self._path}/claim", body)
@@ -78,7 +97,7 @@ class Consumer:
 
     def _one(self, event: dict[str, Any]) -> None:
         named = event["event_id"], event["claim_generation"]
-        if event["type"] == "chaos.poison":
+        if _is_poison(event):
             self._settle("release", named, error=FAILED)
             return
         if self._draw.random() < self._slow_share:
@@ -97,9 +116,7 @@ class Consumer:
         self._again(named)
 
     def _ack_batch(self, events: list[dict[str, Any]]) -> None:
-        acks = [(event["event_id"], event["claim_generation"]) for event in events]
-        asked = [{"event_id": event, "generation": generation} for event, generation in acks]
-        body = [{"event_id": event, "claim_generation": generation} for event, generation in acks]
+        asked, body = _build_acks(events)
         self._send("settle", {"ack": asked}, ("POST", f"{self._path}/settle", {"ack": body}))
 
     def _turn(self, named: tuple[str, int]) -> None:

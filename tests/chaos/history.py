@@ -53,7 +53,7 @@ def outcome_of(status: int, body: dict[str, Any]) -> Outcome:
 
 
 def single_steps(history: Iterable[Call]) -> Iterator[Call]:
-    """Yield each call, and after a turn or a batch settle also the acks and the publish inside it."""
+    """Yield each call, followed by the acks and the publish that it contains."""
     for call in history:
         yield call
         if call.verb == "turn":
@@ -62,9 +62,9 @@ def single_steps(history: Iterable[Call]) -> Iterator[Call]:
                 {"events": call.told["publish"]} if call.outcome is Outcome.OK else call.told
             )
             yield replace(call, verb="publish", asked=call.asked["publish"], told=published)
-        elif call.verb == "settle":
+        elif call.verb in ("settle", "claim"):
             problems = {one["event_id"]: one.get("problem") for one in call.told.get("results", ())}
-            for ack in call.asked["ack"]:
+            for ack in call.asked.get("ack", ()):
                 problem = problems.get(ack["event_id"])
                 status = problem["status"] if problem else call.status
                 yield replace(call, verb="ack", asked=ack, status=status)

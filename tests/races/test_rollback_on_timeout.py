@@ -7,22 +7,23 @@ that catches the error and carries on would commit only the later half of its wo
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
-from contextvars import copy_context
+from dataclasses import replace
 
 import pytest
 from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
+from restante.inbox.publishing.idempotency import RequestKey, replay_or_reserve, store_result
+from restante.inbox.publishing.publication import hash_key
 from restante.inbox.publishing.publish import write_events
+from restante.inbox.publishing.requests import publish_requests
 from restante.storage.engine import make_engine
-from restante.storage.mysql.group_commit import GroupAborted, run_group
-from restante.storage.transaction import Database
+from restante.storage.transaction import Database, RetryTransaction
 from restante.storage.types import metadata
 from tests.factories import Tenant, make_tenant, pass_time
 from tests.races.players import Player
 from tests.races.verbs import publishing, scavenging
+from tests.support.groups import publish_request, run_group
 from tests.support.servers import start
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only, pytest.mark.one_server("mariadb")]
@@ -69,10 +70,9 @@ def test_locked_idempotency_key_does_not_undo_another_request(tenant: Tenant) ->
 
     database.run(request)
     holder = Player(database, request, holding=True)
-    acknowledged = 0
-    with suppress(GroupAborted):  # Then nothing was acknowledged, and each request runs alone.
-        run_group(database, [(work, copy_context()) for work in (publishing(mail), request)])
-        acknowledged = 1
-    assert len(mail.take()) == acknowledged
+    repeat = replace(publish_request(mail), key=RequestKey(tenant.service.id, hash_key("key"), b""))
+    with pytest.raises(RetryTransaction):  # Nothing is acknowledged, and each request runs alone.
+        run_group(mail, publish_requests, publish_request(mail), repeat)
+    assert mail.take() == []
     assert database.run(request) == "stored response"
     holder.roll_back()

@@ -11,6 +11,7 @@ import hmac
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from typing import Any
 
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
@@ -41,8 +42,8 @@ from restante.auth.signatures.errors import (
     SignatureWindowTooLong,
 )
 from restante.auth.signatures.jwk import VerifyingKey
+from restante.storage.group_commit import GroupCommitter
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.mysql.group_commit import GroupingKey, RequestKind
 from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.auth import signature_nonce
 
@@ -245,10 +246,7 @@ def _resolve_key(parameters: SignatureParameters, find_key: FindKey) -> Verifyin
     return key
 
 
-RunGrouped = Callable[[Callable[[Session], None], GroupingKey], None]
-
-
-def record_nonce(run: RunGrouped, use: NonceUse) -> bool:
+def record_nonce(committer: GroupCommitter, use: NonceUse) -> bool:
     """Record a nonce in a group commit, and return whether it was new for its key.
 
     The nonce is stored until its signature expires, plus the allowed clock skew.
@@ -260,12 +258,17 @@ def record_nonce(run: RunGrouped, use: NonceUse) -> bool:
         nonce_hash,
         expires_at + timedelta(seconds=SKEW_SECONDS),
     )
-    grouping = GroupingKey(kind=RequestKind.NONCE, order=nonce_hash, events=1)
     try:
-        run(lambda session: _INSERT_NONCE.defer(session, [row]), grouping)
+        committer.run(_insert_nonces, row)
     except IntegrityError:
         return False
     return True
+
+
+def _insert_nonces(session: Session, rows: Sequence[tuple[Any, ...]]) -> list[None]:
+    """Insert a group's nonces. If one is a replay, the group fails and each request runs alone."""
+    _INSERT_NONCE.defer(session, sorted(rows))
+    return [None] * len(rows)
 
 
 _INSERT_NONCE = BulkInsert(signature_nonce, "key_id", "nonce_hash", "expires_at")

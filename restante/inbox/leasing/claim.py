@@ -1,51 +1,55 @@
 """Claim events under a lease (visibility timeout).
 
 Concurrent claims get different events and do not wait for each other. `claim_order` chooses and
-locks the events. This module checks the agent's limits and writes the leases.
+locks the events. This module checks the agents' limits and writes the leases. It serves a list of
+claims with one set of statements.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
-from restante.cache import LRUCache
 from restante.context import context
-from restante.inbox import failures, indexes, timers
+from restante.errors import CursorGone
+from restante.inbox import failures, indexes
 from restante.inbox.leasing.claim_id import (
     ClaimId,
+    ClaimKey,
     delete_claim_id,
-    is_claim_id_used,
+    find_recorded,
     load_live_events,
-    record_claim_id,
+    record_claim_ids,
     serialize_claimed_event,
 )
-from restante.inbox.leasing.claim_order import ClaimRow, lock_next
+from restante.inbox.leasing.claim_order import ClaimQuery, ClaimRow, lock_next
 from restante.inbox.page_size import fit_page
 from restante.inbox.rows import update_by_pk
-from restante.inbox.summary import COUNT_CAP, InboxSummary, check_cursor, load_summary
+from restante.inbox.summary import (
+    COUNT_CAP,
+    InboxSummary,
+    SummaryQuery,
+    check_cursor,
+    refresh_summaries,
+)
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
 from restante.storage.clock import clock_offset
-from restante.storage.mysql.statements import CompiledStatement, as_range
+from restante.storage.mysql.statements import CompiledStatement, as_range, retry_on_duplicate
 from restante.storage.tables.inbox import agent_inbox, event_content
-
-ESTIMATE_TTL_SECONDS = 1.0
-SAFETY_FACTOR = 8
-"""Counting is skipped only while the estimate is at most the limit divided by this factor."""
-_CACHE_SIZE = 10_000
+from restante.storage.transaction import retry_count
 
 
 class ClaimContentRow(NamedTuple):
     """The content that a claim returns for an event."""
 
+    recipient_id: bytes
     sequence_number: int
     envelope: bytes
     payload: bytes | None
@@ -59,7 +63,7 @@ class ProgressSizeRow(NamedTuple):
     size: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class ClaimRequest:
     """The parameters of a claim.
 
@@ -68,6 +72,7 @@ class ClaimRequest:
         claim_id: Makes the claim idempotent. A retry returns the events that it still holds.
         after_cursor: Only validated, together with `epoch`. Neither filters the events.
         traceparent: The trace of the claim. It is recorded in each event's timeline.
+        count_cap: The number up to which the remaining claimable events are counted.
     """
 
     projects: tuple[Project, ...]
@@ -78,25 +83,53 @@ class ClaimRequest:
     after_cursor: int | None = None
     epoch: str | None = None
     traceparent: str | None = None
+    count_cap: int = COUNT_CAP
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class ClaimResult:
     """The result of a claim.
 
     Attributes:
         events: The claimed events, each serialised as a JSON object.
-        claimable: The number of events that are still claimable, up to `COUNT_CAP`.
+        claimable: The number of events that are still claimable, up to `count_cap`.
         reason: Why the agent may not claim at the moment: `paused` or `in_flight`.
         spent: True if the claim id was used before and none of its leases is still live.
     """
 
-    events: list[bytes]
-    claim_id: str
-    claimable: int
-    next_poll_ms: int
+    events: list[bytes] = field(default_factory=list)
+    claim_id: str = ""
+    claimable: int = 0
+    next_poll_ms: int = 0
     reason: str | None = None
     spent: bool = False
+
+
+@dataclass(slots=True)
+class _Claim:
+    """A claim while it is being served. `rows` are the events that it takes at the time `now`."""
+
+    agent: Principal
+    request: ClaimRequest
+    id: ClaimId
+    result: ClaimResult
+    error: CursorGone | None = None
+    rows: Sequence[ClaimRow] = ()
+    now: datetime = datetime.min  # noqa: DTZ901 - Database times are naive UTC.
+
+    @property
+    def key(self) -> ClaimKey:
+        return self.agent.id, self.id.ref
+
+
+@dataclass(slots=True)
+class _Inbox:
+    """The claims on one inbox. `new` are those that may take events, at most `room` in total."""
+
+    summary: InboxSummary
+    claims: list[_Claim]
+    room: int
+    new: list[_Claim] = field(default_factory=list)
 
 
 def claim(session: Session, agent: Principal, request: ClaimRequest) -> ClaimResult:
@@ -105,90 +138,155 @@ def claim(session: Session, agent: Principal, request: ClaimRequest) -> ClaimRes
     Raises:
         CursorGone: The request's cursor or epoch is no longer valid.
     """
-    claim_id = ClaimId.from_request(request.claim_id, request.consumer)
-    summary = _refresh_summary(session, agent, request)
-    # Check this after loading the summary. If a concurrent request with this claim id took events
-    # that the summary no longer shows, its record is visible by now.
-    if request.claim_id is not None and is_claim_id_used(session, agent.id, claim_id):
-        events = load_live_events(
-            session, agent.id, request.projects, summary.now, claim_ref=claim_id.ref
-        )
-        return _build_result(summary, claim_id, events, spent=not events)
-    if summary.paused:
-        return _build_result(summary, claim_id, [], reason="paused")
-    if summary.in_flight >= summary.max_in_flight:
-        return _build_result(summary, claim_id, [], reason="in_flight")
-    must_record_id = request.claim_id is not None and bool(summary.claimable_projects)
-    if must_record_id:  # Record the id first, so that a concurrent retry waits here.
-        record_claim_id(session, agent.id, claim_id, summary.now)
-    rows, now = _lock_page(
-        session, agent.id, summary, min(request.limit, summary.max_in_flight - summary.in_flight)
-    )
-    if not rows:
-        if must_record_id:
-            delete_claim_id(session, agent.id, claim_id)
-        if summary.claimable():
-            record_metric(session, EngineMetric.CLAIMED_NOTHING)
-        return _build_result(summary, claim_id, [])
-    if request.traceparent is not None:
-        failures.add_claim_entries(
-            session, rows, now, consumer=request.consumer, traceparent=request.traceparent
-        )
-    return _build_result(
-        summary, claim_id, _grant_leases(session, agent.id, rows, now, request, claim_id)
-    )
+    (outcome,) = claim_many(session, [(agent, request)])
+    if isinstance(outcome, CursorGone):
+        raise outcome
+    return outcome
 
 
-def _refresh_summary(session: Session, agent: Principal, request: ClaimRequest) -> InboxSummary:
-    """Run the inbox's due timers and return its summary. Raises CursorGone for a stale cursor."""
+def claim_many(
+    session: Session, requests: Sequence[tuple[Principal, ClaimRequest]]
+) -> list[ClaimResult | CursorGone]:
+    """Serve claims in order, and return the result or error of each.
+
+    SKIP LOCKED does not skip a transaction's own locks. Claims on the same inbox therefore lock
+    their events together and divide them. A claim on other projects of that inbox runs afterwards.
+    """
+    claims = [
+        _Claim(agent, r, ClaimId.from_request(r.claim_id, r.consumer), ClaimResult())
+        for agent, r in requests
+    ]
+    remaining = claims
+    while remaining:
+        by_inbox: dict[bytes, list[_Claim]] = {}
+        later: list[_Claim] = []
+        for item in remaining:
+            same = by_inbox.setdefault(item.agent.id, [])
+            fits = not same or same[0].request.projects == item.request.projects
+            (same if fits else later).append(item)
+        _serve(session, by_inbox)
+        remaining = later
+    return [item.error or item.result for item in claims]
+
+
+def _serve(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> None:
+    inboxes = _load_inboxes(session, by_inbox)
+    _admit(session, inboxes)
+    _take_events(session, inboxes)
+    _grant_leases(session, [item for inbox in inboxes for item in inbox.new if item.rows])
+    for inbox in inboxes:
+        summary, taken = inbox.summary, sum([len(item.rows) for item in inbox.new])
+        for item in inbox.claims:
+            result = item.result
+            result.claim_id = item.id.text if result.events or result.spent else item.id.unused_text
+            if not summary.paused:
+                result.claimable = min(summary.claimable(taken), item.request.count_cap)
+            result.next_poll_ms = summary.next_poll_ms(result.claimable)
+
+
+def _load_inboxes(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> list[_Inbox]:
+    """Run due timers, summarise the inboxes and work out their room below `max_in_flight`."""
     estimator = context(session).in_flight
-    must_count = estimator is None or not estimator.try_reserve(agent.id, request.limit)
-
-    def load() -> InboxSummary:
-        cap = COUNT_CAP + request.limit
-        return load_summary(session, agent, request.projects, cap=cap, count_in_flight=must_count)
-
-    summary = load()
-    if (
-        estimator is not None
-        and not must_count
-        and estimator.limit_changed(agent.id, summary.max_in_flight)
+    wanted = {r: sum([item.request.limit for item in by_inbox[r]]) for r in by_inbox}
+    assumed_limits = [estimator.try_reserve(r, wanted[r]) if estimator else None for r in wanted]
+    queries = [
+        SummaryQuery(
+            r,
+            claims[0].request.projects,
+            cap=wanted[r] + max([item.request.count_cap for item in claims]),
+            count_in_flight=limit is None,
+        )
+        for (r, claims), limit in zip(by_inbox.items(), assumed_limits, strict=True)
+    ]
+    summaries = refresh_summaries(session, queries)
+    if any(
+        a not in (None, s.max_in_flight) for a, s in zip(assumed_limits, summaries, strict=True)
     ):
-        must_count = True
-        summary = load()
-    check_cursor(session, agent.id, summary, request.after_cursor, request.epoch)
-    if summary.has_due_timers and timers.run_due(session, agent.id, nowait=True):
-        summary = load()
-    if estimator is not None and must_count:
-        estimator.record(agent.id, summary.in_flight + request.limit, limit=summary.max_in_flight)
-    return summary
+        summaries = refresh_summaries(session, [q._replace(count_in_flight=True) for q in queries])
+    inboxes = []
+    for (r, claims), summary in zip(by_inbox.items(), summaries, strict=True):
+        if estimator is not None and summary.in_flight is not None:
+            estimator.record(r, summary.in_flight + wanted[r], summary.max_in_flight)
+        room = 0 if summary.paused else summary.max_in_flight - (summary.in_flight or 0)
+        inboxes.append(_Inbox(summary, claims, room))
+    return inboxes
 
 
-def _build_result(
-    summary: InboxSummary,
-    claim_id: ClaimId,
-    events: list[bytes],
-    *,
-    reason: str | None = None,
-    spent: bool = False,
-) -> ClaimResult:
-    claimable = 0 if summary.paused else summary.claimable(taken=len(events))
-    return ClaimResult(
-        events=events,
-        claim_id=claim_id.text if events or spent else claim_id.unused_text,
-        claimable=claimable,
-        next_poll_ms=summary.next_poll_ms(claimable),
-        reason=reason,
-        spent=spent,
+def _admit(session: Session, inboxes: Sequence[_Inbox]) -> None:
+    """Answer the claims that may not take events, and add the others to their inbox's `new`."""
+    # A claim that is about to record its id learns from that INSERT whether it is a repeat. The
+    # others look it up after the summary, so they see the record of any events that it lacks.
+    recorded = find_recorded(
+        session,
+        [
+            item.key
+            for inbox in inboxes
+            if retry_count(session) or not _has_events_to_take(inbox)
+            for item in inbox.claims
+            if item.request.claim_id is not None
+        ],
     )
+    for inbox in inboxes:
+        summary = inbox.summary
+        for item in inbox.claims:
+            agent, request, result = item.agent, item.request, item.result
+            try:
+                check_cursor(session, agent.id, summary, request.after_cursor, request.epoch)
+            except CursorGone as error:
+                item.error = error
+                continue
+            if request.claim_id is not None and (item.key in recorded or item.id.is_generated):
+                result.events = load_live_events(
+                    session, agent.id, request.projects, summary.now, claim_ref=item.id.ref
+                )
+                result.spent = not result.events
+            elif summary.paused:
+                result.reason = "paused"
+            else:
+                inbox.new.append(item)
 
 
-def _lock_page(
-    session: Session, recipient_id: bytes, summary: InboxSummary, limit: int
-) -> tuple[list[ClaimRow], datetime]:
-    """Lock up to `limit` events that fit into one page. Return them with the database's time."""
-    rows = lock_next(session, recipient_id, summary.claimable_projects, limit)
-    now = max(row.now for row in rows) + clock_offset(session) if rows else summary.now
+def _has_events_to_take(inbox: _Inbox) -> bool:
+    return inbox.room > 0 and bool(inbox.summary.claimable_projects)
+
+
+def _take_events(session: Session, inboxes: Sequence[_Inbox]) -> None:
+    """Lock the next events of each inbox, and divide them among its new claims."""
+    active = [inbox for inbox in inboxes if inbox.new and _has_events_to_take(inbox)]
+    named = [item for inbox in active for item in inbox.new if item.request.claim_id is not None]
+    queries = [
+        ClaimQuery(
+            inbox.new[0].agent.id,
+            inbox.summary.claimable_projects,
+            min(inbox.room, sum([item.request.limit for item in inbox.new])),
+        )
+        for inbox in active
+    ]
+    with retry_on_duplicate():  # Record the ids first, so that a concurrent repeat waits here.
+        record_claim_ids(session, [item.key for item in named], inboxes[0].summary.now)
+        locked = lock_next(session, queries)
+    for inbox in inboxes:
+        for item in inbox.new:
+            if inbox.room <= 0:
+                item.result.reason = "in_flight"
+            elif rows := locked.get(item.agent.id):
+                item.now = max([row.now for row in rows]) + clock_offset(session)
+                item.rows = _fit_page(session, item.agent.id, rows[: item.request.limit], item.now)
+                numbers = {row.sequence_number for row in item.rows}
+                locked[item.agent.id] = [r for r in rows if r.sequence_number not in numbers]
+                inbox.room -= len(item.rows)
+    for inbox in active:
+        if not any(item.rows for item in inbox.new):
+            record_metric(session, EngineMetric.CLAIMED_NOTHING)
+    for item in named:
+        if not item.rows:
+            delete_claim_id(session, item.key)
+
+
+def _fit_page(
+    session: Session, recipient_id: bytes, rows: Sequence[ClaimRow], now: datetime
+) -> list[ClaimRow]:
+    """Return the first locked events that fit into one response."""
     # An event that has just expired is left to its timer.
     live = (row for row in rows if row.expires_at is None or row.expires_at > now)
     page = fit_page(live, lambda row: row.payload_bytes)
@@ -198,102 +296,62 @@ def _lock_page(
             _PROGRESS_SIZES.rows(session, {"recipient": recipient_id, "numbers": reclaimed})
         )
         page = fit_page(page, lambda row: row.payload_bytes + sizes.get(row.sequence_number, 0))
-    return page, now
+    return page
 
 
-def _grant_leases(
-    session: Session,
-    recipient_id: bytes,
-    rows: Sequence[ClaimRow],
-    now: datetime,
-    request: ClaimRequest,
-    claim_id: ClaimId,
-) -> list[bytes]:
-    """Lease the locked rows, and return the events as JSON in the same order."""
-    reclaimed = sum(row.claim_generation > 0 for row in rows)
-    if reclaimed < len(rows):
-        record_metric(
-            session,
-            EngineMetric.CLAIMED,
-            "first",
-            count=len(rows) - reclaimed,
-            recipient_id=recipient_id,
+def _grant_leases(session: Session, claims: Sequence[_Claim]) -> None:
+    """Lease the events that the claims have taken, and add them to the results as JSON."""
+    if not claims:
+        return
+    now = max([item.now for item in claims])
+    leases: list[dict[str, Any]] = []
+    before: list[indexes.IndexedValues] = []
+    after: list[indexes.IndexedValues] = []
+    for item in claims:
+        recipient_id, lease_end = item.agent.id, now + timedelta(seconds=item.request.lease_seconds)
+        leases.append(
+            {
+                "recipient": recipient_id,
+                "numbers": as_range([row.sequence_number for row in item.rows]),
+                "new_consumer": item.request.consumer or "",
+                "ref": item.id.ref,
+                "now": now,
+                "lease_end": lease_end,
+            }
         )
-    if reclaimed:
-        record_metric(session, EngineMetric.CLAIMED, "again", count=reclaimed)
-    lease_end = now + timedelta(seconds=request.lease_seconds)
-    numbers = as_range([row.sequence_number for row in rows])
-    _CLAIM.defer(
-        session,
-        {
-            "recipient": recipient_id,
-            "numbers": numbers,
-            "new_consumer": request.consumer or "",
-            "ref": claim_id.ref,
-            "now": now,
-            "lease_end": lease_end,
-        },
-    )
-    claimable = [
-        indexes.IndexedValues(
-            recipient_id, row.sequence_number, row.project_id, row.rank, State.CLAIMABLE, row.due_at
-        )
-        for row in rows
-    ]
-    indexes.move_entries(session, claimable, State.CLAIMED, lease_end)
-    contents = {
-        content.sequence_number: content
-        for content in _CONTENT.rows(session, {"recipient": recipient_id, "numbers": numbers})
-    }
-    return [
-        serialize_claimed_event(
-            row,
-            contents[row.sequence_number],
-            generation=row.claim_generation + 1,
-            attempts=row.attempts + 1,
-            lease_end=lease_end,
-            now=now,
-        )
-        for row in rows
-    ]
-
-
-@dataclass(slots=True)
-class _Estimate:
-    counted_at: float
-    in_flight: int
-    limit: int
-
-
-class InFlightEstimator:
-    """A per-process estimate of how many events each agent has in flight.
-
-    It lets most claims skip the count, which is slow on a busy inbox because it scans lease entries
-    that InnoDB has not purged yet. Each process remembers its last count and adds what it has
-    claimed since. It counts again after one second, or when the estimate passes 1/8 of the limit.
-    The margin allows for claims by other processes.
-    """
-
-    def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
-        self._estimates: LRUCache[bytes, _Estimate] = LRUCache(_CACHE_SIZE)
-
-    def try_reserve(self, recipient_id: bytes, count: int) -> bool:
-        """Add `count` to the estimate, and return whether it is safe to skip counting."""
-        estimate = self._estimates.get(recipient_id)
-        if estimate is None or self._clock() - estimate.counted_at >= ESTIMATE_TTL_SECONDS:
-            return False
-        estimate.in_flight += count
-        return estimate.in_flight * SAFETY_FACTOR <= estimate.limit
-
-    def limit_changed(self, recipient_id: bytes, limit: int) -> bool:
-        """Return whether `limit` differs from the limit at the time of the last count."""
-        estimate = self._estimates.get(recipient_id)
-        return estimate is None or estimate.limit != limit
-
-    def record(self, recipient_id: bytes, in_flight: int, *, limit: int) -> None:
-        """Store a new count, which includes the events that are being claimed."""
-        self._estimates.put(recipient_id, _Estimate(self._clock(), in_flight, limit))
+        for row in item.rows:
+            position = recipient_id, row.sequence_number, row.project_id, row.rank
+            before.append(indexes.IndexedValues(*position, State.CLAIMABLE, row.due_at))
+            after.append(indexes.IndexedValues(*position, State.CLAIMED, lease_end))
+    _CLAIM.defer_merged(session, leases)
+    indexes.delete_entries(session, before)
+    indexes.add_entries(session, after)
+    contents = {content[:2]: content for content in _CONTENT.rows_merged(session, leases)}
+    for item in claims:
+        recipient_id, request = item.agent.id, item.request
+        lease_end = now + timedelta(seconds=request.lease_seconds)
+        item.result.events = [
+            serialize_claimed_event(
+                row,
+                contents[recipient_id, row.sequence_number],
+                generation=row.claim_generation + 1,
+                attempts=row.attempts + 1,
+                lease_end=lease_end,
+                now=now,
+            )
+            for row in item.rows
+        ]
+        if request.traceparent is not None:
+            failures.add_claim_entries(
+                session, item.rows, now, consumer=request.consumer, traceparent=request.traceparent
+            )
+        again = sum([row.claim_generation > 0 for row in item.rows])
+        if first := len(item.rows) - again:
+            record_metric(
+                session, EngineMetric.CLAIMED, "first", count=first, recipient_id=recipient_id
+            )
+        if again:
+            record_metric(session, EngineMetric.CLAIMED, "again", count=again)
 
 
 _CLAIM = CompiledStatement(
@@ -318,6 +376,7 @@ _CLAIM = CompiledStatement(
 )
 _CONTENT = CompiledStatement(
     select(
+        event_content.c.recipient_id,
         event_content.c.sequence_number,
         event_content.c.envelope,
         event_content.c.payload,

@@ -18,8 +18,7 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any, Protocol
 
-from sqlalchemy import ColumnElement, LargeBinary, Select, cast, delete, insert, select
-from sqlalchemy.exc import IntegrityError
+from sqlalchemy import ColumnElement, LargeBinary, Select, bindparam, cast, delete, select
 from sqlalchemy.orm import Session
 
 from restante.inbox import indexes
@@ -31,8 +30,8 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
+from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, claim_record, event_content, lease_entry
-from restante.storage.transaction import RetryTransaction
 
 _GENERATED_PREFIX = "clm_"
 _GENERATED_PATTERN = re.compile(_GENERATED_PREFIX + "[0-9a-f]{40}")
@@ -98,37 +97,27 @@ def claimed_by(consumer: str) -> ColumnElement[bool]:
     return cast(agent_inbox.c.consumer, LargeBinary) == consumer.encode()
 
 
-def is_claim_id_used(session: Session, recipient_id: bytes, claim_id: ClaimId) -> bool:
-    """Return whether a claim with this id has already taken events."""
-    if claim_id.is_generated:
-        return True
-    found = session.connection().execute(
-        select(claim_record.c.created_at).where(
-            claim_record.c.recipient_id == recipient_id, claim_record.c.claim_ref == claim_id.ref
-        )
-    )
-    return found.first() is not None
+ClaimKey = tuple[bytes, bytes]
+"""The primary key of a claim's record: the recipient id and `ClaimId.ref`."""
 
 
-def record_claim_id(
-    session: Session, recipient_id: bytes, claim_id: ClaimId, now: datetime
-) -> None:
-    """Record a claim id before claiming. A concurrent request with the same id waits here."""
-    try:
-        session.connection().execute(
-            insert(claim_record),
-            {"recipient_id": recipient_id, "claim_ref": claim_id.ref, "created_at": now},
-        )
-    except IntegrityError as error:
-        raise RetryTransaction from error  # A concurrent request with this id recorded it first.
+def find_recorded(session: Session, keys: Sequence[ClaimKey]) -> set[ClaimKey]:
+    """Return the keys of those claims that have already taken events."""
+    return set(_FIND.rows_merged(session, [{"recipient": r, "ref": ref} for r, ref in keys]))
 
 
-def delete_claim_id(session: Session, recipient_id: bytes, claim_id: ClaimId) -> None:
+def record_claim_ids(session: Session, keys: Sequence[ClaimKey], now: datetime) -> None:
+    """Record claim ids with the next statement. A concurrent request with one of them waits for it.
+
+    That statement raises IntegrityError if an id is already recorded.
+    """
+    _INSERT.defer(session, [(*key, now) for key in sorted(keys)])
+
+
+def delete_claim_id(session: Session, key: ClaimKey) -> None:
     """Delete the record of a claim that got no events."""
     session.connection().execute(
-        delete(claim_record).where(
-            claim_record.c.recipient_id == recipient_id, claim_record.c.claim_ref == claim_id.ref
-        )
+        delete(claim_record).where(*_WHERE_KEY), {"recipient": key[0], "ref": key[1]}
     )
 
 
@@ -254,4 +243,12 @@ def _lease_fields(
     return _LEASE_TEMPLATE % (generation, fence, timestamp_json(lease_end), remaining_ms)
 
 
+_WHERE_KEY = (
+    claim_record.c.recipient_id == bindparam("recipient"),
+    claim_record.c.claim_ref == bindparam("ref"),
+)
+_FIND = CompiledStatement(
+    select(claim_record.c.recipient_id, claim_record.c.claim_ref).where(*_WHERE_KEY)
+)
+_INSERT = BulkInsert(claim_record, "recipient_id", "claim_ref", "created_at")
 _LEASE_TEMPLATE = b',"claim_generation":%d,"fence":%b,"claim_expires_at":%b,"lease_remaining_ms":%d'

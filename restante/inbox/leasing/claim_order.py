@@ -61,26 +61,40 @@ class ClaimRow(NamedTuple):
     now: datetime
 
 
-def lock_next(
-    session: Session, recipient_id: bytes, projects: Sequence[Project], limit: int
-) -> Sequence[ClaimRow]:
+class ClaimQuery(NamedTuple):
+    """An inbox, the projects to claim from and the maximum number of events."""
+
+    recipient_id: bytes
+    projects: Sequence[Project]
+    limit: int
+
+
+def lock_next(session: Session, queries: Sequence[ClaimQuery]) -> dict[bytes, Sequence[ClaimRow]]:
     """Lock the next claimable events that no other transaction holds, without waiting.
 
-    Args:
-        session: The open transaction.
-        recipient_id: The owner of the inbox.
-        projects: The projects to claim from.
-        limit: The maximum number of events.
+    Each query is for a different inbox. All queries for a single project share one round trip.
 
     Returns:
-        The locked `agent_inbox` rows in claim order. Each has the database's time as `now`.
-
+        The locked rows in claim order, by recipient id. Each has the database's time as `now`.
     """
-    if not projects:
-        return []
-    if len(projects) == 1:
-        values = {"recipient": recipient_id, "project": projects[0].id, "max_rows": limit}
-        return _LOCK_RANGE.rows(session, values)
+    single = [query for query in queries if len(query.projects) == 1]
+    results = _LOCK_RANGE.rows_for_each(
+        session,
+        [
+            {"recipient": recipient_id, "project": project.id, "max_rows": limit}
+            for recipient_id, (project,), limit in single
+        ],
+    )
+    locked = {query.recipient_id: rows for query, rows in zip(single, results, strict=True)}
+    for query in queries:
+        if len(query.projects) > 1:
+            locked[query.recipient_id] = _lock_across_projects(session, *query)
+    return locked
+
+
+def _lock_across_projects(
+    session: Session, recipient_id: bytes, projects: Sequence[Project], limit: int
+) -> list[ClaimRow]:
     queue = _merged_queue(session, recipient_id, projects, limit + SPARE_CANDIDATES)
     locked: list[ClaimRow] = []
     candidates: list[ClaimCandidateRow] = []

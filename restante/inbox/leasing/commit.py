@@ -14,11 +14,10 @@ from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.inbox import indexes, ordering, transitions
-from restante.inbox.leasing.settle import COMPLETE, DROP_PAYLOADS
-from restante.inbox.read import refresh_summary
+from restante.inbox.leasing.settle import COMPLETE, SAVE_RESULT
 from restante.inbox.rows import select_by_pk
 from restante.inbox.stats import iter_ranks
-from restante.inbox.summary import check_cursor
+from restante.inbox.summary import check_cursor, refresh_summary
 from restante.lifecycle import PENDING_STATES
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
@@ -70,12 +69,10 @@ def commit_through(
             "recipient": agent.id,
             "numbers": as_range([row.sequence_number for row in completed]),
         }
-        COMPLETE.defer(session, {**values, "completed": now})
-        DROP_PAYLOADS.defer(session, values)
+        COMPLETE.defer(session, {**values, "now": now})
+        SAVE_RESULT.defer(session, {**values, "new_result": None})
         indexes.delete_entries(session, completed)
-    # Go backwards, so that a completed event never becomes the head of its ordering key.
-    for row in reversed(completed):
-        transitions.remove_from_ordering_key(session, row, keys)
+    transitions.leave_ordering_keys(session, completed, keys)
     return len(completed), has_more
 
 

@@ -9,7 +9,6 @@ order (ordering keys, then events in ascending order) and reads the clock afterw
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -24,6 +23,7 @@ from restante.lifecycle import ClaimEnd, Lease, StaleReason, State, check_fence
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import clock_offset, database_now, utc_now
+from restante.storage.group_commit import RunSeparately
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event
 from restante.storage.transaction import retry_count
@@ -53,9 +53,8 @@ class AckRow(NamedTuple):
 FencedRow = SettleRow | AckRow
 
 
-@dataclass(frozen=True, slots=True)
-class LockedEvents:
-    """Locked events by event id, their locked ordering keys, and the database's time."""
+class LockedEvents(NamedTuple):
+    """One agent's locked events by event id, the locked ordering keys, and the database's time."""
 
     rows: dict[bytes, FencedRow]
     keys: dict[ordering.OrderingKeyId, ordering.OrderingKey]
@@ -63,14 +62,23 @@ class LockedEvents:
 
 
 def lock_for_settle(
-    session: Session, agent: Principal, event_ids: Collection[bytes], *, ack_only: bool = False
-) -> LockedEvents:
-    """Lock events in the agent's inbox. Events outside the projects that it may claim in are left out.
+    session: Session,
+    requests: Sequence[tuple[Principal, Collection[bytes]]],
+    *,
+    ack_only: bool = False,
+) -> list[LockedEvents]:
+    """Lock the events that each agent names, with one statement.
 
-    With `ack_only`, the rows may have only the columns that an ack needs.
+    Events outside an agent's inbox, or outside the projects that it may claim in, are left out of
+    its result. With `ack_only`, the rows may have only the columns that an ack needs.
+
+    Raises:
+        RunSeparately: Two requests name the same event. Row locks would not separate them.
     """
-    projects = {p.id for p in agent.require_any(ScopeAction.CLAIM)}
-    values = {"recipient": agent.id, "events": sorted(event_ids)}
+    event_ids = sorted([event_id for _, named in requests for event_id in named])
+    if len(requests) > 1 and len(set(event_ids)) < len(event_ids):
+        raise RunSeparately
+    values = {"recipients": list({agent.id for agent, _ in requests}), "events": event_ids}
     rows: Sequence[FencedRow]
     if retry_count(session) == 0:
         rows = (_LOCK_FOR_ACK if ack_only else _LOCK_NOWAIT).rows(session, values)
@@ -80,7 +88,16 @@ def lock_for_settle(
         keys = _lock_keys(session, _FIND.rows(session, values))
         rows = _LOCK.rows(session, values)
         now = database_now(session)
-    return LockedEvents({r.event_id: r for r in rows if r.project_id in projects}, keys, now)
+    by_id: dict[bytes, FencedRow] = {row.event_id: row for row in rows}
+    locked = []
+    for agent, named in requests:
+        projects = {p.id for p in agent.require_any(ScopeAction.CLAIM)}
+        found = [by_id[event_id] for event_id in named if event_id in by_id]
+        own = {
+            r.event_id: r for r in found if r.recipient_id == agent.id and r.project_id in projects
+        }
+        locked.append(LockedEvents(own, keys, now))
+    return locked
 
 
 def _get_lease(row: FencedRow) -> Lease:
@@ -162,7 +179,7 @@ def _lock_keys(
 def _select_events(*columns: ColumnElement[Any]) -> Select[Any]:
     return select_by_event_id(*columns).where(
         agent_inbox.c.event_id.in_(bindparam("events", expanding=True)),
-        agent_inbox.c.recipient_id == bindparam("recipient"),
+        agent_inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)),
     )
 
 

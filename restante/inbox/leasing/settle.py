@@ -1,12 +1,13 @@
 """Settle claimed events: ack, release (nack), reject or renew.
 
-Start with `settle_many`. It locks the events and checks each claim against the fence (see `fence`).
+Start with `settle_batches`. It locks the events and checks each claim against the fence (see `fence`).
 Each settlement succeeds or fails independently, and one that fails changes nothing. The functions
 for the individual operations expect a locked row that has passed the fence.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -122,14 +123,48 @@ def settle_many(
     Returns:
         A result or an error for each settlement, in the same order.
     """
+    return settle_batches(session, [(agent, settlements)], replay_acks=replay_acks)[0]
+
+
+def settle_batches(
+    session: Session,
+    batches: Sequence[tuple[Principal, Sequence[Settlement]]],
+    *,
+    replay_acks: bool = True,
+) -> list[list[SettleResult | RestanteError]]:
+    """Do the work of `settle_many` for several agents. All acks share one set of statements.
+
+    Raises:
+        RunSeparately: Two batches name the same event.
+    """
+    kinds = {type(settlement) for _, settlements in batches for settlement in settlements}
+    if not kinds:
+        return [[] for _ in batches]
     locked = lock_for_settle(
         session,
-        agent,
-        [settlement.event_id for settlement in settlements],
-        ack_only=all(isinstance(settlement, Ack) for settlement in settlements),
+        [(agent, [s.event_id for s in settlements]) for agent, settlements in batches],
+        ack_only=kinds == {Ack},
     )
-    outcomes: list[SettleResult | RestanteError] = []
     acked: list[tuple[Ack, FencedRow]] = []
+    outcomes = [
+        _apply(session, agent, events, settlements, acked, replay_acks=replay_acks)
+        for (agent, settlements), events in zip(batches, locked, strict=True)
+    ]
+    _complete(session, acked, locked[0].keys, locked[0].now)
+    return outcomes
+
+
+def _apply(
+    session: Session,
+    agent: Principal,
+    locked: LockedEvents,
+    settlements: Sequence[Settlement],
+    acked: list[tuple[Ack, FencedRow]],
+    *,
+    replay_acks: bool,
+) -> list[SettleResult | RestanteError]:
+    """Check one agent's settlements and apply them. Valid acks are only added to `acked`."""
+    outcomes: list[SettleResult | RestanteError] = []
     for settlement in settlements:
         error = check_claim(
             session, agent, locked, settlement.event_id, settlement.claim_generation
@@ -164,8 +199,6 @@ def settle_many(
                 outcomes.append(reject(session, agent, locked, settlement, cast("SettleRow", row)))
             case Renew():
                 outcomes.append(renew(session, locked, settlement, cast("SettleRow", row)))
-    if acked:
-        _complete(session, agent, locked, acked)
     return outcomes
 
 
@@ -205,40 +238,50 @@ def result_size_error(
 
 
 def _complete(
-    session: Session, agent: Principal, locked: LockedEvents, acked: Sequence[tuple[Ack, FencedRow]]
+    session: Session,
+    acked: Sequence[tuple[Ack, FencedRow]],
+    keys: transitions.LockedKeys,
+    now: datetime,
 ) -> None:
-    """Complete the acked events, delete their payloads and advance their ordering keys."""
-    numbers = as_range([row.sequence_number for _, row in acked])
-    COMPLETE.defer(session, {"recipient": agent.id, "numbers": numbers, "completed": locked.now})
-    indexes.delete_leases(session, [row for _, row in acked])
-    without_result = [row.sequence_number for settlement, row in acked if settlement.result is None]
-    if without_result:
-        DROP_PAYLOADS.defer(session, {"recipient": agent.id, "numbers": as_range(without_result)})
-    with_result = [
-        {"recipient": agent.id, "number": row.sequence_number, "new_result": settlement.result}
-        for settlement, row in acked
-        if settlement.result is not None
-    ]
-    if with_result:
-        session.connection().execute(_SAVE_RESULT, with_result)
-    delivery_times = _elapsed_since(
-        [row.available_at for _, row in acked], locked.now, timedelta(milliseconds=1)
-    )
-    record_metric(
-        session, EngineMetric.DELIVERED_MS, durations=delivery_times, recipient_id=agent.id
-    )
-    processing_times = _elapsed_since(
-        [row.first_claimed_at for _, row in acked], locked.now, timedelta(seconds=1)
-    )
-    record_metric(
-        session, EngineMetric.COMPLETED_SECONDS, durations=processing_times, recipient_id=agent.id
-    )
+    """Complete the acked events, replace their payloads with results and advance their keys."""
+    by_inbox: dict[bytes, list[FencedRow]] = defaultdict(list)
+    by_result: dict[tuple[bytes, bytes | None], list[int]] = defaultdict(list)
     for settlement, row in acked:
+        by_inbox[row.recipient_id].append(row)
+        by_result[row.recipient_id, settlement.result].append(row.sequence_number)
         if row.claim_only:
             emit_finished(session, row, State.COMPLETED, result=settlement.result)
-    keyed = [row for _, row in acked if row.key_hash is not None]
-    for row in sorted(keyed, key=lambda row: row.sequence_number):
-        transitions.remove_from_ordering_key(session, row, locked.keys)
+    COMPLETE.defer_merged(
+        session,
+        [
+            {"recipient": r, "numbers": as_range([e.sequence_number for e in rows]), "now": now}
+            for r, rows in by_inbox.items()
+        ],
+    )
+    indexes.delete_leases(session, [row for _, row in acked])
+    SAVE_RESULT.defer_merged(
+        session,
+        [
+            {"recipient": r, "numbers": as_range(numbers), "new_result": result}
+            for (r, result), numbers in by_result.items()
+        ],
+    )
+    for recipient_id, rows in by_inbox.items():
+        _record_completed(session, recipient_id, rows, now)
+    transitions.leave_ordering_keys(session, [row for _, row in acked], keys)
+
+
+def _record_completed(
+    session: Session, recipient_id: bytes, rows: Sequence[FencedRow], now: datetime
+) -> None:
+    if (estimator := context(session).in_flight) is not None:
+        estimator.subtract(recipient_id, len(rows))
+    delivery = _elapsed_since([r.available_at for r in rows], now, timedelta(milliseconds=1))
+    handling = _elapsed_since([r.first_claimed_at for r in rows], now, timedelta(seconds=1))
+    record_metric(session, EngineMetric.DELIVERED_MS, durations=delivery, recipient_id=recipient_id)
+    record_metric(
+        session, EngineMetric.COMPLETED_SECONDS, durations=handling, recipient_id=recipient_id
+    )
 
 
 def release(
@@ -403,26 +446,18 @@ COMPLETE = CompiledStatement(
     )
     .values(
         state=State.COMPLETED.value,
-        finished_at=bindparam("completed"),
+        finished_at=bindparam("now"),
         claim_expires_at=None,
         consumer=None,
         due_at=None,
         not_before=None,
     )
 )
-DROP_PAYLOADS = CompiledStatement(
+SAVE_RESULT = CompiledStatement(
     update(event_content)
     .where(
         event_content.c.recipient_id == bindparam("recipient"),
         event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-    )
-    .values(payload=None)
-)
-_SAVE_RESULT = (
-    update(event_content)
-    .where(
-        event_content.c.recipient_id == bindparam("recipient"),
-        event_content.c.sequence_number == bindparam("number"),
     )
     .values(payload=None, result=bindparam("new_result"))
 )

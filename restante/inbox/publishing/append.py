@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, func, select, update
+from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante.inbox import indexes, ordering
@@ -20,6 +20,7 @@ from restante.lifecycle import State
 from restante.notifications.notify import notify
 from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox
+from restante.storage.transaction import may_wait
 
 
 class LockedInboxRow(NamedTuple):
@@ -37,40 +38,15 @@ def lock_inboxes(
     """Lock inbox rows in ascending order and return them by recipient id.
 
     With `skip_locked`, an inbox that another transaction has locked is left out of the result.
+    Otherwise the call waits for it, or fails at once in a transaction that may not wait.
     """
-    statement = _LOCK_OR_SKIP if skip_locked else _LOCK
+    statement = _LOCK_OR_SKIP if skip_locked else _LOCK if may_wait(session) else _LOCK_NOWAIT
     rows = statement.rows(session, {"recipients": sorted(recipient_ids)})
     return {row.recipient_id: row for row in rows}
 
 
-def try_advance_head(
-    session: Session, recipient_id: bytes, *, count: int, limit: int, now: datetime
-) -> int | None:
-    """Lock an inbox and advance its head by `count`, in one statement.
-
-    Returns:
-        The previous head. None if the inbox might exceed `limit`, and always on SQLite. Nothing has
-        changed then, and the caller must use `lock_inboxes`.
-    """
-    head = _ADVANCE_ONE.run_for_lastrowid(
-        session,
-        {
-            "recipient": recipient_id,
-            "event_count": count,
-            "max_unsettled": limit - count,
-            "now": now,
-        },
-    )
-    return None if head is None else head - count
-
-
 def append(
-    session: Session,
-    events: Sequence[NewEvent],
-    heads: Mapping[bytes, int],
-    now: datetime,
-    *,
-    heads_advanced: bool = False,
+    session: Session, events: Sequence[NewEvent], heads: Mapping[bytes, int], now: datetime
 ) -> None:
     """Insert events into locked inboxes in the order given, and notify the recipients.
 
@@ -79,7 +55,6 @@ def append(
         events: The events to insert.
         heads: The last sequence number before these events, by recipient id.
         now: The database's time.
-        heads_advanced: True if `try_advance_head` has already updated the inbox row.
     """
     key_ids = {(e.recipient_id, e.project_id, e.key_hash) for e in events if e.key_hash}
     keys = ordering.lock_or_create_keys(session, key_ids) if key_ids else {}
@@ -145,8 +120,7 @@ def append(
     if keys:
         ordering.block_events(session, blocked)
         ordering.save_keys(session, keys.values())
-    if not heads_advanced:
-        _advance_heads(session, heads, new_heads, now)
+    _advance_heads(session, heads, new_heads, now)
     for recipient_id, project_id in {(e.recipient_id, e.project_id) for e in events}:
         notify(session, recipient_id, project_id, head=new_heads[recipient_id])
 
@@ -198,22 +172,11 @@ _ADVANCE = CompiledStatement(
         changed_at=bindparam("now"),
     )
 )
-_ADVANCE_ONE = CompiledStatement(
-    update(inbox)
-    .where(
-        inbox.c.recipient_id == bindparam("recipient"),
-        inbox.c.unsettled_bound <= bindparam("max_unsettled"),
-    )
-    .values(
-        head=func.last_insert_id(inbox.c.head + bindparam("event_count")),
-        unsettled_bound=inbox.c.unsettled_bound + bindparam("event_count"),
-        changed_at=bindparam("now"),
-    )
-)
 _SELECT_INBOXES = (
     select(inbox.c.recipient_id, inbox.c.head, inbox.c.unsettled_bound, inbox.c.scheduled_total)
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .order_by(inbox.c.recipient_id)
 )
 _LOCK = CompiledStatement(_SELECT_INBOXES.with_for_update(), LockedInboxRow)
+_LOCK_NOWAIT = CompiledStatement(_SELECT_INBOXES.with_for_update(nowait=True), LockedInboxRow)
 _LOCK_OR_SKIP = CompiledStatement(_SELECT_INBOXES.with_for_update(skip_locked=True), LockedInboxRow)

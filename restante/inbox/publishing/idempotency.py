@@ -5,6 +5,7 @@ these keys up, so that `publish` can return the earlier events.
 
 The `Idempotency-Key` header covers a whole request. Call `replay_or_reserve` first in the
 transaction, because the key comes first in the lock order. Call `store_result` after the operation.
+A group of publish requests uses their set-based forms: `find_stored`, `reserve` and `store_results`.
 
 Both kinds are stored in the same transaction as the events. A crash or rollback frees the key.
 """
@@ -12,13 +13,14 @@ Both kinds are stored in the same transaction as the events. A crash or rollback
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import orjson
-from sqlalchemy import Select, insert, select, update
-from sqlalchemy.exc import IntegrityError, OperationalError
+from sqlalchemy import bindparam, select, update
+from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from restante.context import context
@@ -34,6 +36,7 @@ from restante.inbox.publishing.publication import (
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import idempotency_key, publication_key
 from restante.storage.transaction import RetryTransaction, is_lock_conflict, retry_count
 
@@ -127,16 +130,21 @@ def build_key_row(
     publication: Publication,
     event: Published,
     available_at: datetime,
-) -> dict[str, object]:
-    """Build the `publication_key` row that records a publication's idempotency key."""
-    return {
-        "producer_id": producer.id,
-        "recipient_id": event.recipient_id,
-        "key_hash": hash_key(publication.idempotency_key or ""),
-        "body_hash": publication.body_hash(),
-        "event_id": event.event_id,
-        "expires_at": available_at + _key_lifetime(session),
-    }
+) -> tuple[Any, ...]:
+    """Build the row for `insert_keys` that records a publication's idempotency key."""
+    return (
+        producer.id,
+        event.recipient_id,
+        hash_key(publication.idempotency_key or ""),
+        publication.body_hash(),
+        event.event_id,
+        available_at + _key_lifetime(session),
+    )
+
+
+def insert_keys(session: Session, key_rows: Sequence[tuple[Any, ...]]) -> None:
+    """Record publications' keys. Raises RetryTransaction if a concurrent request has used one."""
+    _INSERT_PUBLICATION_KEYS.run_or_retry(session, key_rows)
 
 
 def request_hash(method: str, path: str, body: bytes) -> bytes:
@@ -152,6 +160,27 @@ class KeyOwner(Protocol):
         """The owner's unique id."""
 
 
+class RequestKey(NamedTuple):
+    """An `Idempotency-Key` with its owner, and the `request_hash` of the request that sent it."""
+
+    principal_id: bytes
+    key_hash: bytes
+    request_hash: bytes
+
+
+class StoredResultRow(NamedTuple):
+    """The result of the first request with a key, as JSON."""
+
+    principal_id: bytes
+    key_hash: bytes
+    request_hash: bytes
+    result_ids: bytes
+
+
+StoredResults = Mapping[tuple[bytes, bytes], StoredResultRow]
+"""Stored results by principal id and key hash."""
+
+
 def replay_or_reserve(
     session: Session, principal: KeyOwner, key: str, request_digest: bytes
 ) -> Any | None:
@@ -161,16 +190,11 @@ def replay_or_reserve(
         IdempotencyKeyReused: The key was used for a different request.
         IdempotencyInFlight: The first request with this key is still running.
     """
-    # A stored response never changes, so a second try can read it without the lock.
-    row = _find(session, principal, key, _SELECT_KEY) if retry_count(session) else None
-    if row is None:
-        row = _lock(session, principal, key)
-    if row is None:
-        _reserve(session, principal, key, request_digest)
-        return None
-    if row.request_hash != request_digest:
-        raise IdempotencyKeyReused
-    return orjson.loads(row.result_ids)
+    request_key = RequestKey(principal.id, hash_key(key), request_digest)
+    if stored := find_stored(session, [request_key]):
+        return replay(stored, request_key)
+    reserve(session, [request_key])
+    return None
 
 
 def store_result(
@@ -190,64 +214,112 @@ def store_result(
         result: A value that can be serialised as JSON, usually the ids that were created.
         latest_at: When the request's last event becomes available. The key's lifetime starts then.
     """
+    _update(session, principal.id, hash_key(key), result, latest_at)
+
+
+def find_stored(session: Session, keys: Sequence[RequestKey]) -> StoredResults:
+    """Return the stored results of those keys that were used before, without waiting.
+
+    Raises:
+        IdempotencyInFlight: The first request with one of the keys is still running.
+    """
+    hashes: dict[bytes, set[bytes]] = defaultdict(set)
+    for key in keys:
+        hashes[key.principal_id].add(key.key_hash)
+    queries = [{"principal": owner, "hashes": sorted(hashes[owner])} for owner in hashes]
+    wanted = sum(map(len, hashes.values()))
+
+    def find(statement: CompiledStatement[StoredResultRow]) -> StoredResults:
+        return {row[:2]: row for rows in statement.rows_for_each(session, queries) for row in rows}
+
+    # A stored result never changes, so a retry can read it without the lock.
+    if retry_count(session) and len(stored := find(_FIND)) == wanted:
+        return stored
+    try:
+        return find(_LOCK)
+    except OperationalError as error:
+        if not is_lock_conflict(error):
+            raise
+        # The transaction cannot continue: with innodb_rollback_on_timeout it is already rolled back.
+        if len(find(_FIND)) < wanted:
+            raise IdempotencyInFlight from None
+        raise RetryTransaction from None  # The first request has committed. A repeat has the lock.
+
+
+def replay(stored: StoredResults, key: RequestKey) -> Any | None:
+    """Return a key's stored result or None. Raises IdempotencyKeyReused for a different request."""
+    row = stored.get(key[:2])
+    if row is not None and row.request_hash != key.request_hash:
+        raise IdempotencyKeyReused
+    return None if row is None else orjson.loads(row.result_ids)
+
+
+def reserve(session: Session, keys: Sequence[RequestKey]) -> None:
+    """Insert new keys without a result. Raises RetryTransaction if another request was first."""
+    if keys:
+        now = database_now(session)
+        store_results(session, [(key, None, now, now) for key in sorted(keys)], reserved=False)
+
+
+def store_results(
+    session: Session,
+    results: Sequence[tuple[RequestKey, Any, datetime, datetime]],
+    *,
+    reserved: bool,
+) -> None:
+    """Save results like `store_result`. Each item is (key, result, current time, `latest_at`).
+
+    Keys that are not `reserved` are inserted, which raises RetryTransaction like `reserve`.
+    """
+    if reserved:
+        for key, result, _, latest_at in results:
+            _update(session, key.principal_id, key.key_hash, result, latest_at)
+    elif results:
+        lifetime = _key_lifetime(session)
+        _INSERT_REQUEST_KEYS.run_or_retry(
+            session,
+            [(*key, orjson.dumps(result), now, at + lifetime) for key, result, now, at in results],
+        )
+
+
+def _update(
+    session: Session, principal_id: bytes, key_hash: bytes, result: Any, latest_at: datetime | None
+) -> None:
     values: dict[str, Any] = {"result_ids": orjson.dumps(result)}
     if latest_at is not None:
         values["expires_at"] = latest_at + _key_lifetime(session)
     session.connection().execute(
         update(idempotency_key)
         .where(
-            idempotency_key.c.principal_id == principal.id,
-            idempotency_key.c.key_hash == hash_key(key),
+            idempotency_key.c.principal_id == principal_id, idempotency_key.c.key_hash == key_hash
         )
         .values(values)
     )
-
-
-def _lock(session: Session, principal: KeyOwner, key: str) -> Any | None:
-    try:
-        return _find(session, principal, key, _SELECT_KEY.with_for_update(nowait=True))
-    except OperationalError as error:
-        if not is_lock_conflict(error):
-            raise
-        # The transaction cannot continue: with innodb_rollback_on_timeout it is already rolled back.
-        if _find(session, principal, key, _SELECT_KEY) is None:
-            raise IdempotencyInFlight from None
-        raise RetryTransaction from None  # The first request has committed, and another retry holds the lock.
-
-
-def _find(session: Session, principal: KeyOwner, key: str, query: Select[Any]) -> Any | None:
-    return (
-        session.connection()
-        .execute(
-            query.where(
-                idempotency_key.c.principal_id == principal.id,
-                idempotency_key.c.key_hash == hash_key(key),
-            )
-        )
-        .first()
-    )
-
-
-def _reserve(session: Session, principal: KeyOwner, key: str, request_digest: bytes) -> None:
-    now = database_now(session)
-    try:
-        session.connection().execute(
-            insert(idempotency_key),
-            {
-                "principal_id": principal.id,
-                "key_hash": hash_key(key),
-                "request_hash": request_digest,
-                "result_ids": b"null",
-                "created_at": now,
-                "expires_at": now + _key_lifetime(session),
-            },
-        )
-    except IntegrityError as error:
-        raise RetryTransaction from error  # A concurrent request has just reserved the key.
 
 
 def _key_lifetime(session: Session) -> timedelta:
     return timedelta(seconds=context(session).limits.retention_seconds) + KEY_GRACE_PERIOD
 
 
-_SELECT_KEY = select(idempotency_key.c.request_hash, idempotency_key.c.result_ids)
+_SELECT_KEYS = (
+    select(*(idempotency_key.c[name] for name in StoredResultRow._fields))
+    .with_hint(idempotency_key, "FORCE INDEX (PRIMARY)", "mysql")
+    .where(
+        idempotency_key.c.principal_id == bindparam("principal"),
+        idempotency_key.c.key_hash.in_(bindparam("hashes", expanding=True)),
+    )
+)
+_FIND = CompiledStatement(_SELECT_KEYS, StoredResultRow)
+_LOCK = CompiledStatement(_SELECT_KEYS.with_for_update(nowait=True), StoredResultRow)
+_INSERT_REQUEST_KEYS = BulkInsert(
+    idempotency_key, *StoredResultRow._fields, "created_at", "expires_at"
+)
+_INSERT_PUBLICATION_KEYS = BulkInsert(
+    publication_key,
+    "producer_id",
+    "recipient_id",
+    "key_hash",
+    "body_hash",
+    "event_id",
+    "expires_at",
+)

@@ -20,9 +20,9 @@ from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_MESSAGE, has_no
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
 from restante.inbox.json_text import check_depth
-from restante.inbox.publishing.addresses import report_addresses_as_given, resolve_addresses
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish as publish_resolved
+from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import SLUG, parse_scope
 from restante.permissions.token_scopes import expand_grants

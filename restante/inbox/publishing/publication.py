@@ -6,12 +6,13 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import datetime, timedelta
+from typing import Any
 
 import orjson
 
 from restante.errors import ValidationFailed
 from restante.inbox.envelope import EventOptions, format_timestamp
-from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, State
+from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_BY_STATE, State
 from restante.permissions.principal import Principal
 from restante.storage.ids import Prefix, encode_id
 
@@ -208,6 +209,23 @@ class Published:
     def public_id(self) -> str:
         """The event's id as the HTTP API shows it (`evt_…`)."""
         return encode_id(Prefix.EVENT, self.event_id)
+
+
+def serialize_published(published: Sequence[Published]) -> list[dict[str, Any]]:
+    """Return published events as the API shows them, without their recipients' reachability."""
+    names = {r: encode_id(Prefix.AGENT, r) for r in {event.recipient_id for event in published}}
+    events: list[dict[str, Any]] = []
+    for event in published:
+        item = {
+            "event_id": encode_id(Prefix.EVENT, event.event_id),
+            "recipient_id": names[event.recipient_id],
+            "sequence_number": event.sequence_number,
+            "status": STATUS_BY_STATE[event.state],
+        }
+        if event.existing:
+            item["existing"] = True
+        events.append(item)
+    return events
 
 
 @dataclass(slots=True)

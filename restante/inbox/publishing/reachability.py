@@ -58,6 +58,10 @@ class _CacheEntry:
     row: ReachabilityRow
     arrived: int = 0
 
+    @property
+    def may_query(self) -> bool:
+        return self.query_count < _MAX_QUERIES and self.row.pending < _LONG_QUEUE
+
 
 class ReachabilityCache:
     """A per-process cache of the reachability of recipients."""
@@ -74,18 +78,20 @@ class ReachabilityCache:
             heads: The highest sequence number that the request assigned, or 0, by recipient id.
         """
         now = self._clock()
-        result = {}
-        for recipient_id, head in heads.items():
-            entry, params = self._entries.get(recipient_id), {"recipient": recipient_id}
-            if entry is None or now - entry.cached_at > _CACHE_SECONDS:
-                entry = _CacheEntry(now, 1, _SELECT_REACHABILITY.rows(session, params)[0])
-                self._entries.put(recipient_id, entry)
-            elif entry.query_count < _MAX_QUERIES and entry.row.pending < _LONG_QUEUE:
-                row = _SELECT_REACHABILITY.rows(session, params)[0]
-                entry.query_count, entry.row, entry.arrived = entry.query_count + 1, row, 0
-            entry.arrived = max(entry.arrived, head - entry.row.head)
-            result[recipient_id] = _serialize(session, entry.row, arrived=entry.arrived)
-        return result
+        entries = {r: entry for r in heads if (entry := self._get_fresh(r, now)) is not None}
+        due = [r for r in heads if r not in entries or entries[r].may_query]
+        results = _SELECT_REACHABILITY.rows_for_each(session, [{"recipient": r} for r in due])
+        for recipient_id, (row,) in zip(due, results, strict=True):
+            entry = entries.setdefault(recipient_id, _CacheEntry(now, 0, row))
+            entry.query_count, entry.row, entry.arrived = entry.query_count + 1, row, 0
+            self._entries.put(recipient_id, entry)
+        for recipient_id, entry in entries.items():
+            entry.arrived = max(entry.arrived, heads[recipient_id] - entry.row.head)
+        return {r: _serialize(session, e.row, arrived=e.arrived) for r, e in entries.items()}
+
+    def _get_fresh(self, recipient_id: bytes, now: float) -> _CacheEntry | None:
+        entry = self._entries.get(recipient_id)
+        return None if entry is None or now - entry.cached_at > _CACHE_SECONDS else entry
 
 
 def get_reachability(session: Session, recipient_id: bytes) -> dict[str, Any]:
@@ -93,8 +99,7 @@ def get_reachability(session: Session, recipient_id: bytes) -> dict[str, Any]:
 
     Returns:
         A dict with `mode` (stream, callback, poll or away), `last_seen_at` and `pending`. It also
-        has
-        `capped` if more than `COUNT_CAP` events are pending.
+        has `capped` if more than `COUNT_CAP` events are pending.
     """
     return get_reachabilities(session, [recipient_id])[recipient_id]
 

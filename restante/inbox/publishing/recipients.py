@@ -1,57 +1,158 @@
-"""Check a publication's project and recipients.
+"""Look up and check a publication's project and recipients.
 
 A valid recipient is an agent of the producer's tenant that is not removed and may read or claim in
-the project. Each process caches successful checks briefly, so that most publishes need no query.
+the project. Requests address an agent by its name or its public id.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+import hashlib
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
-from restante.cache import LRUCache
 from restante.context import context
-from restante.errors import RecipientRefused, ValidationFailed
+from restante.errors import RecipientRefused, TurnConflict, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.clock import clock_offset, database_now, utc_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.clock import clock_offset, utc_now
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import granted_scope, principal, tenant
 
-CACHE_SECONDS = 0.5
-"""How long a check is cached. A revoked grant must take effect within one second."""
-
-_CACHE_SIZE = 10_000
-
-RecipientProjects = Collection[tuple[bytes, str | None]]
-"""Pairs of agent id and project slug. The slug is None for `reply_to`, which needs no access."""
-
 
 class RecipientRow(NamedTuple):
-    """A recipient with its limits and one of its matching scopes, if it has any."""
+    """An agent with its limits, and one of its matching scopes if it has any."""
 
     principal_id: bytes
+    name: str
+    scope: str | None
     max_pending: int | None
     tenant_limit: int | None
-    scope: str | None
     now: datetime
 
 
-@dataclass(frozen=True, slots=True)
-class RecipientCheck:
-    """The result of a recipient check: the database's time and the `max_pending` limits."""
+@dataclass(slots=True)
+class Recipients:
+    """The agents of one tenant that a lookup found.
 
-    now: datetime
-    limits: dict[bytes, int]
-    tenant_limit: int | None
+    Attributes:
+        ids: Agent ids by name.
+        projects: The slugs in which each agent may receive events. `*` stands for all projects.
+        limits: `max_pending` by agent id.
+        tenant_limit: The tenant's `max_pending`, if it has one.
+        now: The database's time, if the lookup found any agent.
+    """
+
+    ids: dict[str, bytes] = field(default_factory=dict)
+    projects: dict[bytes, set[str]] = field(default_factory=dict)
+    limits: dict[bytes, int] = field(default_factory=dict)
+    tenant_limit: int | None = None
+    now: datetime = datetime.min  # noqa: DTZ901 - Database times are naive UTC.
+
+    def resolve(self, addresses: Iterable[str]) -> dict[str, bytes]:
+        """Map each agent name or public id to an agent id.
+
+        An unknown name maps to an id that no agent has. `check` then treats it exactly like an
+        agent that the producer may not reach, so the response does not reveal which names exist.
+        """
+        return {
+            text: decode_id(Prefix.AGENT, text)
+            or self.ids.get(text)
+            or hashlib.sha256(text.encode()).digest()[:16]
+            for text in addresses
+        }
+
+    def check(self, publications: Sequence[Publication]) -> None:
+        """Raise RecipientRefused for invalid recipients and `reply_to` agents, without saying why."""
+        invalid = {p.reply_to for p in publications if p.reply_to} - self.projects.keys()
+        invalid.update(
+            recipient_id
+            for publication in publications
+            for recipient_id in publication.recipients
+            if (slugs := self.projects.get(recipient_id)) is None
+            or (publication.project not in slugs and "*" not in slugs)
+        )
+        if invalid:
+            raise RecipientRefused(recipients=sorted(encode_id(Prefix.AGENT, r) for r in invalid))
+
+
+def load_recipients(
+    session: Session, tenant_id: bytes, addresses: Iterable[str | bytes], slugs: Collection[str]
+) -> Recipients:
+    """Look up a tenant's agents, with one query for ids and one for names.
+
+    Args:
+        session: The open transaction.
+        tenant_id: Agents of other tenants are not found.
+        addresses: Agent names, public ids or raw ids.
+        slugs: The projects to check each agent's access to.
+    """
+    wanted = {a if isinstance(a, bytes) else decode_id(Prefix.AGENT, a) or a for a in addresses}
+    scopes = [
+        f"agent:{s}:{v}" for s in (*slugs, "*") for v in (ScopeAction.READ, ScopeAction.CLAIM)
+    ]
+    rows: list[RecipientRow] = []
+    for statement, kind in ((_BY_ID, bytes), (_BY_NAME, str)):
+        if keys := [address for address in wanted if isinstance(address, kind)]:
+            rows += statement.rows(session, {"tenant": tenant_id, "keys": keys, "scopes": scopes})
+    found, default_limit = Recipients(), context(session).limits.max_pending
+    for agent_id, name, scope, limit, *_ in rows:
+        found.ids[name] = agent_id
+        found.limits[agent_id] = default_limit if limit is None else limit
+        found.projects.setdefault(agent_id, set()).add((scope or "::").split(":")[1])
+    if rows:
+        found.tenant_limit, found.now = rows[0].tenant_limit, rows[0].now + clock_offset(session)
+    return found
+
+
+def check_recipients(
+    session: Session, producer: Principal, publications: Sequence[Publication]
+) -> Recipients:
+    """Look up and check the recipients and `reply_to` agents. Raises RecipientRefused."""
+    agent_ids = {r for p in publications for r in (*p.recipients, p.reply_to) if r is not None}
+    found = load_recipients(
+        session, producer.tenant_id, agent_ids, {p.project for p in publications}
+    )
+    found.check(publications)
+    return found
+
+
+def resolve_addresses(
+    session: Session, tenant_id: bytes, addresses: Collection[str]
+) -> dict[str, bytes]:
+    """Map agent names and public ids to ids, like `Recipients.resolve`. Only names need a query."""
+    names = [text for text in addresses if decode_id(Prefix.AGENT, text) is None]
+    return load_recipients(session, tenant_id, names, ()).resolve(addresses)
+
+
+def restate_addresses(error: RecipientRefused, agent_ids: Mapping[str, bytes]) -> RecipientRefused:
+    """Return the error with the request's own addresses instead of the ids they resolved to."""
+    refused = set(error.members["recipients"])
+    resolved = {text: encode_id(Prefix.AGENT, raw) for text, raw in agent_ids.items()}
+    given = {text for text, public_id in resolved.items() if public_id in refused}
+    return RecipientRefused(recipients=sorted(given | (refused - set(resolved.values()))))
+
+
+@contextmanager
+def report_addresses_as_given(agent_ids: Mapping[str, bytes]) -> Iterator[None]:
+    """Apply `restate_addresses` to the RecipientRefused errors that the block raises."""
+    try:
+        yield
+    except RecipientRefused as error:
+        raise restate_addresses(error, agent_ids) from None
+    except TurnConflict as conflict:
+        conflict.failures = [
+            (part, index, restate_addresses(e, agent_ids) if isinstance(e, RecipientRefused) else e)
+            for part, index, e in conflict.failures
+        ]
+        raise
 
 
 def authorize_project(producer: Principal, publication: Publication, pointer: str) -> Project:
@@ -74,126 +175,13 @@ def authorize_project(producer: Principal, publication: Publication, pointer: st
     return producer.require(ScopeAction.PUBLISH, publication.project)
 
 
-def check_recipients(
-    session: Session, producer: Principal, publications: Sequence[Publication]
-) -> RecipientCheck:
-    """Check all recipients and `reply_to` agents in at most one query, and return their limits.
-
-    Raises:
-        RecipientRefused: Lists the invalid agents, without revealing why they are invalid.
-    """
-    pairs: set[tuple[bytes, str | None]] = {
-        (r, p.project) for p in publications for r in p.recipients
-    }
-    pairs |= {(p.reply_to, None) for p in publications if p.reply_to}
-    default_limit = context(session).limits.max_pending
-    cache = context(session).recipients
-    if cache is not None and (limits := cache.get_limits(producer.tenant_id, pairs)) is not None:
-        return RecipientCheck(
-            now=database_now(session),
-            limits={r: default_limit if limit is None else limit for r, limit in limits[0].items()},
-            tenant_limit=limits[1],
-        )
-    slugs = sorted({p.project for p in publications})
-    sufficient_scopes = [
-        f"agent:{s}:{v}" for s in (*slugs, "*") for v in (ScopeAction.READ, ScopeAction.CLAIM)
-    ]
-    queried_at = 0.0 if cache is None else cache.clock()
-    rows = _SELECT_RECIPIENTS.rows(
-        session,
-        {
-            "recipients": sorted({r for r, _ in pairs}),
-            "tenant": producer.tenant_id,
-            "scopes": sufficient_scopes,
-        },
-    )
-    granted_projects: dict[bytes, set[str]] = {}
-    for row in rows:
-        granted_projects.setdefault(row.principal_id, set()).add((row.scope or "::").split(":")[1])
-    invalid = {
-        r
-        for r, slug in pairs
-        if r not in granted_projects or (slug is not None and not granted_projects[r] & {slug, "*"})
-    }
-    if invalid:
-        raise RecipientRefused(recipients=sorted(encode_id(Prefix.AGENT, r) for r in invalid))
-    if cache is not None:
-        cache.record(producer.tenant_id, pairs, rows, queried_at=queried_at)
-    return RecipientCheck(
-        now=rows[0].now + clock_offset(session),
-        limits={
-            row.principal_id: default_limit if row.max_pending is None else row.max_pending
-            for row in rows
-        },
-        tenant_limit=rows[0].tenant_limit,
-    )
-
-
-def current_limits(
-    session: Session, recipient_ids: Collection[bytes]
-) -> tuple[dict[bytes, int], int | None]:
-    """Return `max_pending` of each recipient and of their tenant, bypassing the cache."""
-    default_limit = context(session).limits.max_pending
-    query = (
-        select(
-            principal.c.principal_id, principal.c.max_pending, tenant.c.max_pending.label("total")
-        )
-        .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
-        .where(principal.c.principal_id.in_(sorted(recipient_ids)))
-    )
-    rows = session.connection().execute(query).all()
-    limits = {
-        r.principal_id: default_limit if r.max_pending is None else r.max_pending for r in rows
-    }
-    return limits, rows[0].total
-
-
-class RecipientCache:
-    """A per-process cache of valid recipients and their limits. Failed checks are not cached."""
-
-    def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
-        self.clock = clock
-        self._entries: LRUCache[tuple[bytes, bytes, str], tuple[float, int | None, int | None]] = (
-            LRUCache(_CACHE_SIZE)
-        )
-
-    def get_limits(
-        self, tenant_id: bytes, pairs: RecipientProjects
-    ) -> tuple[dict[bytes, int | None], int | None] | None:
-        """Return `max_pending` by recipient and of the tenant, or None if any entry is missing or stale."""
-        oldest = self.clock() - CACHE_SECONDS
-        limits: dict[bytes, int | None] = {}
-        tenant_limit = None
-        for recipient_id, slug in pairs:
-            entry = None if slug is None else self._entries.get((tenant_id, recipient_id, slug))
-            if entry is None or entry[0] < oldest:
-                return None
-            limits[recipient_id], tenant_limit = entry[1:]
-        return limits, tenant_limit
-
-    def record(
-        self,
-        tenant_id: bytes,
-        pairs: RecipientProjects,
-        rows: Sequence[RecipientRow],
-        *,
-        queried_at: float,
-    ) -> None:
-        """Cache the result of a successful query that started at `queried_at`."""
-        by_id = {row.principal_id: row for row in rows}
-        for recipient_id, slug in pairs:
-            if slug is not None:
-                row = by_id[recipient_id]
-                entry = (queried_at, row.max_pending, row.tenant_limit)
-                self._entries.put((tenant_id, recipient_id, slug), entry)
-
-
-_SELECT_RECIPIENTS = CompiledStatement(
+_SELECT_AGENTS = (
     select(
         principal.c.principal_id,
+        principal.c.name,
+        granted_scope.c.scope,
         principal.c.max_pending,
         tenant.c.max_pending.label("tenant_limit"),
-        granted_scope.c.scope,
         utc_now().label("now"),
     )
     .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
@@ -203,10 +191,11 @@ _SELECT_RECIPIENTS = CompiledStatement(
         & granted_scope.c.scope.in_(bindparam("scopes", expanding=True)),
     )
     .where(
-        principal.c.principal_id.in_(bindparam("recipients", expanding=True)),
         principal.c.tenant_id == bindparam("tenant"),
         principal.c.kind == "agent",
         principal.c.status != "removed",
-    ),
-    RecipientRow,
+    )
 )
+_KEYS = bindparam("keys", expanding=True)  # type: ignore[var-annotated]
+_BY_ID = CompiledStatement(_SELECT_AGENTS.where(principal.c.principal_id.in_(_KEYS)), RecipientRow)
+_BY_NAME = CompiledStatement(_SELECT_AGENTS.where(principal.c.name.in_(_KEYS)), RecipientRow)

@@ -232,7 +232,7 @@ def _cancel_in_inbox(
     # Go backwards, so that an event that is about to be cancelled never becomes the head of its
     # key.
     for row in sorted(rows, key=lambda row: -row.sequence_number):
-        transitions.remove_from_ordering_key(session, row, keys)
+        transitions.leave_ordering_keys(session, [row], keys)
         emit_finished(session, row, State.CANCELLED, reason=REASON)
     by_id = {row.event_id: row for row in rows}
     contents = connection.execute(

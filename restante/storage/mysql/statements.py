@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
 from typing import Any, Generic, TypeVar, overload
@@ -24,13 +25,21 @@ from sqlalchemy import (
     delete,
     insert,
 )
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.storage.mysql.protocol import StatementResult
 from restante.storage.session import FastSession, execute_raw
+from restante.storage.transaction import RetryTransaction
 
 MAX_INSERT_BYTES = 1_000_000
 """The approximate size at which an INSERT is split. Servers allow 16 MiB or more."""
+
+MAX_MERGED = 50
+"""The sets of values in one merged statement. Its CASE costs time quadratic in this number."""
+
+MAX_PIPELINED = 100
+"""The queries sent before their results are read. More could fill both socket buffers and hang."""
 
 MIN_SAVED_BYTES = 16_000
 """The saving above which a binary value that all rows share is sent once, as a variable.
@@ -101,12 +110,12 @@ class CompiledStatement(Generic[RowT_co]):
         self, session: Session, value_sets: Sequence[Values]
     ) -> list[Sequence[RowT_co]]:
         """Execute a SELECT once for each set of values, in one round trip. Return the rows of each."""
-        connection = _get_connection(session)
-        if connection.dialect.name == "sqlite":
+        if not value_sets or _get_connection(session).dialect.name == "sqlite":
             return [self.rows(session, values) for values in value_sets]
-        results = _execute(
-            session, connection, [self._render(connection, values) for values in value_sets]
-        )
+        connection, results = _get_connection(session), []
+        for start in range(0, len(value_sets), MAX_PIPELINED):
+            chunk = value_sets[start : start + MAX_PIPELINED]
+            results += _execute(session, connection, [self._render(connection, v) for v in chunk])
         return [list(map(self._make_row, result.rows)) for result in results]
 
     def first(self, session: Session, values: Values) -> RowT_co | None:
@@ -146,24 +155,51 @@ class CompiledStatement(Generic[RowT_co]):
         else:
             on_rows(self.rows(session, values))
 
-    def run_for_lastrowid(self, session: Session, values: Values) -> int | None:
-        """Execute an UPDATE and return the value that it assigned to LAST_INSERT_ID.
+    def rows_merged(self, session: Session, value_sets: Sequence[Values]) -> Sequence[RowT_co]:
+        """Return the rows of a SELECT for all sets of values, merged as in `defer_merged`."""
+        connection = _get_connection(session)
+        if connection.dialect.name == "sqlite" or not value_sets:
+            return [row for values in value_sets for row in self.rows(session, values)]
+        results = _execute(session, connection, self._render_merged(connection, value_sets))
+        return [self._make_row(row) for result in results for row in result.rows]
 
-        Returns None if no row matched. On SQLite, it executes nothing and returns None.
+    def defer_merged(self, session: Session, value_sets: Sequence[Values]) -> None:
+        """Do the work of one `defer` for each set of values, in a single statement.
+
+        The conditions are joined with OR, and a new value that differs between the sets becomes a
+        CASE. The statement must end with its WHERE clause, and no row may match two sets.
         """
         connection = _get_connection(session)
-        if connection.dialect.name == "sqlite":
-            return None
-        (result,) = _execute(session, connection, [self._render(connection, values)])
-        return result.lastrowid if result.rowcount else None
+        if connection.dialect.name == "sqlite" or not isinstance(session, FastSession):
+            for values in value_sets:
+                self.run(session, values)
+        else:
+            session.defer(*self._render_merged(connection, value_sets))
 
     def _render(self, connection: Connection, values: Values) -> str:
-        dialect: Any = connection.dialect
-        text = self._templates.get(dialect.is_mariadb)
-        if text is None:
-            text = self._templates[dialect.is_mariadb] = self._compile(dialect)
         driver: Any = connection.connection.dbapi_connection
-        return text % {name: literal(driver, value) for name, value in values.items()}
+        template = self._get_template(connection.dialect)
+        return template % {name: literal(driver, value) for name, value in values.items()}
+
+    def _render_merged(self, connection: Connection, value_sets: Sequence[Values]) -> list[str]:
+        driver: Any = connection.connection.dbapi_connection
+        template = self._get_template(connection.dialect)
+        statements: list[str] = []
+        sets: list[dict[str, str]] = []
+        length = 0
+        for values in value_sets:
+            sets.append({name: literal(driver, value) for name, value in values.items()})
+            length += sum(map(len, sets[-1].values()))
+            if len(sets) == MAX_MERGED or length > MAX_INSERT_BYTES:
+                statements.append(_merge(template, sets))
+                sets, length = [], 0
+        return [*statements, _merge(template, sets)] if sets else statements
+
+    def _get_template(self, dialect: Any) -> str:
+        template = self._templates.get(dialect.is_mariadb)
+        if template is None:
+            template = self._templates[dialect.is_mariadb] = self._compile(dialect)
+        return template
 
     def _compile(self, dialect: Dialect) -> str:
         compiled: Any = self._core.compile(dialect=dialect)
@@ -175,6 +211,27 @@ class CompiledStatement(Generic[RowT_co]):
                 constant = literal(None, bind.effective_value).replace("%", "%%")
                 text = text.replace(f"%({name})s", constant)
         return text
+
+
+def _merge(template: str, sets: Sequence[Mapping[str, str]]) -> str:
+    """Fill a template that ends with its WHERE clause with several sets of SQL literals."""
+    head, _, where = template.rpartition("WHERE ")
+    conditions = [where % texts for texts in sets]
+    merged = dict(sets[0])
+    for name, first in sets[0].items():
+        if f"%({name})s" in head and any(texts[name] != first for texts in sets):
+            cases = [f"WHEN {c} THEN {t[name]}" for c, t in zip(conditions, sets, strict=True)]
+            merged[name] = f"CASE {' '.join(cases)} END"
+    return f"{head % merged}WHERE {' OR '.join(conditions)}"
+
+
+@contextmanager
+def retry_on_duplicate() -> Iterator[None]:
+    """Raise RetryTransaction if an INSERT in the block finds that another transaction was first."""
+    try:
+        yield
+    except IntegrityError as error:
+        raise RetryTransaction from error
 
 
 def not_null(value: T | None) -> T:
@@ -221,6 +278,13 @@ class BulkInsert:
             connection.execute(insert(self._table), named)
         else:
             _defer(session, connection, self._render(connection, rows))
+
+    def run_or_retry(self, session: Session, rows: Sequence[tuple[Any, ...]]) -> None:
+        """Insert rows now, with `retry_on_duplicate`."""
+        if rows:
+            with retry_on_duplicate():
+                self.defer(session, rows)
+                session.connection()  # This sends the deferred statements.
 
     def _render(self, connection: Connection, rows: Sequence[tuple[Any, ...]]) -> list[str]:
         prefix = self._prefix(connection.dialect)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.administration import administrator, audited, let_states_age
+from tests.blueprints.support.administration import administrator, audited
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id
 from tests.support.databases import TestDatabase
 
@@ -57,7 +57,6 @@ def test_admin_service_need_not_sign_when_agents_must(
     world: World, admin: Caller, alice: Caller
 ) -> None:
     admin.call("PATCH", "admin/tenant", json={"require_signatures": True})
-    let_states_age(world)
     assert alice.post("A/inbox/claim", {}).json["type"] == "/problems/signature-missing"
     assert admin.post(f"admin/agents/{alice.id}/pause").status_code == 200
 

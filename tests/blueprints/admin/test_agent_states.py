@@ -13,7 +13,6 @@ from tests.blueprints.support.administration import (
     audited,
     change,
     faults,
-    let_states_age,
     step,
 )
 from tests.blueprints.support.world import Caller, World, open_world, verbs
@@ -38,7 +37,6 @@ def test_disabled_agent_is_locked_out_but_keeps_its_events(
     held = alice.claim(limit=1)[0]
     assert step(admin, alice, "disable")["status"] == "disabled"
     assert step(admin, alice, "disable")["status"] == "disabled"
-    let_states_age(world)
     assert alice.get("A/inbox").status_code == 401
     settled = alice.post(f"A/inbox/{held['event_id']}/ack", {"claim_generation": 1})
     assert settled.status_code == 401
@@ -46,7 +44,6 @@ def test_disabled_agent_is_locked_out_but_keeps_its_events(
         world.narrowed(alice, verbs("main"))
     bob.publish(alice)
     assert step(admin, alice, "enable")["status"] == "active"
-    let_states_age(world)
     assert len(alice.claim()) == 1
     assert alice.post(f"A/inbox/{held['event_id']}/ack", {"claim_generation": 1}).status_code == 200
     assert audited(world, by=admin) == [
@@ -61,7 +58,6 @@ def test_removed_agent_cannot_be_restored_or_changed(
     (event,) = bob.publish(alice)
     assert step(admin, alice, "remove")["status"] == "removed"
     assert step(admin, alice, "remove")["grants"] == []
-    let_states_age(world)
     assert alice.get("A/inbox").status_code == 401
     refused = bob.post(
         "events", {"recipients": [alice.id], "project": "main", "payload": {"type": "t"}}

@@ -14,7 +14,6 @@ from tests.blueprints.support.administration import (
     audited,
     change,
     faults,
-    let_states_age,
     step,
 )
 from tests.blueprints.support.world import Caller, World, open_world, verbs
@@ -156,7 +155,6 @@ def test_update_changes_limits_and_capabilities(world: World, admin: Caller, ali
     assert changed.json == admin.get(f"admin/agents/{alice.id}").json
     for _ in range(3):
         alice.publish(alice)
-    let_states_age(world)
     refused = alice.post(
         "events", {"recipients": [alice.id], "project": "main", "payload": {"type": "t"}}
     )

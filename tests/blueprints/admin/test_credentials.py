@@ -17,7 +17,7 @@ from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, ApprovedDevice, create_family
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-from tests.blueprints.support.administration import administrator, audited, faults, let_states_age
+from tests.blueprints.support.administration import administrator, audited, faults
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
 from tests.support.databases import TestDatabase
 
@@ -116,7 +116,6 @@ def test_client_secret_can_be_rotated(
     assert ended.status_code == 200
     assert ended.json["credential_id"] == first["credential_id"]
     assert admin.call("DELETE", f"{path}/{first['credential_id']}").json == ended.json
-    let_states_age(world)
     # Revoking a credential invalidates its tokens.
     assert one.get("events?correlation_id=x").status_code == 401
     assert not secret_works(world, one, one.secret)

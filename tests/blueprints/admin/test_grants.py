@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.administration import administrator, audited, faults, let_states_age
+from tests.blueprints.support.administration import administrator, audited, faults
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import TestDatabase
 
@@ -42,7 +42,6 @@ def test_put_replaces_all_grants(world: World, admin: Caller, alice: Caller) -> 
     now = ["agent:*:publish", "agent:main:read", "agent:other:read"]
     assert response.json == {"agent_id": alice.id, "grants": now}
     assert get_grants(admin, alice) == now
-    let_states_age(world)
     # Removed grants affect existing tokens. New grants need a new token.
     assert alice.post("A/inbox/claim", {}).status_code == 403
     assert len(alice.get("A/inbox").json["events"]) == 1
@@ -63,7 +62,6 @@ def test_unchanged_grants_are_not_audited(world: World, admin: Caller, alice: Ca
 
 def test_empty_list_removes_all_grants(world: World, admin: Caller, alice: Caller) -> None:
     assert replace_grants(admin, alice).json["grants"] == []
-    let_states_age(world)
     assert alice.get("A/inbox").status_code == 403
     assert len(audited(world, by=admin)) == 1
 

@@ -149,7 +149,6 @@ def test_max_pending_applies_across_all_inboxes(world: World, admin: Caller) -> 
     )
     assert (full.status_code, full.json["type"]) == (429, "/problems/inbox-full")
     change(admin, max_pending=None)
-    world.house.database.context.recipients = None
     alice.publish(bob)
 
 

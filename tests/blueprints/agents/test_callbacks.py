@@ -11,7 +11,7 @@ import pytest
 
 from restante.egress.errors import FailureCause
 from restante.webhooks.secrets import compute_challenge_response
-from tests.blueprints.support.administration import audited, faults, let_states_age
+from tests.blueprints.support.administration import audited, faults
 from tests.blueprints.support.callbacks import (
     SECRET,
     URL,
@@ -170,7 +170,6 @@ def test_host_gets_ten_challenges_per_hour_across_tenants(
     assert len(outside.receiver.requests) == 10
     assert problem(register(rival, url="https://elsewhere.example.com/"))[1] == "challenge-failed"
     world.pass_time(3601)
-    let_states_age(world)
     hooked = world.narrowed(hooked, verbs("main", "callback"))
     assert problem(hooked.post(f"A/callbacks/{callback_id}/challenge"))[1] == "challenge-failed"
 

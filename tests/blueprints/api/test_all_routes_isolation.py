@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.administration import let_states_age
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.route_requests import CALLS, PATH_IDS, Ids, Route, routes
 from tests.blueprints.support.side_effects import ChangeWatcher, comparable_problem
@@ -182,7 +181,6 @@ def test_unsigned_agent_writes_fail_when_signatures_are_required(
         home.boss.call("PATCH", "admin/tenant", json={"require_signatures": True}).status_code
         == 200
     )
-    let_states_age(world)
     watch = ChangeWatcher(world)
     for route in routes(world.app):
         if route.administers or route.method == "GET":

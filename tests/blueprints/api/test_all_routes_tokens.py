@@ -10,7 +10,6 @@ from sqlalchemy import delete
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import granted_scope
-from tests.blueprints.support.administration import let_states_age
 from tests.blueprints.support.bad_tokens import bad_credentials, remove_key
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, Route, routes
@@ -37,7 +36,6 @@ def test_every_route_rejects_invalid_tokens(world: World, home: Resources) -> No
         caller.id: list(bad_credentials(world, caller, removed=token))
         for caller, token in zip((agent, boss), old, strict=True)
     }
-    let_states_age(world)
     watch = ChangeWatcher(world)
     for route in routes(world.app):
         caller = home.caller(route)
@@ -63,7 +61,6 @@ def test_every_route_rejects_disabled_principals(world: World, home: Resources) 
     admin = world.service("acme", "admin", ["tenant:agents:write"])
     for kind, caller in (("agents", home.agent), ("services", home.boss)):
         assert admin.post(f"admin/{kind}/{caller.id}/disable").status_code == 200
-    let_states_age(world)
     watch = ChangeWatcher(world)
     for route in routes(world.app):
         with watch.nothing_changes(str(route)), watch.audits(1, str(route)):
@@ -120,7 +117,6 @@ def test_every_route_rejects_tokens_whose_grants_were_removed(
             granted_scope.c.principal_id == decode_id(prefix, caller.id)
         )
         world.house.database.run(lambda s, gone=gone: s.connection().execute(gone))
-    let_states_age(world)
     watch = ChangeWatcher(world)
     for route in routes(world.app):
         with watch.nothing_changes(str(route)), watch.audits(1, str(route)):

@@ -19,7 +19,7 @@ from restante.auth.denials import (
 )
 from restante.errors import Overloaded
 from restante.storage.tables.audit import audit_entry
-from tests.blueprints.support.administration import administrator, let_states_age
+from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.world import Caller, World, verbs
 
 
@@ -109,7 +109,6 @@ def test_ipv6_network_counts_as_one_caller(world: World, clock: Clock) -> None:
 def test_token_of_disabled_agent_is_audited_in_its_tenant(world: World, alice: Caller) -> None:
     admin = administrator(world)
     assert admin.post(f"admin/agents/{alice.id}/disable").status_code == 200
-    let_states_age(world)
     assert alice.get("A/inbox").status_code == 401
     (entry,) = refusals(world)
     assert entry.chain_id == world.tenants["acme"]

@@ -32,7 +32,6 @@ from restante.bridges.push_credentials import MAX_LIVE
 from restante.permissions import roles
 from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.console.support.browser import audit_entries, signed_in
-from tests.blueprints.support.administration import let_states_age
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 TOKEN_HEADER = "X-A2A-Notification-Token"
@@ -272,7 +271,6 @@ def test_token_is_listed_audited_and_revoked_like_any_credential(
     assert notify(alice, leaked["token"]).status_code == 204
     path = f"admin/{kind}/{owner.id}/credentials/{leaked['credential_id']}"
     assert admin.call("DELETE", path).status_code == 200
-    let_states_age(world)
     assert notify(alice, leaked["token"]).status_code == 401
     assert notify(alice, other["token"]).status_code == 204
     owner.publish(alice)

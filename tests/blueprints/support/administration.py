@@ -51,11 +51,3 @@ def step(admin: Caller, agent: Caller, what: str) -> Any:
     response = admin.post(f"admin/agents/{agent.id}/{what}")
     assert response.status_code == 200, response.text
     return response.json
-
-
-def let_states_age(world: World) -> None:
-    """Advance the clock of the recipient cache past its TTL."""
-    house, seconds = world.house, [0.5]
-    cache = house.database.context.recipients
-    real_clock = cache.clock
-    cache.clock = lambda: real_clock() + seconds[0]

@@ -11,7 +11,7 @@ import os
 import select
 import sys
 import time
-from functools import partial
+from copy import copy
 from types import ModuleType
 from typing import Any
 
@@ -24,28 +24,27 @@ def no_fence(lifecycle: Any) -> None:
     lifecycle.check_fence = lambda *_: None
 
 
-def commit_before_event(publish: Any) -> None:
+def commit_before_event(requests: Any) -> None:
     """Commit the idempotency key first and the events in a later transaction."""
-    write = publish.write_events
+    write = requests.write_batches
 
-    def write_afterwards(session: Any) -> None:
+    def write_afterwards(session: Any, batches: Any, inboxes: Any) -> None:
         from restante.storage.transaction import TransactionState, after_commit  # noqa: PLC0415
 
-        state = TransactionState(values={publish._BUFFER: publish._BUFFER.pop(session)})
-        engine, info = session._engine, {**session.info, TransactionState: state}
+        engine, info = session._engine, {**session.info, TransactionState: TransactionState()}
 
         def second() -> None:
             time.sleep(WINDOW_SECONDS)
             another = type(session)(engine, info)
             try:
-                write(another)
+                write(another, batches, requests.lock_inboxes(another, inboxes))
                 another.commit()
             finally:
                 another.close()
 
         after_commit(session, second)
 
-    publish.write_events = write_afterwards
+    requests.write_batches = write_afterwards
 
 
 def expire_without_recheck(timers: Any) -> None:
@@ -97,32 +96,28 @@ def late_oldest_cursor(retention: Any) -> None:
     retention.RetentionJob._archive_inbox = eat
 
 
-def interleaved_requests(together: Any) -> None:
-    """Requests that share a transaction take turns whenever they wait for the database."""
-    from greenlet import getcurrent, greenlet  # noqa: PLC0415 - not before the server wants it
+def stale_ordering_keys(requests: Any) -> None:
+    """Each request of a group sees the ordering keys as they were before the group."""
+    from restante.inbox import ordering  # noqa: PLC0415 - not before the server wants it
 
-    class Yielding(together._RequestSession):
-        def execute_batch(self, *texts: str) -> Any:
-            answers = super().execute_batch(*texts)
-            getcurrent().parent.switch()
-            return answers
+    lock_keys, write = ordering.lock_or_create_keys, requests.write_batches
 
-    def interleave(shared: Any, works: Any) -> list[Any]:
-        outcomes = {}
-        requests = [greenlet(partial(Yielding(shared).run, work)) for work, _ in works]
-        for request, (_, context) in zip(requests, works, strict=True):
-            request.gr_context = context
-        while unfinished := [request for request in requests if not request.dead]:
-            outcomes |= {request: request.switch() for request in unfinished}
-        return [outcomes[request] for request in requests]
+    def as_first_read(session: Any, key_ids: Any) -> Any:
+        first_read = session.info.setdefault("first_read", {})
+        keys = lock_keys(session, key_ids)
+        return {name: copy(first_read.setdefault(name, key)) for name, key in keys.items()}
 
-    together._run_in_order = interleave
+    def write_each(session: Any, batches: Any, inboxes: Any) -> None:
+        for batch in batches:
+            write(session, [batch], requests.lock_inboxes(session, inboxes))
+
+    ordering.lock_or_create_keys, requests.write_batches = as_first_read, write_each
 
 
 BROKEN = {
-    "interleaved_requests": ("restante.storage.mysql.group_commit", interleaved_requests),
+    "stale_ordering_keys": ("restante.inbox.publishing.requests", stale_ordering_keys),
     "no_fence": ("restante.lifecycle", no_fence),
-    "commit_before_event": ("restante.inbox.publishing.publish", commit_before_event),
+    "commit_before_event": ("restante.inbox.publishing.requests", commit_before_event),
     "expire_without_recheck": ("restante.inbox.timers", expire_without_recheck),
     "late_oldest_cursor": ("restante_server.jobs.retention", late_oldest_cursor),
 }

@@ -7,7 +7,7 @@ from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES
 from restante.errors import CursorGone
-from restante.inbox import read
+from restante.inbox import read, timers
 from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
@@ -104,7 +104,7 @@ def test_page_shows_effective_state_before_timers_run(
     mail.release(mail.take(limit=2)[1], delay=8)
     mail.publish()
     mail.take_one(lease_seconds=9)
-    monkeypatch.setattr(read.timers, "run_due", lambda *_, **__: 0)
+    monkeypatch.setattr(timers, "run_due", lambda *_, **__: 0)
     pass_time(mail.database, 7)
     actual = [orjson.loads(e) for e in mail.page().events]
     assert [e["status"] for e in actual] == ["claimed", "pending", "claimed"]
@@ -121,7 +121,7 @@ def test_overdue_scheduled_event_is_shown_as_expired(
 ) -> None:
     event = mail.publish(delay_seconds=5, expires_in_seconds=5).event_id
     due = mail.publish(delay_seconds=5).event_id
-    monkeypatch.setattr(read.timers, "run_due", lambda *_, **__: 0)
+    monkeypatch.setattr(timers, "run_due", lambda *_, **__: 0)
     pass_time(mail.database, 30)
     assert [mail.read(e)["status"] for e in (event, due)] == ["expired", "pending"]
 

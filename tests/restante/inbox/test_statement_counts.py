@@ -13,10 +13,13 @@ from typing import Any
 import pytest
 from sqlalchemy import event
 
+from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack
+from restante.inbox.publishing.requests import publish_requests
 from restante.storage.transaction import Database
-from tests.factories import Mailbox
+from tests.factories import Mailbox, Tenant
 from tests.support.databases import refuse_returning
+from tests.support.groups import exchange_request, publish_request, run_group
 
 
 def record_statements(database: Database, call: Callable[[], Any]) -> list[str]:
@@ -53,7 +56,7 @@ TABLES = {
     *("restante_queue_entry", "restante_lease_entry", "restante_timer_entry"),
     *("restante_principal", "restante_publication_key", "restante_claim_record"),
 }
-SUMMARY_QUERY = "look"
+SUMMARY_QUERY = "summary"
 SIZES = pytest.mark.parametrize("size", [1, 100])
 
 
@@ -62,19 +65,15 @@ def test_publish_statements(mail: Mailbox, size: int) -> None:
     many = [mail.publication() for _ in range(size)]
     mail.publish()
     sent = record_statements(mail.database, lambda: mail.publish_many(many))
-    lock = (
-        ["UPDATE restante_inbox"] if mail.database.dialect == "mysql" else ["SELECT restante_inbox"]
-    )
     content = ["INSERT restante_event_content"]
     if mail.database.dialect == "mysql" and size == 100:
         content = ["SET", *content, "SET"]  # the envelope that all have in common, sent once
     rows = ["INSERT restante_agent_inbox", *content, "INSERT restante_queue_entry"]
-    advance = [] if mail.database.dialect == "mysql" else ["UPDATE restante_inbox"]
     assert sent == [
         "SELECT restante_principal",
-        *lock,
+        "SELECT restante_inbox",
         *rows,
-        *advance,
+        "UPDATE restante_inbox",
         "INSERT restante_notification",
     ]
 
@@ -93,11 +92,11 @@ def test_claim_statements(mail: Mailbox, size: int) -> None:
     ]
 
 
-def test_claim_id_adds_two_statements(mail: Mailbox) -> None:
+def test_claim_id_adds_one_statement(mail: Mailbox) -> None:
     mail.publish()
     sent = record_statements(mail.database, lambda: mail.take("p", claim_id="n" * 16))
-    assert sent[1:3] == ["SELECT restante_claim_record", "INSERT restante_claim_record"]
-    assert len(sent) == 8
+    assert sent[1] == "INSERT restante_claim_record"
+    assert len(sent) == 7
 
 
 def test_empty_claim_sends_only_the_summary_query(mail: Mailbox) -> None:
@@ -143,6 +142,38 @@ def test_ordering_key_statements(mail: Mailbox) -> None:
         "SELECT restante_blocked_event",
         "UPDATE restante_ordering_key",
     ]
+
+
+@pytest.mark.servers_only
+def test_group_sends_the_same_statements_as_one_request(tenant: Tenant) -> None:
+    """Only the queries that stop at a limit or lock one key are sent once per inbox."""
+    per_inbox = (
+        "SELECT restante_queue_entry",
+        "SELECT restante_ordering_key",
+        "SELECT restante_blocked_event",
+    )
+
+    def record(count: int) -> list[str]:
+        inboxes = [tenant.agent() for _ in range(count)]
+        publishes = [
+            publish_request(inbox, key=inbox.agent.public_id + suffix, ordering_key="k")
+            for inbox in inboxes
+            for suffix in "ab"
+        ]
+        sent = record_statements(
+            tenant.database, lambda: run_group(inboxes[0], publish_requests, *publishes)
+        )
+        exchanges = [
+            exchange_request(inbox, Ack(e.id, e.generation, b"%d" % i), claim_id="n" * 16)
+            for i, inbox in enumerate(inboxes)
+            for e in inbox.take()
+        ]
+        sent += record_statements(
+            tenant.database, lambda: run_group(inboxes[0], settle_and_claim, *exchanges)
+        )
+        return [statement for statement in sent if statement not in per_inbox]
+
+    assert record(8) == record(1)
 
 
 def test_returning_clause_is_rejected() -> None:

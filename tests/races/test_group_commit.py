@@ -1,0 +1,103 @@
+"""A group commit never waits for an inbox that another transaction has locked."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+from sqlalchemy import text
+from sqlalchemy.exc import OperationalError
+from sqlalchemy.orm import Session
+
+from restante.errors import IdempotencyInFlight, OutcomeUnknown
+from restante.inbox.leasing.exchange import settle_and_claim
+from restante.inbox.leasing.settle import Ack, Reject
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.requests import publish_requests
+from restante.lifecycle import State
+from restante.storage.group_commit import GroupCommitter, Postponed
+from restante.storage.transaction import is_lock_conflict
+from tests.factories import Mailbox, Tenant
+from tests.races.players import TIMEOUT_SECONDS, Player
+from tests.races.verbs import acking
+from tests.support.groups import exchange_request, publish_request, run_group
+from tests.support.locks import connection_id, wait_until_blocked
+
+pytestmark = pytest.mark.servers_only
+
+
+def lock(mail: Mailbox) -> Player[Any]:
+    return Player(mail.database, lambda session: lock_inboxes(session, [mail.id]), holding=True)
+
+
+def test_locked_inbox_postpones_only_its_own_request(mail: Mailbox, tenant: Tenant) -> None:
+    other, holder = tenant.agent(), lock(mail)
+    group = [publish_request(mail, key="a"), publish_request(other, key="b")]
+    postponed, served = run_group(mail, publish_requests, *group)
+    assert (postponed, served.events[0]["sequence_number"]) == (Postponed(mail.id), 1)
+    holder.roll_back()
+    assert not run_group(mail, publish_requests, group[0])[0].replayed
+
+
+def test_postponed_request_holds_its_key_but_not_the_queue(mail: Mailbox, tenant: Tenant) -> None:
+    other, holder, committer = tenant.agent(), lock(mail), GroupCommitter(mail.database)
+    connections: list[int] = []
+
+    def operation(session: Session, requests: Sequence[Any]) -> Any:
+        connections.append(connection_id(session.connection()))
+        return publish_requests(session, requests)
+
+    request = publish_request(mail, key="a")
+    with ThreadPoolExecutor() as threads:
+        waiting = threads.submit(committer.run, operation, request)
+        wait_until_blocked(mail.database.engine, lambda: connections[-1] if connections else None)
+        committer.run(operation, publish_request(other))
+        with pytest.raises(IdempotencyInFlight):
+            committer.run(operation, request)
+        holder.roll_back()
+        assert waiting.result(TIMEOUT_SECONDS).events[0]["sequence_number"] == 1
+    assert (len(mail.take()), len(other.take())) == (1, 1)
+
+
+def test_group_does_not_wait_for_the_inbox_of_a_delivery_report(
+    mail: Mailbox, tenant: Tenant
+) -> None:
+    producer = tenant.agent()
+    mail.publish(producer=producer.agent, report=frozenset({"quarantined"}))
+    event, holder = mail.take_one(), lock(producer)
+    request = exchange_request(mail, Reject(event.id, event.generation, "invalid"))
+    with pytest.raises(OperationalError) as raised:
+        run_group(mail, settle_and_claim, request)
+    assert "NOWAIT" in str(raised.value.statement)
+    assert is_lock_conflict(raised.value)
+    assert mail.state(event.id) is State.CLAIMED
+    holder.roll_back()
+    run_group(mail, settle_and_claim, request)
+    assert len(producer.take()) == 1
+
+
+def test_locked_event_fails_the_group_and_counts_a_retry(mail: Mailbox) -> None:
+    mail.publish()
+    event, database = mail.take_one(), mail.database
+    holder = Player(database, acking(mail, event), holding=True)
+    before = database.retries.total()
+    with pytest.raises(OperationalError):
+        run_group(mail, settle_and_claim, exchange_request(mail, Ack(event.id, event.generation)))
+    assert database.retries.total() == before + 1
+    holder.roll_back()
+
+
+def test_connection_lost_at_commit_is_an_unknown_outcome(mail: Mailbox) -> None:
+    runs = []
+
+    def operation(session: Session, requests: Sequence[None]) -> Sequence[None]:
+        runs.append(connection_id(session.connection()))
+        with mail.database.engine.connect() as other:
+            other.execute(text(f"KILL {runs[0]}"))
+        return requests
+
+    with pytest.raises(OutcomeUnknown):
+        GroupCommitter(mail.database).run(operation, None)
+    assert len(runs) == 1

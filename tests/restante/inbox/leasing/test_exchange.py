@@ -1,0 +1,156 @@
+"""A group of settle-and-claim requests shares one transaction, and each keeps its own outcome."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+import pytest
+
+from restante.errors import CursorGone, NotFound, StaleClaim
+from restante.inbox.leasing.exchange import settle_and_claim
+from restante.inbox.leasing.settle import Ack, Release
+from restante.inbox.rows import find_event
+from restante.lifecycle import State
+from restante.storage.group_commit import GroupCommitter, RunSeparately
+from tests.factories import Event, Mailbox, Tenant, make_tenant, pass_time
+from tests.restante.snapshot import unchanged
+from tests.support.groups import exchange_request, run_group
+
+CLAIM_ID = "0123456789abcdef"
+
+
+def events_of(outcome: Any) -> list[Event]:
+    return [Event.of(text) for text in outcome.claimed.events]
+
+
+def ids_of(outcomes: list[Any]) -> list[list[bytes]]:
+    return [[event.id for event in events_of(outcome)] for outcome in outcomes]
+
+
+def ack(event: Event, result: bytes | None = None) -> Ack:
+    return Ack(event.id, event.generation, result)
+
+
+def test_claims_on_one_inbox_divide_its_events_in_order(mail: Mailbox) -> None:
+    a, b, c, d = (mail.publish().event_id for _ in range(4))
+    group = [exchange_request(mail, limit=limit) for limit in (1, 2, 5, 1)]
+    assert ids_of(run_group(mail, settle_and_claim, *group)) == [[a], [b, c], [d], []]
+
+
+def test_claims_on_overlapping_projects_get_different_events(mail: Mailbox) -> None:
+    both = make_tenant(mail.database, "p", "q").agent("p", "q")
+    a, b, c = (both.publish(project=slug).event_id for slug in "ppq")
+    group = [exchange_request(both.only("p")), exchange_request(both, limit=5)]
+    assert ids_of(run_group(mail, settle_and_claim, *group)) == [[a], [b, c]]
+
+
+def test_each_claim_keeps_its_consumer_lease_and_claim_id(mail: Mailbox, tenant: Tenant) -> None:
+    other = tenant.agent()
+    claims = [(mail, "one", 10), (mail, "it's 100%", 20), (other, "one", 30)]
+    for inbox, _, _ in claims:
+        inbox.publish()
+    group = [
+        exchange_request(inbox, consumer=consumer, lease_seconds=seconds, claim_id=CLAIM_ID)
+        for inbox, consumer, seconds in claims
+    ]
+    outcomes = run_group(mail, settle_and_claim, *group)
+    for (inbox, consumer, seconds), outcome in zip(claims, outcomes, strict=True):
+        (event,) = events_of(outcome)
+        assert [e.id for e in inbox.take(consumer=consumer, claim_id=CLAIM_ID)] == [event.id]
+        row = inbox.row(event.id)
+        assert row.consumer == consumer
+        assert (row.claim_expires_at - row.claimed_at).total_seconds() == seconds
+        shown = datetime.fromisoformat(event.told["claim_expires_at"]).replace(tzinfo=None)
+        assert abs((shown - row.claim_expires_at).total_seconds()) < 0.001
+
+
+def test_each_ack_keeps_its_own_result(mail: Mailbox, tenant: Tenant) -> None:
+    inboxes, results = [mail, tenant.agent(), mail], [b'"a"', b'{"b":1}', None]
+    for inbox in inboxes:
+        inbox.publish()
+    held = [inbox.take_one() for inbox in inboxes]
+    cases = list(zip(inboxes, held, results, strict=True))
+    run_group(mail, settle_and_claim, *(exchange_request(i, ack(e, r)) for i, e, r in cases))
+    for inbox, event, result in cases:
+        stored = inbox.run(lambda session, event=event: find_event(session, event.id))
+        assert (stored.state, stored.row.result, stored.row.payload) == (
+            State.COMPLETED,
+            result,
+            None,
+        )
+
+
+def test_agent_cannot_settle_the_event_of_another_agent_in_its_group(
+    mail: Mailbox, tenant: Tenant
+) -> None:
+    other = tenant.agent()
+    mail.publish()
+    mail.publish()
+    first, second = mail.take()
+    group = [exchange_request(mail, ack(first), limit=0), exchange_request(other, ack(second))]
+    own, foreign = run_group(mail, settle_and_claim, *group)
+    assert (own.settled[0]["status"], type(foreign.settled[0])) == ("completed", NotFound)
+    assert mail.state(second.id) is State.CLAIMED
+
+
+def test_requests_that_settle_the_same_event_are_separated(mail: Mailbox) -> None:
+    mail.publish()
+    event = mail.take_one()
+    release = Release(event.id, event.generation)
+    with unchanged(mail.database), pytest.raises(RunSeparately):
+        run_group(
+            mail,
+            settle_and_claim,
+            exchange_request(mail, ack(event)),
+            exchange_request(mail, release),
+        )
+
+
+def test_claim_gets_the_next_event_of_the_key_that_was_just_acked(mail: Mailbox) -> None:
+    _, second = (mail.publish(ordering_key="k").event_id for _ in range(2))
+    request = exchange_request(mail, ack(mail.take_one()))
+    assert ids_of(run_group(mail, settle_and_claim, request)) == [[second]]
+
+
+def test_acks_make_room_and_claims_share_the_in_flight_limit(mail: Mailbox) -> None:
+    mail.set_limits(max_in_flight=2)
+    for _ in range(5):
+        mail.publish()
+    first, _ = mail.take()
+    group = [exchange_request(mail, ack(first), limit=3), exchange_request(mail)]
+    one, two = run_group(mail, settle_and_claim, *group)
+    assert (len(one.claimed.events), one.claimed.reason) == (1, None)
+    assert (two.claimed.events, two.claimed.reason) == ([], "in_flight")
+
+
+def test_settlements_stand_although_their_claim_fails(mail: Mailbox, tenant: Tenant) -> None:
+    other = tenant.agent()
+    mail.publish()
+    waiting = other.publish().event_id
+    event = mail.take_one()
+    group = [exchange_request(mail, ack(event), after_cursor=99), exchange_request(other)]
+    gone, served = run_group(mail, settle_and_claim, *group)
+    assert (type(gone.claimed), mail.state(event.id)) == (CursorGone, State.COMPLETED)
+    assert ids_of([served]) == [[waiting]]
+
+
+def test_due_timers_run_in_every_inbox_of_the_group(mail: Mailbox, tenant: Tenant) -> None:
+    inboxes = [mail, tenant.agent(), tenant.agent()]
+    published = [[inbox.publish(delay_seconds=5).event_id] for inbox in inboxes]
+    pass_time(mail.database, 6)
+    assert ids_of(run_group(mail, settle_and_claim, *map(exchange_request, inboxes))) == published
+
+
+def test_repeat_replays_its_acks_and_claims_nothing_new(mail: Mailbox) -> None:
+    for _ in range(4):
+        mail.publish()
+    done, returned = mail.take(limit=2)
+    release = Release(returned.id, returned.generation)
+    request = exchange_request(mail, ack(done), release, claim_id=CLAIM_ID)
+    committer = GroupCommitter(mail.database)
+    first: Any = committer.run(settle_and_claim, request)
+    with unchanged(mail.database):
+        repeat: Any = committer.run(settle_and_claim, request)
+    assert ids_of([first, repeat]) == [[returned.id]] * 2
+    assert (repeat.settled[0], type(repeat.settled[1])) == (first.settled[0], StaleClaim)

@@ -1,0 +1,106 @@
+"""A group of publish requests shares one transaction, and each request keeps its own outcome."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from restante.errors import IdempotencyKeyReused, InboxFull, RecipientRefused
+from restante.inbox.publishing.requests import publish_requests
+from restante.lifecycle import State
+from restante.storage.group_commit import GroupCommitter, Postponed, RunSeparately
+from restante.storage.ids import Prefix, decode_id
+from tests.factories import Mailbox, Tenant, make_tenant
+from tests.restante.snapshot import unchanged
+from tests.support.groups import publish_request, run_group
+
+
+def numbers(outcomes: list[Any]) -> list[int]:
+    return [event["sequence_number"] for outcome in outcomes for event in outcome.events]
+
+
+def test_requests_get_consecutive_numbers_in_each_inbox(mail: Mailbox, tenant: Tenant) -> None:
+    other = tenant.agent()
+    by_name = publish_request(mail, address=mail.agent.name)
+    group = [publish_request(mail), publish_request(other), by_name, publish_request(mail)]
+    assert numbers(run_group(mail, publish_requests, *group)) == [1, 1, 2, 3]
+    assert (len(mail.take()), len(other.take())) == (3, 1)
+
+
+def test_request_cannot_reach_a_recipient_of_another_tenant_in_its_group(mail: Mailbox) -> None:
+    foreign = make_tenant(mail.database).agent()
+    by_id = publish_request(mail, address=foreign.agent.public_id)
+    by_name = publish_request(mail, address=foreign.agent.name)
+    own, *refused = run_group(mail, publish_requests, publish_request(foreign), by_id, by_name)
+    assert numbers([own]) == [1]
+    assert [type(error) for error in refused] == [RecipientRefused] * 2
+    assert refused[1].members["recipients"] == [foreign.agent.name]
+    assert foreign.inbox_row().head == 1
+
+
+def test_group_replays_rejects_and_stores_request_keys(mail: Mailbox) -> None:
+    (first,) = run_group(mail, publish_requests, publish_request(mail, key="a"))
+    run_group(mail, publish_requests, publish_request(mail, key="b"))
+    repeat, reused, refused, new = run_group(
+        mail,
+        publish_requests,
+        publish_request(mail, key="a"),
+        publish_request(mail, key="b", priority=1),
+        publish_request(mail, key="c", address="nobody"),
+        publish_request(mail, key="d"),
+    )
+    assert (repeat.replayed, repeat.events) == (True, first.events)
+    assert (type(reused), type(refused)) == (IdempotencyKeyReused, RecipientRefused)
+    again = [publish_request(mail, key=key) for key in "cd"]
+    unused, replayed = run_group(mail, publish_requests, *again)
+    assert (unused.replayed, replayed.replayed, replayed.events) == (False, True, new.events)
+    assert mail.inbox_row().head == 4
+
+
+@pytest.mark.parametrize("field", ["key", "idempotency_key"])
+def test_requests_with_the_same_key_are_separated(mail: Mailbox, field: str) -> None:
+    request = publish_request(mail, **{field: "same"})
+    with unchanged(mail.database), pytest.raises(RunSeparately):
+        run_group(mail, publish_requests, request, request)
+
+
+def test_requests_with_one_ordering_key_leave_one_head(mail: Mailbox) -> None:
+    run_group(mail, publish_requests, *(publish_request(mail, ordering_key=k) for k in "aaba"))
+    rounds = []
+    while claimed := mail.take():
+        rounds.append([(e.told["ordering_key"], e.told["fence"]) for e in claimed])
+        for event in claimed:
+            mail.ack(event)
+    assert rounds == [[("a", 1), ("b", 1)], [("a", 2)], [("a", 3)]]
+
+
+def test_request_that_may_fill_its_inbox_is_postponed_alone(mail: Mailbox, tenant: Tenant) -> None:
+    other = tenant.agent()
+    mail.set_limits(max_pending=1)
+    late = publish_request(mail, key="late")
+    group = [publish_request(mail), late, publish_request(other)]
+    first, postponed, third = run_group(mail, publish_requests, *group)
+    assert (numbers([first, third]), postponed) == ([1, 1], Postponed(mail.id))
+    committer = GroupCommitter(mail.database)
+    with unchanged(mail.database), pytest.raises(InboxFull):
+        committer.run(publish_requests, late)
+    mail.ack(mail.take_one())
+    assert numbers([committer.run(publish_requests, late)]) == [2]
+    assert committer.run(publish_requests, late).replayed
+
+
+def test_last_of_several_superseding_requests_remains(mail: Mailbox) -> None:
+    group = [publish_request(mail, supersedes_key="state")] * 3
+    assert run_group(mail, publish_requests, *group) == [Postponed(mail.id)] * 3
+    outcomes: Any = mail.run(lambda session: publish_requests(session, group))
+    ids = [decode_id(Prefix.EVENT, outcome.events[0]["event_id"]) or b"" for outcome in outcomes]
+    assert list(map(mail.state, ids)) == [State.CANCELLED, State.CANCELLED, State.CLAIMABLE]
+
+
+def test_recipient_is_checked_for_the_project_of_each_request(mail: Mailbox) -> None:
+    tenant = make_tenant(mail.database, "p", "q")
+    narrow = tenant.agent("p")
+    group = [publish_request(narrow, project="p"), publish_request(narrow, project="q")]
+    accepted, refused = run_group(mail, publish_requests, *group)
+    assert (numbers([accepted]), type(refused)) == ([1], RecipientRefused)
