@@ -19,7 +19,7 @@ from flask_htmx import HTMX
 from flask_login import LoginManager
 from flask_migrate import Migrate
 from flask_sqlalchemy import SQLAlchemy
-from gevent import monkey
+from gevent import Timeout, idle, monkey
 from gevent.threadpool import ThreadPoolExecutor as RealThreads
 
 from restante.accounts.origins import AllowedOrigins
@@ -75,6 +75,9 @@ T = TypeVar("T")
 MAX_CONSOLE_STREAMS = 500
 """The maximum number of console streams per process. Each browser opens one."""
 
+MAX_YIELD_SECONDS = 0.01
+"""The longest time for which a busy process delays a group commit to read more requests."""
+
 
 db = SQLAlchemy(metadata=metadata)
 migrate = Migrate()
@@ -93,6 +96,13 @@ def system_resolver() -> PooledResolver:
         return PooledResolver(threads, RESOLVER_THREADS)
     lookup = monkey.get_original("socket", "getaddrinfo")
     return PooledResolver(RealThreads(RESOLVER_THREADS), RESOLVER_THREADS, lookup=lookup)
+
+
+def _yield_until_idle() -> None:
+    """Let gevent parse the requests that have already arrived, so that they can join a group."""
+    if monkey.is_module_patched("socket"):
+        with Timeout(MAX_YIELD_SECONDS, exception=False):
+            idle()
 
 
 def make_egress(settings: Settings) -> Egress:
@@ -198,7 +208,7 @@ def install(app: Flask, settings: Settings) -> AppState:
         reachability=ReachabilityCache(),
         metrics=metrics,
         counters=counters,
-        group_committer=GroupCommitter(database),
+        group_committer=GroupCommitter(database, _yield_until_idle),
         oidc_flow=_make_oidc_flow(settings, database, egress),
         challenger=Challenger(database, egress, CallbackSecrets(settings.secret_keys)),
         tracer_provider=make_tracer_provider(os.environ),

@@ -1,8 +1,8 @@
 """Group commit: serve concurrent requests with one transaction and one set of statements.
 
 A group operation is a plain function over a list of requests. Each process runs one transaction at
-a time per operation. The requests that arrive meanwhile queue, and form the next group. A request
-is never delayed just to form a group.
+a time per operation. The requests that arrive meanwhile queue, and form the next group. An idle
+process starts a request at once.
 
 These transactions never wait for an inbox (see `may_wait`). The operation returns `Postponed` for a
 request whose inbox is locked, and the request moves to a queue for that inbox alone. If a group
@@ -67,10 +67,19 @@ class _Waiter:
 
 
 class GroupCommitter:
-    """The queues that combine one process's concurrent requests into shared transactions."""
+    """The queues that combine one process's concurrent requests into shared transactions.
 
-    def __init__(self, database: Database) -> None:
+    Args:
+        database: Runs the transactions.
+        let_others_arrive: Called before a group is formed. It should return as soon as the process
+            has nothing else to do.
+    """
+
+    def __init__(
+        self, database: Database, let_others_arrive: Callable[[], None] = lambda: None
+    ) -> None:
         self._database = database
+        self._let_others_arrive = let_others_arrive
         self._mutex = threading.Lock()
         # A queue exists while one of its groups is running.
         self._queues: dict[_QueueId, list[_Waiter]] = {}
@@ -115,6 +124,7 @@ class GroupCommitter:
             if waiter.outcome is not _LEAD:
                 # No outcome means that the leader was interrupted, possibly during its COMMIT.
                 return OutcomeUnknown() if waiter.outcome is None else waiter.outcome
+            self._let_others_arrive()
             self._fill_group(queue_id, group)
             own, *others = self._run_group(queue_id, [member.request for member in group])
             for member, outcome in zip(group[1:], others, strict=True):
