@@ -28,6 +28,7 @@ from restante.storage.mysql.statements import BulkDelete, BulkInsert
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, queue_entry, timer_entry
 
+_CLAIMED = State.CLAIMED.value
 _WITHOUT_QUEUE_ENTRY = frozenset({State.CLAIMED, State.COMPLETED})
 
 
@@ -70,6 +71,19 @@ class LeasedEvent(Protocol):
     def claim_expires_at(self) -> datetime | None: ...
 
 
+class ClaimableEvent(Protocol):
+    """Any row with the columns from which the entries of a claimable event follow."""
+
+    @property
+    def sequence_number(self) -> int: ...
+    @property
+    def project_id(self) -> bytes: ...
+    @property
+    def rank(self) -> int: ...
+    @property
+    def due_at(self) -> datetime | None: ...
+
+
 def add_entries(session: Session, events: Collection[IndexedEvent]) -> None:
     """Add the entries of events. Pass the values that their rows have after the change."""
     _INSERT_QUEUED.defer(session, _queue_keys(events))
@@ -79,7 +93,7 @@ def add_entries(session: Session, events: Collection[IndexedEvent]) -> None:
         [
             (e.recipient_id, e.due_at, e.sequence_number, e.project_id, e.rank)
             for e in events
-            if e.state == State.CLAIMED
+            if e.state == _CLAIMED
         ],
     )
 
@@ -90,7 +104,24 @@ def delete_entries(session: Session, events: Collection[IndexedEvent]) -> None:
     _DELETE_TIMERS.defer(session, _timer_keys(events))
     _DELETE_LEASES.defer(
         session,
-        [(e.recipient_id, e.due_at, e.sequence_number) for e in events if e.state == State.CLAIMED],
+        [(e.recipient_id, e.due_at, e.sequence_number) for e in events if e.state == _CLAIMED],
+    )
+
+
+def move_to_leases(
+    session: Session, claims: Iterable[tuple[bytes, Iterable[ClaimableEvent], datetime]]
+) -> None:
+    """Do the same as `move_entries` for claims: a recipient id, its events and the lease's end."""
+    events = [(r, event, lease_end) for r, claimed, lease_end in claims for event in claimed]
+    state = State.CLAIMABLE.value
+    _DELETE_QUEUED.defer(
+        session, [(r, e.project_id, state, e.rank, e.sequence_number) for r, e, _ in events]
+    )
+    _DELETE_TIMERS.defer(
+        session, [(r, e.due_at, e.sequence_number) for r, e, _ in events if e.due_at is not None]
+    )
+    _INSERT_LEASES.defer(
+        session, [(r, end, e.sequence_number, e.project_id, e.rank) for r, e, end in events]
     )
 
 
@@ -168,7 +199,7 @@ def _timer_keys(events: Iterable[IndexedEvent]) -> list[tuple[Any, ...]]:
     return [
         (e.recipient_id, e.due_at, e.sequence_number)
         for e in events
-        if e.due_at is not None and e.state != State.CLAIMED
+        if e.due_at is not None and e.state != _CLAIMED
     ]
 
 

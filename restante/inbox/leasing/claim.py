@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
@@ -304,32 +304,25 @@ def _grant_leases(session: Session, claims: Sequence[_Claim]) -> None:
     if not claims:
         return
     now = max([item.now for item in claims])
-    leases: list[dict[str, Any]] = []
-    before: list[indexes.IndexedValues] = []
-    after: list[indexes.IndexedValues] = []
-    for item in claims:
-        recipient_id, lease_end = item.agent.id, now + timedelta(seconds=item.request.lease_seconds)
-        leases.append(
-            {
-                "recipient": recipient_id,
-                "numbers": as_range([row.sequence_number for row in item.rows]),
-                "new_consumer": item.request.consumer or "",
-                "ref": item.id.ref,
-                "now": now,
-                "lease_end": lease_end,
-            }
-        )
-        for row in item.rows:
-            position = recipient_id, row.sequence_number, row.project_id, row.rank
-            before.append(indexes.IndexedValues(*position, State.CLAIMABLE, row.due_at))
-            after.append(indexes.IndexedValues(*position, State.CLAIMED, lease_end))
+    ends = [now + timedelta(seconds=item.request.lease_seconds) for item in claims]
+    leases = [
+        {
+            "recipient": item.agent.id,
+            "numbers": as_range([row.sequence_number for row in item.rows]),
+            "new_consumer": item.request.consumer or "",
+            "ref": item.id.ref,
+            "now": now,
+            "lease_end": lease_end,
+        }
+        for item, lease_end in zip(claims, ends, strict=True)
+    ]
     _CLAIM.defer_merged(session, leases)
-    indexes.delete_entries(session, before)
-    indexes.add_entries(session, after)
+    indexes.move_to_leases(
+        session, [(item.agent.id, item.rows, end) for item, end in zip(claims, ends, strict=True)]
+    )
     contents = {content[:2]: content for content in _CONTENT.rows_merged(session, leases)}
-    for item in claims:
+    for item, lease_end in zip(claims, ends, strict=True):
         recipient_id, request = item.agent.id, item.request
-        lease_end = now + timedelta(seconds=request.lease_seconds)
         item.result.events = [
             serialize_claimed_event(
                 row,

@@ -370,6 +370,11 @@ def _render_column(driver: Any, values: Sequence[Any]) -> str | list[str]:
     """Return a column's values as SQL literals, or as a single literal if they are all equal."""
     if values.count(values[0]) == len(values):
         return literal(driver, values[0])
+    kinds = set(map(type, values))
+    if kinds == {int}:
+        return list(map(str, values))
+    if kinds == {bytes}:
+        return [f"X'{value.hex()}'" for value in values]
     return [literal(driver, value) for value in values]
 
 
