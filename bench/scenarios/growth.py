@@ -28,6 +28,7 @@ from restante.accounts.agents import create_agent
 from restante.accounts.projects import create_project, load_projects
 from restante.accounts.tenants import create_tenant
 from restante.context import EngineContext, Limits
+from restante.inbox.leasing.in_flight import InFlightEstimator
 from restante.inbox.read import ReadRequest, read_page
 from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
@@ -107,7 +108,9 @@ class Inbox:
         self.url, self.amounts = url, amounts
         engine = make_engine(sql.create_tables(url), slots=2, read_timeout_seconds=300)
         limits = Limits(max_pending=100_000_000)
-        self.database = Database(engine, context=EngineContext(limits=limits))
+        # The server also estimates the events in flight, instead of counting them in every claim.
+        context = EngineContext(limits=limits, in_flight=InFlightEstimator())
+        self.database = Database(engine, context=context)
         self.client = client = self.database.run(self._create_client)
         self._payloads = generate_payloads(9)
         client.publish(list(islice(self._payloads, BATCH)), priority=PRIORITY)

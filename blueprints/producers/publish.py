@@ -75,7 +75,7 @@ from restante.inbox.publishing.receipts import list_receipts as load_receipts
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
+from restante.storage.transaction import Session, run_before_commit
 from restante_server.extensions import app_state
 
 PUBLISH_ERRORS = (
@@ -205,6 +205,7 @@ def _publish(
         public_id = event["recipient_id"]
         heads[public_id] = max(heads.get(public_id, 0), event["sequence_number"] or 0)
     raw_ids = {public_id: decode_id(Prefix.AGENT, public_id) or b"" for public_id in heads}
+    run_before_commit(session)  # The notifications then share the next query's round trip.
     reachability = app_state().reachability.get(session, {raw_ids[p]: heads[p] for p in heads})
     for event in events:
         event["reachability"] = reachability[raw_ids[event["recipient_id"]]]
