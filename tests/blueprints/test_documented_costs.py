@@ -33,6 +33,7 @@ CALLS: dict[str, Callable[[Desk], Request]] = {
     "Claim": hot_requests.claim,
     "Claim from an empty inbox": hot_requests.empty_claim,
     "Acknowledge through the batch endpoint": hot_requests.settle,
+    "Acknowledge and claim in one request": hot_requests.settle_and_claim,
     "Acknowledge one event": hot_requests.ack,
     "Turn (acknowledge, write memory and publish)": hot_requests.turn,
     "Read a page of events": hot_requests.read,

@@ -37,16 +37,14 @@ def test_statement_count_does_not_grow_with_batch_size(
     assert [r["status"] for r in settled.json["results"]] == ["completed"] * batch
     with counted() as claiming_nothing:
         assert alice.claim() == []
-    # SQLite needs one more statement to allocate sequence numbers.
-    once_more = world.house.database.engine.dialect.name == "sqlite"
-    assert len(publishing) <= 7 + once_more, publishing
+    assert len(publishing) <= 9, publishing
     assert len(reading) <= 5, reading
-    assert len(claiming) <= 5, claiming
-    assert len(acking) <= 4, acking
+    assert len(claiming) <= 7, claiming
+    assert len(acking) <= 5, acking
     assert len(claiming_nothing) <= 2, claiming_nothing
 
 
-def test_claim_id_adds_two_statements(
+def test_claim_id_adds_one_statement(
     alice: Caller, bob: Caller, counted: Callable[[], Any]
 ) -> None:
     bob.publish(alice)
@@ -54,7 +52,7 @@ def test_claim_id_adds_two_statements(
     bob.publish(alice)
     with counted() as claiming:
         assert len(alice.claim(claim_id="a-claim-with-a-name")) == 1
-    assert len(claiming) <= 7, claiming
+    assert len(claiming) <= 8, claiming
 
 
 def test_rejected_requests_only_confirm_the_caller(

@@ -11,8 +11,6 @@ const FAST_HANDLER_SECONDS = 0.01;
 const AVERAGE_EVENTS = 16;
 /** How many events are claimed without prefetching after an event at risk. */
 const PAUSE_EVENTS = 100;
-/** How many claims of an event may end in a release without a delay. */
-const MAX_UNDELAYED_CLAIMS = 10;
 const SHORTEST_DELAY_SECONDS = 1e-6;
 
 /**
@@ -22,11 +20,12 @@ const SHORTEST_DELAY_SECONDS = 1e-6;
 export const isAtRisk = ({ attempts, max_attempts }) => attempts > 1 || attempts >= max_attempts;
 
 /**
- * Return the outcome for an event whose handler never started. The server quarantines an event after many releases in a
- * row, unless one has a delay. A delay is not the default, because only a release without one wakes others at once.
+ * Return the outcome for an event whose handler never started. The server quarantines an event after `max_releases`
+ * undelayed releases in a row, and that limit can be 1. So only an event's first release has no delay, which wakes other
+ * workers soonest.
  */
-export const releaseUnstarted = ({ claim_generation }) =>
-  new Release(claim_generation > MAX_UNDELAYED_CLAIMS ? { delay_seconds: SHORTEST_DELAY_SECONDS } : {});
+export const releaseUnstarted = ({ claim_generation, attempts }) =>
+  new Release(claim_generation > attempts ? { delay_seconds: SHORTEST_DELAY_SECONDS } : {});
 
 /** Decides the limit of each claim, from the size of the previous claim and the time that recent handlers took. */
 export class ClaimLimit {

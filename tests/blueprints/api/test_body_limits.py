@@ -34,6 +34,7 @@ LARGER = {
     ("POST", "/api/v1/a2a/notifications"): PAYLOAD,
     ("POST", "/api/v1/events"): BATCH,
     ("POST", f"{A}/events"): BATCH,
+    ("POST", f"{A}/inbox/claim"): BATCH,
     ("POST", f"{A}/inbox/settle"): BATCH,
     ("POST", f"{A}/inbox/turn"): BATCH,
     ("POST", "/api/v1/admin/quarantine/redrive"): BATCH,

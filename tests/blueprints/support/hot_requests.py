@@ -171,6 +171,13 @@ def settle(desk: Desk) -> Request:
     return desk.as_agent("POST", "A/inbox/settle", {"ack": desk.claim()})
 
 
+def settle_and_claim(desk: Desk) -> Request:
+    desk.publish()
+    held = desk.claim()
+    desk.publish()
+    return desk.as_agent("POST", "A/inbox/claim", {**ONE, "ack": held})
+
+
 def ack(desk: Desk) -> Request:
     desk.publish()
     held = desk.claim()[-1]

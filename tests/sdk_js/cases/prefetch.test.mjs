@@ -181,9 +181,9 @@ test("an event on its last attempt is released before any handler of its claim s
   assert.deepEqual(new Set(limits(fixture).slice(4)), new Set([1]));
 });
 
-test("an event that was claimed many times is released with a delay", async () => {
+test("an event that was released before is released with a delay", async () => {
   const fixture = createBacklog(15);
-  fixture.row(15).generation = 50;
+  fixture.row(15).generation = 1;
   await runUntilEmpty(fixture, ({ event }) => event.payload.n === 13 && fixture.clock.sleep(1));
   const delays = settlements(fixture.inbox, "release").map(({ delay_seconds }) => delay_seconds > 0);
   assert.deepEqual(delays, [false, true]);
