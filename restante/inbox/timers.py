@@ -22,10 +22,14 @@ from restante.inbox.rows import LockedEvent, LockedEventRow, select_by_pk
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import State
 from restante.storage.clock import database_now
+from restante.storage.group_commit import RunSeparately
 from restante.storage.tables.inbox import agent_inbox, lease_entry, scheduled_event, timer_entry
+from restante.storage.transaction import may_wait
 
 BATCH_SIZE = 200
 MAX_ROUNDS = 10
+MAX_IN_GROUP = 5
+"""The most timers that one inbox may run while other requests wait for the same transaction."""
 TIMER_COLUMNS = (lease_entry.c.due_at, timer_entry.c.due_at, scheduled_event.c.due_at)
 """The columns that hold every timer. Each has its own index, except in the small table of leases."""
 
@@ -131,6 +135,7 @@ def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) ->
     locked = connection.execute(sizes.with_for_update(skip_locked=True)).all()
     if not locked:
         return 0, False
+    _leave_group_if_many(session, len(locked))
     fitting = [row.event_id for row in fit_page(locked, lambda row: row.payload_bytes)]
     load = select(scheduled_event).where(scheduled_event.c.event_id.in_(fitting))
     loaded = {row.event_id: row for row in connection.execute(load)}
@@ -155,6 +160,11 @@ def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) ->
     ]
     append(session, events, {recipient_id: inboxes[recipient_id].head}, now)
     return len(rows), len(rows) < len(locked)
+
+
+def _leave_group_if_many(session: Session, due: int) -> None:
+    if due > MAX_IN_GROUP and not may_wait(session):
+        raise RunSeparately
 
 
 def _run_batch(session: Session, recipient_id: bytes) -> int:
@@ -182,6 +192,7 @@ def _run_batch(session: Session, recipient_id: bytes) -> int:
     candidates = connection.execute(due.limit(BATCH_SIZE)).all()
     if not candidates:
         return 0
+    _leave_group_if_many(session, len(candidates))
     key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}
     keys = ordering.lock_keys(session, key_ids, skip_locked=True) if key_ids else {}
     numbers = [

@@ -38,20 +38,20 @@ MAX_POSTPONED_SECONDS = LOCK_WAIT_SECONDS * MAX_ATTEMPTS
 
 
 class Postponed(NamedTuple):
-    """The outcome of a request that changed nothing, because it must wait for this inbox."""
+    """The outcome of a request that changed nothing, because it must wait for an inbox or a tenant."""
 
-    recipient_id: bytes
+    waits_for: bytes
 
 
 class RunSeparately(Exception):
-    """Two requests of a group use the same row, so each needs its own transaction."""
+    """The group cannot share a transaction, for example because two requests use the same row."""
 
 
 Operation = Callable[[Session, Sequence[Request]], Sequence[Result | RestanteError | Postponed]]
 """Returns one outcome per request. A request whose outcome is an error must have written nothing."""
 
 _QueueId = tuple[Operation[Any, Any], bytes | None]
-_RUN_ALONE, _LEAD = object(), object()
+_WAITING, _LEAD, _RUN_ALONE = object(), object(), object()
 
 
 class _Waiter:
@@ -61,7 +61,7 @@ class _Waiter:
 
     def __init__(self, request: Any, size: int) -> None:
         self.request, self.size = request, size
-        self.outcome: Any = None
+        self.outcome: Any = _WAITING
         self.wake = threading.Lock()
         self.wake.acquire()
 
@@ -100,7 +100,7 @@ class GroupCommitter:
         if size <= MAX_GROUP_SIZE:
             outcome = self._run_queued((operation, None), _Waiter(request, size))
         if isinstance(outcome, Postponed):
-            outcome = self._run_queued((operation, outcome.recipient_id), _Waiter(request, size))
+            outcome = self._run_queued((operation, outcome.waits_for), _Waiter(request, size))
         if outcome is _RUN_ALONE:
             (outcome,) = self._database.run(lambda session: operation(session, [request]))
         if isinstance(outcome, RestanteError):
@@ -123,7 +123,7 @@ class GroupCommitter:
                 return _RUN_ALONE if queue_id[1] is None else Overloaded()
             if waiter.outcome is not _LEAD:
                 # No outcome means that the leader was interrupted, possibly during its COMMIT.
-                return OutcomeUnknown() if waiter.outcome is None else waiter.outcome
+                return OutcomeUnknown() if waiter.outcome is _WAITING else waiter.outcome
             self._let_others_arrive()
             self._fill_group(queue_id, group)
             own, *others = self._run_group(queue_id, [member.request for member in group])
@@ -160,10 +160,10 @@ class GroupCommitter:
                 group.append(queue.pop(0))
 
     def _run_group(self, queue_id: _QueueId, requests: Sequence[Any]) -> Sequence[Any]:
-        operation, recipient_id = queue_id
+        operation, waits_for = queue_id
         try:
             return self._database.run(
-                lambda session: operation(session, requests), wait=recipient_id is not None
+                lambda session: operation(session, requests), wait=waits_for is not None
             )
         except (Overloaded, OutcomeUnknown) as error:
             return [type(error)() for _ in requests]

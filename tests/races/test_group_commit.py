@@ -21,7 +21,7 @@ from restante.storage.group_commit import GroupCommitter, Postponed
 from restante.storage.transaction import is_lock_conflict
 from tests.factories import Mailbox, Tenant
 from tests.races.players import TIMEOUT_SECONDS, Player
-from tests.races.verbs import acking
+from tests.races.verbs import acking, publishing
 from tests.support.groups import exchange_request, publish_request, run_group
 from tests.support.locks import connection_id, wait_until_blocked
 
@@ -76,6 +76,23 @@ def test_group_does_not_wait_for_the_inbox_of_a_delivery_report(
     holder.roll_back()
     run_group(mail, settle_and_claim, request)
     assert len(producer.take()) == 1
+
+
+def test_locked_ordering_key_postpones_only_its_own_request(mail: Mailbox, tenant: Tenant) -> None:
+    other = tenant.agent()
+    for inbox in (mail, other):
+        inbox.publish(ordering_key="k")
+        inbox.publish()
+    blocked, free = mail.take_one(), other.take_one()
+    publisher = Player(mail.database, publishing(mail, ordering_key="k"), holding=True)
+    group = [
+        exchange_request(i, Ack(e.id, e.generation)) for i, e in ((mail, blocked), (other, free))
+    ]
+    postponed, served = run_group(mail, settle_and_claim, *group)
+    assert (postponed, len(served.claimed.events)) == (Postponed(mail.id), 1)
+    assert (mail.state(blocked.id), other.state(free.id)) == (State.CLAIMED, State.COMPLETED)
+    publisher.roll_back()
+    assert len(mail.take()) == 1
 
 
 def test_locked_event_fails_the_group_and_counts_a_retry(mail: Mailbox) -> None:

@@ -41,6 +41,7 @@ from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
 from restante.storage.clock import clock_offset
+from restante.storage.group_commit import RunSeparately
 from restante.storage.mysql.statements import CompiledStatement, as_range, retry_on_duplicate
 from restante.storage.tables.inbox import agent_inbox, event_content
 from restante.storage.transaction import retry_count
@@ -151,11 +152,16 @@ def claim_many(
 
     SKIP LOCKED does not skip a transaction's own locks. Claims on the same inbox therefore lock
     their events together and divide them. A claim on other projects of that inbox runs afterwards.
+
+    Raises:
+        RunSeparately: Two of the claims have the same claim id.
     """
     claims = [
         _Claim(agent, r, ClaimId.from_request(r.claim_id, r.consumer), ClaimResult())
         for agent, r in requests
     ]
+    if len({item.key for item in claims}) < len(claims):
+        raise RunSeparately
     remaining = claims
     while remaining:
         by_inbox: dict[bytes, list[_Claim]] = {}

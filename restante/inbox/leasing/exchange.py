@@ -14,6 +14,7 @@ from restante.errors import CursorGone, RestanteError
 from restante.inbox.leasing.claim import ClaimRequest, ClaimResult, claim_many
 from restante.inbox.leasing.settle import Settlement, SettleResult, settle_batches
 from restante.permissions.principal import Principal
+from restante.storage.group_commit import Postponed
 
 
 class ExchangeRequest(NamedTuple):
@@ -31,14 +32,21 @@ class ExchangeResult(NamedTuple):
     claimed: ClaimResult | CursorGone | None
 
 
-def settle_and_claim(session: Session, requests: Sequence[ExchangeRequest]) -> list[ExchangeResult]:
+def settle_and_claim(
+    session: Session, requests: Sequence[ExchangeRequest]
+) -> list[ExchangeResult | Postponed]:
     """Apply all settlements, then serve all claims. The settlements stand even if a claim fails.
 
-    A claim sees the effect of the settlements, such as the next event of an ordering key.
+    A claim sees the effect of the settlements, such as the next event of an ordering key. A request
+    is postponed if a publisher has locked one of its ordering keys.
     """
     settled = settle_batches(session, [(r.agent, r.settlements) for r in requests])
-    claimed = iter(claim_many(session, [(r.agent, r.claim) for r in requests if r.claim]))
+    pairs = list(zip(requests, settled, strict=True))
+    claims = [(r.agent, r.claim) for r, results in pairs if r.claim and results is not None]
+    claimed = iter(claim_many(session, claims))
     return [
-        ExchangeResult(results, next(claimed) if request.claim else None)
-        for request, results in zip(requests, settled, strict=True)
+        Postponed(request.agent.id)
+        if results is None
+        else ExchangeResult(results, next(claimed) if request.claim else None)
+        for request, results in pairs
     ]

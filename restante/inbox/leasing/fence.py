@@ -26,7 +26,7 @@ from restante.storage.clock import clock_offset, database_now, utc_now
 from restante.storage.group_commit import RunSeparately
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event
-from restante.storage.transaction import retry_count
+from restante.storage.transaction import may_wait, retry_count
 
 
 class AckRow(NamedTuple):
@@ -66,11 +66,12 @@ def lock_for_settle(
     requests: Sequence[tuple[Principal, Collection[bytes]]],
     *,
     ack_only: bool = False,
-) -> list[LockedEvents]:
+) -> list[LockedEvents | None]:
     """Lock the events that each agent names, with one statement.
 
     Events outside an agent's inbox, or outside the projects that it may claim in, are left out of
-    its result. With `ack_only`, the rows may have only the columns that an ack needs.
+    its result. With `ack_only`, the rows may have only the columns that an ack needs. In a
+    transaction that may not wait, the result is None if a publisher has locked an ordering key.
 
     Raises:
         RunSeparately: Two requests name the same event. Row locks would not separate them.
@@ -83,20 +84,22 @@ def lock_for_settle(
     if retry_count(session) == 0:
         rows = (_LOCK_FOR_ACK if ack_only else _LOCK_NOWAIT).rows(session, values)
         now = rows[0].now + clock_offset(session) if rows else database_now(session)
-        keys = _lock_keys(session, rows, nowait=True)
+        waits = may_wait(session)
+        keys = _lock_keys(session, rows, nowait=waits, skip_locked=not waits)
     else:
         keys = _lock_keys(session, _FIND.rows(session, values))
         rows = _LOCK.rows(session, values)
         now = database_now(session)
     by_id: dict[bytes, FencedRow] = {row.event_id: row for row in rows}
-    locked = []
+    locked: list[LockedEvents | None] = []
     for agent, named in requests:
         projects = {p.id for p in agent.require_any(ScopeAction.CLAIM)}
         found = [by_id[event_id] for event_id in named if event_id in by_id]
         own = {
             r.event_id: r for r in found if r.recipient_id == agent.id and r.project_id in projects
         }
-        locked.append(LockedEvents(own, keys, now))
+        needed = {transitions.ordering_key_id(r) for r in own.values() if r.key_hash is not None}
+        locked.append(LockedEvents(own, keys, now) if needed <= keys.keys() else None)
     return locked
 
 
@@ -170,10 +173,10 @@ def _missing_event_error(
 
 
 def _lock_keys(
-    session: Session, rows: Sequence[FencedRow], *, nowait: bool = False
+    session: Session, rows: Sequence[FencedRow], *, nowait: bool = False, skip_locked: bool = False
 ) -> dict[ordering.OrderingKeyId, ordering.OrderingKey]:
     key_ids = {transitions.ordering_key_id(row) for row in rows if row.key_hash is not None}
-    return ordering.lock_keys(session, key_ids, nowait=nowait) if key_ids else {}
+    return ordering.lock_keys(session, key_ids, nowait=nowait, skip_locked=skip_locked)
 
 
 def _select_events(*columns: ColumnElement[Any]) -> Select[Any]:

@@ -123,7 +123,7 @@ def settle_many(
     Returns:
         A result or an error for each settlement, in the same order.
     """
-    return settle_batches(session, [(agent, settlements)], replay_acks=replay_acks)[0]
+    return not_null(settle_batches(session, [(agent, settlements)], replay_acks=replay_acks)[0])
 
 
 def settle_batches(
@@ -131,8 +131,11 @@ def settle_batches(
     batches: Sequence[tuple[Principal, Sequence[Settlement]]],
     *,
     replay_acks: bool = True,
-) -> list[list[SettleResult | RestanteError]]:
+) -> list[list[SettleResult | RestanteError] | None]:
     """Do the work of `settle_many` for several agents. All acks share one set of statements.
+
+    A batch is skipped and gets None if it needs a locked ordering key and the transaction may not
+    wait.
 
     Raises:
         RunSeparately: Two batches name the same event.
@@ -147,10 +150,11 @@ def settle_batches(
     )
     acked: list[tuple[Ack, FencedRow]] = []
     outcomes = [
-        _apply(session, agent, events, settlements, acked, replay_acks=replay_acks)
+        events and _apply(session, agent, events, settlements, acked, replay_acks=replay_acks)
         for (agent, settlements), events in zip(batches, locked, strict=True)
     ]
-    _complete(session, acked, locked[0].keys, locked[0].now)
+    if shared := next(filter(None, locked), None):  # All batches have the same keys and time.
+        _complete(session, acked, shared.keys, shared.now)
     return outcomes
 
 

@@ -140,6 +140,15 @@ def check_tenant(
             )
 
 
+def estimate_tenant_room(session: Session, tenant_id: bytes, limit: int, now: datetime) -> int:
+    """Return a number of new events for which `check_tenant` certainly needs no count."""
+    (totals,) = _TENANT_TOTALS.rows(session, {"tenant": tenant_id})
+    return limit - max(
+        _get_bound(session, ("pending", tenant_id), int(totals.head), now),
+        _get_bound(session, ("scheduled", tenant_id), int(totals.scheduled), now),
+    )
+
+
 def add_pending(session: Session, counts: Mapping[bytes, int]) -> None:
     """Raise the pending bounds of locked inboxes for events that become pending again."""
     session.connection().execute(
@@ -179,17 +188,21 @@ def _fits(
     count: Callable[[], int],
 ) -> bool:
     """Return whether at most `room` of the `total` events that ever arrived are still there."""
-    counts = context(session).pending_counts
-    cached = None if counts is None else counts.get(key)
-    departed, valid_until = cached or (0, now)
-    if total - (departed if now < valid_until else 0) <= room:
+    if _get_bound(session, key, total, now) <= room:
         return True
     remaining = count()
     if remaining > room:
         return False
-    if counts is not None:
+    if (counts := context(session).pending_counts) is not None:
         counts.put(key, (total - remaining, now + COUNT_LIFETIME))
     return True
+
+
+def _get_bound(session: Session, key: tuple[str, bytes], total: int, now: datetime) -> int:
+    """Return `total` minus the events that had left at the last count, if that is still valid."""
+    counts = context(session).pending_counts
+    departed, valid_until = (None if counts is None else counts.get(key)) or (0, now)
+    return total - (departed if now < valid_until else 0)
 
 
 def _count(session: Session, statement: Select[int], recipient_id: bytes, limit: int) -> int:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from sqlalchemy.orm import Session
 
 from restante.errors import RecipientRefused, RestanteError
-from restante.inbox.publishing import idempotency
+from restante.inbox.publishing import capacity, idempotency
 from restante.inbox.publishing.append import LockedInboxRow, lock_inboxes
 from restante.inbox.publishing.idempotency import RequestKey
 from restante.inbox.publishing.prepare import EventBatch, build_batch, check_publications
@@ -88,7 +88,7 @@ def publish_requests(session: Session, requests: Sequence[PublishRequest]) -> li
     recipient_ids = {event.recipient_id for batch in batches.values() for event in batch.events}
     inboxes = lock_inboxes(session, recipient_ids, skip_locked=not waits) if recipient_ids else {}
     if not waits:
-        outcomes |= _postpone(batches, inboxes)
+        outcomes |= _postpone(session, batches, inboxes)
         batches = {index: batch for index, batch in batches.items() if index not in outcomes}
     if batches:
         write_batches(session, list(batches.values()), inboxes)
@@ -140,25 +140,30 @@ def _require_distinct(keys: Sequence[tuple[bytes, ...]]) -> None:
 
 
 def _postpone(
-    batches: Mapping[int, EventBatch], inboxes: Mapping[bytes, LockedInboxRow]
+    session: Session, batches: Mapping[int, EventBatch], inboxes: Mapping[bytes, LockedInboxRow]
 ) -> dict[int, Postponed]:
     """Find the batches that would hold up the group.
 
-    Such a batch has an inbox that is locked or must be counted because it may be full, or it
-    supersedes events, which other transactions may have locked.
+    Such a batch has an inbox that is locked, an inbox or a tenant that must be counted because it
+    may be full, or it supersedes events, which other transactions may have locked.
     """
     postponed = {}
-    admitted: Counter[bytes] = Counter()
+    room: dict[bytes, int] = {}  # By inbox id or tenant id. A locked inbox has none.
     for index, batch in batches.items():
-        counts = Counter([event.recipient_id for event in batch.events])
-        blocking = [event.recipient_id for event in batch.events if event.supersedes] or [
-            r
-            for r, count in counts.items()
-            if r not in inboxes
-            or inboxes[r].unsettled_bound + admitted[r] + count > batch.recipients.limits[r]
-        ]
+        needed = Counter([event.recipient_id for event in batch.events])
+        for r in (needed.keys() & inboxes.keys()) - room.keys():
+            room[r] = batch.recipients.limits[r] - inboxes[r].unsettled_bound
+        tenant_id, limit = batch.tenant_id, batch.recipients.tenant_limit
+        if limit is not None and batch.events:
+            needed[tenant_id] = len(batch.events)
+            if tenant_id not in room:
+                room[tenant_id] = capacity.estimate_tenant_room(
+                    session, tenant_id, limit, batch.now
+                )
+        blocking = [key for key, count in needed.items() if count > room.get(key, 0)]
+        blocking += [event.recipient_id for event in batch.events if event.supersedes]
         if blocking:
-            postponed[index] = Postponed(min(blocking))
+            postponed[index] = Postponed(blocking[0])
         else:
-            admitted.update(counts)
+            room |= {key: room[key] - count for key, count in needed.items()}
     return postponed

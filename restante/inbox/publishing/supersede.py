@@ -229,10 +229,8 @@ def _cancel_in_inbox(
         )
     )
     indexes.move_entries(session, rows, State.CANCELLED, None)
-    # Go backwards, so that an event that is about to be cancelled never becomes the head of its
-    # key.
-    for row in sorted(rows, key=lambda row: -row.sequence_number):
-        transitions.leave_ordering_keys(session, [row], keys)
+    transitions.leave_ordering_keys(session, rows, keys)
+    for row in rows:
         emit_finished(session, row, State.CANCELLED, reason=REASON)
     by_id = {row.event_id: row for row in rows}
     contents = connection.execute(

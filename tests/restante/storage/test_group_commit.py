@@ -47,14 +47,15 @@ class Requests:
             assert self._gate.wait(TIMEOUT_SECONDS)
         if len(names) > 1 and self.group_error is not None:
             raise self.group_error
-        return [
-            NotFound()
-            if name == "invalid"
-            else Postponed(b"inbox")
-            if name.startswith("locked") and not waits
-            else name.upper()
-            for name in names
-        ]
+        return [self._get_outcome(name, waits=waits) for name in names]
+
+    @staticmethod
+    def _get_outcome(name: str, *, waits: bool) -> Any:
+        if name.startswith("locked") and not waits:
+            return Postponed(b"inbox")
+        if name == "invalid":
+            return NotFound()
+        return None if name.startswith("none") else name.upper()
 
     def send(self, name: str, size: int = 1) -> None:
         def request() -> None:
@@ -123,6 +124,13 @@ def test_group_is_limited_in_requests_and_size(
     requests.enqueue(*map(str, range(count)), size=size)
     requests.finish()
     assert [len(group) for group in requests.groups[1:]] == expected
+
+
+def test_none_is_a_valid_result_for_every_request_of_a_group(requests: Requests) -> None:
+    requests.start_slow_group()
+    requests.enqueue("none 1", "none 2")
+    requests.finish()
+    assert (requests.outcomes["none 1"], requests.outcomes["none 2"]) == (None, None)
 
 
 def test_large_request_does_not_queue(requests: Requests) -> None:

@@ -11,6 +11,7 @@ from restante.errors import CursorGone, NotFound, StaleClaim
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Release
 from restante.inbox.rows import find_event
+from restante.inbox.timers import MAX_IN_GROUP
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, RunSeparately
 from tests.factories import Event, Mailbox, Tenant, make_tenant, pass_time
@@ -154,3 +155,21 @@ def test_repeat_replays_its_acks_and_claims_nothing_new(mail: Mailbox) -> None:
         repeat: Any = committer.run(settle_and_claim, request)
     assert ids_of([first, repeat]) == [[returned.id]] * 2
     assert (repeat.settled[0], type(repeat.settled[1])) == (first.settled[0], StaleClaim)
+
+
+@pytest.mark.parametrize("timers", ["leases", "scheduled"])
+def test_inbox_with_many_due_timers_runs_them_outside_the_group(mail: Mailbox, timers: str) -> None:
+    delay = 5 if timers == "scheduled" else None
+    mail.publish_many([mail.publication(delay_seconds=delay, backoff=(0, 0))] * (MAX_IN_GROUP + 1))
+    mail.take(lease_seconds=5)
+    pass_time(mail.database, 6)
+    with unchanged(mail.database), pytest.raises(RunSeparately):
+        run_group(mail, settle_and_claim, exchange_request(mail))
+    outcome = GroupCommitter(mail.database).run(settle_and_claim, exchange_request(mail, limit=9))
+    assert len(events_of(outcome)) == MAX_IN_GROUP + 1
+
+
+def test_claims_with_the_same_claim_id_are_separated(mail: Mailbox) -> None:
+    request = exchange_request(mail, claim_id=CLAIM_ID)
+    with pytest.raises(RunSeparately):
+        run_group(mail, settle_and_claim, request, request)

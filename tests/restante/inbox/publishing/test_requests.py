@@ -5,12 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from sqlalchemy import update
 
 from restante.errors import IdempotencyKeyReused, InboxFull, RecipientRefused
 from restante.inbox.publishing.requests import publish_requests
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, Postponed, RunSeparately
 from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables.accounts import tenant as tenants
 from tests.factories import Mailbox, Tenant, make_tenant
 from tests.restante.snapshot import unchanged
 from tests.support.groups import publish_request, run_group
@@ -104,3 +106,14 @@ def test_recipient_is_checked_for_the_project_of_each_request(mail: Mailbox) -> 
     group = [publish_request(narrow, project="p"), publish_request(narrow, project="q")]
     accepted, refused = run_group(mail, publish_requests, *group)
     assert (numbers([accepted]), type(refused)) == ([1], RecipientRefused)
+
+
+def test_full_tenant_does_not_fail_the_requests_of_other_tenants(mail: Mailbox) -> None:
+    foreign = make_tenant(mail.database).agent()
+    limited = update(tenants).where(tenants.c.tenant_id == mail.tenant.id).values(max_pending=1)
+    mail.run(lambda session: session.connection().execute(limited))
+    group = [publish_request(mail), publish_request(mail), publish_request(foreign)]
+    first, postponed, third = run_group(mail, publish_requests, *group)
+    assert (numbers([first, third]), postponed) == ([1, 1], Postponed(mail.tenant.id))
+    with pytest.raises(InboxFull):
+        GroupCommitter(mail.database).run(publish_requests, group[1])

@@ -217,3 +217,14 @@ def test_prune_deletes_keys_of_archived_events(mail: Mailbox) -> None:
     put(mail)
     pass_time(mail.database, days=1)
     assert prune(10) == 0
+
+
+def test_supersedes_a_redriven_event_that_waits_behind_a_newer_head(mail: Mailbox) -> None:
+    keys = {"ordering_key": "k", "supersedes_key": "state"}
+    redriven = mail.publish(**keys).event_id
+    mail.reject(mail.take_one())
+    head = mail.publish(**keys).event_id
+    mail.redrive(redriven)
+    newest = mail.publish(**keys).event_id
+    assert [mail.state(redriven), mail.state(head)] == [State.CANCELLED] * 2
+    assert mail.take_one().id == newest
