@@ -8,7 +8,8 @@ This module only translates HTTP. The logic is in `restante.inbox.leasing`.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from time import monotonic
+from typing import Annotated, Any, Literal
 
 from orjson import Fragment
 from pydantic import Field
@@ -51,7 +52,7 @@ from restante_server.extensions import app_state
 
 _SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
 _RESULTS_KEY = "restante.settle_results"
-"""The WSGI environ key for the results of settlements that a long poll has already committed."""
+"""The WSGI environ key for the time and results of the settlements that a long poll has committed."""
 
 
 class ClaimRequest(SettleRequest):
@@ -220,8 +221,11 @@ def claim_events(call: ApiRequest) -> ApiResponse:
         traceparent=traceparent(call.http_request),
         count_cap=1 if items else COUNT_CAP,
     )
+    started_at = monotonic()
     results, result = settle_then_claim(call, () if _RESULTS_KEY in environ else items, request)
-    results = environ.setdefault(_RESULTS_KEY, results)
+    settled_at, results = environ.setdefault(_RESULTS_KEY, (started_at, results))
+    if body.renew and settled_at < started_at:
+        results = _subtract_wait(results, monotonic() - settled_at)
     if isinstance(result, CursorGone):
         if items:
             result.members["results"] = results
@@ -241,6 +245,15 @@ def claim_events(call: ApiRequest) -> ApiResponse:
     if result.spent:
         content["spent"] = True
     return ApiResponse(content, empty=not (result.events or result.spent or result.reason))
+
+
+def _subtract_wait(results: list[dict[str, Any]], seconds: float) -> list[dict[str, Any]]:
+    """Return the results with the time that a long poll has waited taken off each renewed lease."""
+    name = "lease_remaining_ms"
+    return [
+        item | {name: max(0, item[name] - int(seconds * 1000))} if name in item else item
+        for item in results
+    ]
 
 
 @Endpoint(

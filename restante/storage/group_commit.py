@@ -170,9 +170,9 @@ class GroupCommitter:
         except Exception as error:  # noqa: BLE001 - The request that caused it raises it again.
             if len(requests) > 1:
                 log.info(
-                    "A group commit failed. Its requests will be retried one at a time.",
+                    "Requests could not share a transaction, so they will run one at a time.",
                     extra={
-                        "verb": "group_commit_failed",
+                        "verb": "group_split",
                         "calls": len(requests),
                         "cause": type(error).__name__,
                     },

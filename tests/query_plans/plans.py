@@ -83,11 +83,17 @@ def cost_of_transactions(action: Callable[[], Any]) -> Cost:
     return cost
 
 
+_OWN_ROWS = "rows that reading the counters reads"
+
+
 def _measure(work: Callable[[Session], Any], cost: Cost, session: Session) -> Any:
-    _open_all_tables(session)
-    own = _handled(session)
-    own = _handled(session) - own
-    before = _handled(session)
+    connection = session.connection()
+    if not connection.dialect.is_mariadb:  # type: ignore[attr-defined]  # of MySQL's dialect
+        _open_all_tables(session)
+    if _OWN_ROWS not in connection.info:
+        first = _handled(session)
+        connection.info[_OWN_ROWS] = _handled(session) - first
+    own, before = connection.info[_OWN_ROWS], _handled(session)
     with statements_of(session.connection().engine) as heard:
         result = work(session)
         cost.statements += heard

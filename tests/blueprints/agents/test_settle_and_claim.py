@@ -79,6 +79,22 @@ def test_settlements_commit_once_before_a_long_poll_waits(
     assert (response["results"][0]["status"], len(response["events"])) == ("quarantined", 1)
 
 
+def test_renewal_reports_the_lease_that_remains_after_a_long_poll(
+    alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (item,) = hold(alice, bob, 1)
+    clock = [0.0]
+
+    def publish_after_three_seconds(*_: Any) -> None:
+        clock[0] += 3
+        bob.publish(alice)
+
+    monkeypatch.setattr("blueprints.agents.claim.monotonic", lambda: clock[0])
+    monkeypatch.setattr(Subscription, "wait", publish_after_three_seconds)
+    response = alice.post(CLAIM, {"renew": [item | {"lease_seconds": 10}], "wait_seconds": 20})
+    assert response.json["results"][0]["lease_remaining_ms"] == 7000
+
+
 def test_settlements_stand_while_the_agent_is_paused(
     world: World, alice: Caller, bob: Caller
 ) -> None:
