@@ -238,14 +238,15 @@ def test_lease_countdown_updates_without_layout_shift(house: Furnished, page: Pa
     page.clock.run_for(4_000)
     assert words.inner_text() != before
     assert (lease.bounding_box(), words.bounding_box()) == where
-    arcs = [
-        ring.evaluate(
-            "(one, at) => { one.pauseAnimations(); one.setCurrentTime(at);"
-            " return getComputedStyle(one.lastElementChild).strokeDasharray; }",
-            seconds,
-        )
-        for seconds in (0, 30, 62)
-    ]
+    # Find and read the ring in one step, because a live update can replace it at any time.
+    arcs = page.evaluate(
+        """() => [0, 30, 62].map((seconds) => {
+            const ring = document.querySelector(".lease svg");
+            ring.pauseAnimations();
+            ring.setCurrentTime(seconds);
+            return getComputedStyle(ring.lastElementChild).strokeDasharray;
+        })"""
+    )
     shares = [float(arc.partition("px")[0]) for arc in arcs]
     assert shares[0] > shares[1] > shares[2] == 0
     page.emulate_media(reduced_motion="reduce")

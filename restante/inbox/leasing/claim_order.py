@@ -200,7 +200,11 @@ _COLUMNS = (
     utc_now().label("now"),
 )
 _LOCK_RANGE = CompiledStatement(
-    select_claimable(*_COLUMNS).limit(bindparam("max_rows")).with_for_update(skip_locked=True),
+    # The event's row is the source of truth, so check its state as well as the entry's.
+    select_claimable(*_COLUMNS)
+    .where(agent_inbox.c.state == State.CLAIMABLE.value)
+    .limit(bindparam("max_rows"))
+    .with_for_update(skip_locked=True),
     ClaimRow,
 )
 _LOCK_LISTED = CompiledStatement(

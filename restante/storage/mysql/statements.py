@@ -7,6 +7,7 @@ SQLite that overhead does not matter, so SQLAlchemy executes them as usual.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -49,6 +50,8 @@ A smaller saving does not pay for the two extra SET statements.
 
 MAX_DELETE_KEYS = 500
 """The number of keys at which a DELETE is split. MariaDB turns 1,000 IN values into a join."""
+
+_PLAIN_TEXT = re.compile(r"[A-Za-z0-9_:*.-]*")
 
 Values = Mapping[str, Any]
 
@@ -412,8 +415,8 @@ def _split_by_size(rows: list[str]) -> Iterator[list[str]]:
 def literal(driver: Any, value: Any) -> str:
     """Return a value as SQL. A list becomes `IN (...)`, and a range becomes `BETWEEN ... AND ...`.
 
-    The connection `driver` escapes strings, because escaping depends on its SQL mode. Without a
-    driver, a string may contain only ASCII letters, digits and underscores.
+    A string with any special character is sent in hexadecimal, so it needs no escaping in any SQL
+    mode. The connection `driver` converts the types that are not handled here.
     """
     kind = type(value)
     if kind is int:
@@ -430,10 +433,11 @@ def literal(driver: Any, value: Any) -> str:
         return f"BETWEEN {value[0]} AND {value[-1]}"
     if isinstance(value, int):  # Integer enums and booleans.
         return str(int(value))
+    if isinstance(value, str):
+        is_plain = _PLAIN_TEXT.fullmatch(value)
+        return f"'{value}'" if is_plain else f"_utf8mb4 X'{value.encode().hex()}'"
     if driver is None:
-        if not str(value).isascii() or not str(value).replace("_", "a").isalnum():
-            raise TypeError(f"Cannot use {value!r} as an SQL literal.")
-        return f"'{value}'"
+        raise TypeError(f"Cannot use {value!r} as an SQL literal.")
     escaped: str = driver.escape(value)
     return escaped
 
