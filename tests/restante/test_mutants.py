@@ -33,6 +33,7 @@ from tests.restante.inbox.leasing import (
     test_ack,
     test_claim,
     test_commit,
+    test_exchange,
     test_reject,
     test_release,
     test_renew,
@@ -75,7 +76,7 @@ def expand_parameters(test: Scenario) -> list[Scenario]:
 
 GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     lifecycle.check_fence: (test_ack, test_timers, test_release, test_renew),
-    fence.lock_for_settle: (test_ack, test_settle_many),
+    fence.lock_for_settle: (test_ack, test_settle_many, test_exchange),
     fence.check_claim: (test_ack, test_settle_many),
     fence._missing_event_error: (test_ack,),
     fence.find_archived: (test_ack,),
@@ -106,6 +107,7 @@ EQUIVALENT_MUTANTS: dict[tuple[str, str], str] = {
     ("check_fence", "without `lease.claim_expires_at is None`"): "the schema has no such row",
     ("lock_for_settle", "never `retry_count(session) == 0`"): "how rows are locked: tests/races",
     ("lock_for_settle", "turned `retry_count(session) == 0`"): "how rows are locked: tests/races",
+    ("lock_for_settle", "without `len(requests) > 1`"): "one request names each event once",
     ("lock_for_settle", "never `rows`"): "only changes which clock is read",
     ("lock_for_settle", "never `ack_only`"): "fewer columns",
     ("fail", "never `failure is failures.LEASE_EXPIRED`"): "only affects metrics",

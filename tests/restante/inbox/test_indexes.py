@@ -11,9 +11,8 @@ from restante.inbox import indexes
 from restante.lifecycle import State
 from restante.storage.mysql.statements import MAX_DELETE_KEYS
 from restante.storage.tables.inbox import lease_entry, queue_entry, timer_entry
-from tests.factories import Mailbox, pass_time
+from tests.factories import Mailbox
 from tests.support.databases import TestDatabase
-from tests.support.entries import find_wrong_entries
 
 DUE_AT = datetime(2030, 1, 1)
 
@@ -42,15 +41,6 @@ def test_plain_event_has_no_timer_and_leaves_no_entries(
     assert count_entries(database) == [0, 1, 0]
     mail.ack(event)
     assert count_entries(database) == [0, 0, 0]
-
-
-def test_head_and_waiting_event_that_expire_together_leave_no_claimable_entry(
-    mail: Mailbox, database: TestDatabase
-) -> None:
-    mail.publish_many([mail.publication(ordering_key="k", expires_in_seconds=5)] * 2)
-    pass_time(database, 6)
-    assert mail.run_due() == 2
-    assert mail.run(lambda s: find_wrong_entries(s.connection())) == []
 
 
 def test_delete_spans_inboxes_and_statements(database: TestDatabase) -> None:

@@ -14,6 +14,7 @@ from restante.storage.clock import database_now
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.restante.event_states import LONG_SECONDS
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.entries import find_wrong_entries
 
 
 def test_timers_that_are_not_due_change_nothing(mail: Mailbox, gallery: dict[str, bytes]) -> None:
@@ -191,3 +192,12 @@ def test_timeline_records_the_expiry_reason(mail: Mailbox) -> None:
     mail.retain()
     assert mail.read(late)["timeline"] == [entry]
     assert [actual["reason"] for actual in mail.read(old)["timeline"]] == ["retention"]
+
+
+def test_head_and_waiting_event_that_expire_together_leave_no_claimable_entry(
+    mail: Mailbox,
+) -> None:
+    mail.publish_many([mail.publication(ordering_key="k", expires_in_seconds=5)] * 2)
+    pass_time(mail.database, 6)
+    assert mail.run_due() == 2
+    assert mail.run(lambda s: find_wrong_entries(s.connection())) == []
