@@ -60,7 +60,8 @@ class RestanteWorker(GeventWorker):
 
     def run(self) -> None:
         # gunicorn reads dozens of settings for each request, each through a slow `__getattr__`.
-        vars(self.cfg).update({name: item.get() for name, item in self.cfg.settings.items()})
+        config: Any = self.cfg
+        config.__dict__.update({name: item.get() for name, item in config.settings.items()})
         # Objects that exist now live until exit. Scanning them took an eighth of the time of
         # publishing 100 events. The threshold is higher than the number of objects that one request
         # allocates.

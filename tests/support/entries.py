@@ -10,10 +10,10 @@ from restante.lifecycle import State
 from restante.storage.tables.inbox import agent_inbox, lease_entry, queue_entry, timer_entry
 
 _STATE = agent_inbox.c.state
-_HAS_ENTRY = {
+_HAS_ENTRY: dict[Table, Any] = {
     queue_entry: _STATE.not_in([State.CLAIMED.value, State.COMPLETED.value]),
     lease_entry: State.CLAIMED.value == _STATE,
-    timer_entry: (State.CLAIMED.value != _STATE) & agent_inbox.c.due_at.is_not(None),
+    timer_entry: agent_inbox.c.due_at.is_not(None) & (State.CLAIMED.value != _STATE),
 }
 
 
