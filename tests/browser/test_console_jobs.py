@@ -231,6 +231,11 @@ def test_lease_countdown_updates_without_layout_shift(house: Furnished, page: Pa
     agent = house.agents["night-batch"]
     agent.claim(limit=1, lease_seconds=62, consumer="steps")
     page.clock.install()
+    # Leave live updates unanswered, because they would replace the element while it is measured.
+    page.route(
+        "**/in-flight*",
+        lambda route: route.fallback() if route.request.is_navigation_request() else None,
+    )
     page.goto(f"/inboxes/{agent.id}/in-flight")
     lease = page.locator(".lease").first
     words, ring = lease.locator("time"), lease.locator("svg")
@@ -238,7 +243,6 @@ def test_lease_countdown_updates_without_layout_shift(house: Furnished, page: Pa
     page.clock.run_for(4_000)
     assert words.inner_text() != before
     assert (lease.bounding_box(), words.bounding_box()) == where
-    # Find and read the ring in one step, because a live update can replace it at any time.
     arcs = page.evaluate(
         """() => [0, 30, 62].map((seconds) => {
             const ring = document.querySelector(".lease svg");
