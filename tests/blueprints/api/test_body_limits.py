@@ -113,12 +113,14 @@ def test_route_that_declares_no_limit_gets_the_smallest(world: World) -> None:
 
 def test_signed_or_compressed_body_has_the_limit_of_its_route(alice: Caller) -> None:
     signer = create_signer(alice)
-    fits = b"{}".ljust(SMALL)
-    assert signed(alice, signer, "POST", "A/inbox/claim", fits).status_code == 200
-    problem = signed(alice, signer, "POST", "A/inbox/claim", fits + b" ").json
+    fits = b'{"consumer": "laptop"}'.ljust(SMALL)
+    assert signed(alice, signer, "POST", "A/inbox/release", fits).status_code == 200
+    problem = signed(alice, signer, "POST", "A/inbox/release", fits + b" ").json
     assert (problem["type"], problem["limit_bytes"]) == ("/problems/payload-too-large", SMALL)
-    assert signed(alice, signer, "POST", "A/inbox/settle", fits + b" ").status_code == 200
-    compressed = alice.post("A/inbox/claim", data=fits + b" ", headers={"Content-Encoding": "gzip"})
+    for batch_route in ("A/inbox/settle", "A/inbox/claim"):
+        assert signed(alice, signer, "POST", batch_route, b"{}".ljust(SMALL + 1)).status_code == 200
+    gzip = {"Content-Encoding": "gzip"}
+    compressed = alice.post("A/inbox/release", data=fits + b" ", headers=gzip)
     assert compressed.status_code == 413
 
 
