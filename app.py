@@ -17,6 +17,7 @@ from blueprints.api.auth import public, requires
 from blueprints.api.body_limits import SMALL_BODY_BYTES
 from blueprints.api.call import REQUEST_ID_HEADER, request_id
 from blueprints.api.endpoint import LATENCY_START_KEY
+from blueprints.mcp import endpoint as mcp
 from blueprints.producers import a2a, coordination, publish
 from blueprints.public import health, home, manual, openapi, reference
 from blueprints.public import problems as problem_pages
@@ -32,6 +33,7 @@ BLUEPRINTS = (
     a2a.blueprint,
     coordination,
     admin,
+    mcp.blueprint,
     health.blueprint,
     openapi.blueprint,
     home.blueprint,

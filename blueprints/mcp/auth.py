@@ -1,0 +1,39 @@
+"""Authenticate requests to `/mcp`."""
+
+from __future__ import annotations
+
+from flask import Request
+
+from blueprints.api.auth import (
+    Access,
+    check_signature,
+    check_unsigned,
+    confirm_now,
+    identify,
+    is_signed,
+)
+from blueprints.api.body_limits import BodyLimit
+from blueprints.api.call import ApiRequest
+from blueprints.api.parsing import read_content
+from restante_server.extensions import app_state
+
+ACCESS = Access()
+"""Any agent or service may call the endpoint. Each tool checks the scopes that it needs."""
+
+
+def authenticate(http_request: Request) -> ApiRequest:
+    """Return the request with its caller, which has been confirmed against the database.
+
+    The token and the signature follow the rules of `/api/v1`.
+
+    Raises:
+        Unauthenticated: The token is missing or invalid.
+        SignatureError: The signature is invalid, or is missing although the tenant requires one.
+    """
+    caller = identify(http_request)
+    if is_signed(http_request.environ):
+        limit = BodyLimit.PAYLOAD.size(app_state().settings)
+        check_signature(http_request, caller, lambda: read_content(http_request, limit))
+    confirm_now(caller)
+    check_unsigned(http_request, caller.principal)
+    return ApiRequest(http_request, caller, {})

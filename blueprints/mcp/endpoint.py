@@ -1,0 +1,159 @@
+"""Serve MCP at `POST /mcp`, over stateless Streamable HTTP.
+
+Each request holds one JSON-RPC message and gets one JSON response. There are no sessions and no
+streams, so any process can serve any call. A mistake in the message is a JSON-RPC error. A failure
+of the HTTP request (token, size, rate limit, database) is a problem document, as in the API.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from time import perf_counter
+from typing import Any
+from urllib.parse import urlsplit
+
+from flask import Blueprint, Request, Response, request
+from mcp_types import SERVER_INFO_META_KEY
+from mcp_types.methods import CACHEABLE_METHODS, CLIENT_REQUESTS
+
+from blueprints.api.auth import requires
+from blueprints.api.body_limits import BodyLimit
+from blueprints.api.call import NO_STORE, ApiRequest, ApiResponse
+from blueprints.api.endpoint import LATENCY_START_KEY
+from blueprints.api.parsing import read_bytes
+from blueprints.api.problems import MalformedJson
+from blueprints.mcp import tools
+from blueprints.mcp.auth import ACCESS, authenticate
+from blueprints.mcp.messages import (
+    CURRENT_VERSION,
+    VERSIONS,
+    ForeignOrigin,
+    InvalidParams,
+    Message,
+    MethodNotFound,
+    ParseError,
+    RpcError,
+    check_params,
+    get_id,
+    parse_body,
+    read_message,
+    select_version,
+)
+from restante import __version__
+from restante_server.extensions import app_state
+
+blueprint = Blueprint("mcp", __name__)
+
+SERVER_INFO = {"name": "restante", "title": "Restante inbox", "version": __version__}
+CAPABILITIES: dict[str, Any] = {"tools": {}}
+CACHE_MS = 300_000
+"""How long a client may reuse the list of tools, which changes only with an upgrade."""
+_LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
+
+Result = dict[str, Any]
+
+
+@blueprint.post("/mcp")
+@requires(ACCESS)
+def serve_mcp() -> Response:
+    """Respond to one JSON-RPC message. A notification gets 202 and has no effect."""
+    request.environ[LATENCY_START_KEY] = perf_counter()
+    body: dict[str, Any] = {}
+    try:
+        _check_origin(request)
+        req = authenticate(request)
+        app_state().rate_limiter.acquire(req.principal.id)
+        body = _read_body(req)
+        message = read_message(body)
+        version = select_version(message, request.headers)
+    except RpcError as error:
+        return _respond(get_id(body), error.status, error=error.serialize())
+    if message.id is None:
+        return Response(status=202, headers=NO_STORE)
+    try:
+        return _respond(message.id, 200, result=_dispatch(req, message, version))
+    except RpcError as error:
+        # Older clients do not read the body of an error status, and take 404 for a lost session.
+        status = error.status if version == CURRENT_VERSION else 200
+        return _respond(message.id, status, error=error.serialize())
+
+
+def _respond(id: int | str | None, status: int, **outcome: Result) -> Response:
+    return ApiResponse({"jsonrpc": "2.0", "id": id, **outcome}, status).to_flask()
+
+
+def _check_origin(http_request: Request) -> None:
+    """Raise ForeignOrigin if a web page of another site sent the request.
+
+    An origin that equals the Host header proves nothing, because DNS rebinding controls both. The
+    exceptions are the loopback names, which no attacker's DNS server resolves.
+    """
+    origin = http_request.headers.get("Origin")
+    if origin is None or origin == app_state().settings.public_url:
+        return
+    host = http_request.host
+    if origin != f"http://{host}" or urlsplit(origin).hostname not in _LOOPBACK_HOSTS:
+        raise ForeignOrigin(
+            "Web pages of other origins cannot call this endpoint. Send the request from a "
+            "server or a native client, without an Origin header."
+        )
+
+
+def _read_body(req: ApiRequest) -> dict[str, Any]:
+    try:
+        req.raw_body = read_bytes(req.http_request, BodyLimit.PAYLOAD.size(app_state().settings))
+    except MalformedJson as error:
+        raise ParseError(error.detail) from None
+    return parse_body(req.raw_body, tools.RAW_ARGUMENTS)
+
+
+def _dispatch(req: ApiRequest, message: Message, version: str) -> Result:
+    """Run a request's method and return the result in the form of the revision."""
+    method = message.method
+    if method not in METHODS or (method, version) not in CLIENT_REQUESTS:
+        known = ", ".join(name for name in METHODS if (name, version) in CLIENT_REQUESTS)
+        raise MethodNotFound(f"The method {method[:100]!r} is not supported. Use one of: {known}.")
+    check_params(message, version)
+    result = METHODS[method](req, message.params, version)
+    if version != CURRENT_VERSION:
+        return result
+    caching = {"ttlMs": CACHE_MS, "cacheScope": "private"} if method in CACHEABLE_METHODS else {}
+    meta = {**result.get("_meta", {}), SERVER_INFO_META_KEY: SERVER_INFO}
+    return {"resultType": "complete", **caching, **result, "_meta": meta}
+
+
+def _discover(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
+    return {
+        "supportedVersions": VERSIONS,
+        "capabilities": CAPABILITIES,
+        "instructions": tools.INSTRUCTIONS,
+    }
+
+
+def _initialize(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
+    return {
+        "protocolVersion": version,
+        "capabilities": CAPABILITIES,
+        "serverInfo": SERVER_INFO,
+        "instructions": tools.INSTRUCTIONS,
+    }
+
+
+def _list_tools(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
+    if params.get("cursor"):
+        raise InvalidParams("The cursor is invalid. The list has only one page, so leave it out.")
+    return {"tools": tools.list_tools()}
+
+
+def _call_tool(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
+    return tools.call_tool(req, params["name"], params.get("arguments") or {})
+
+
+METHODS: dict[str, Callable[[ApiRequest, dict[str, Any], str], Result]] = {
+    "server/discover": _discover,
+    "initialize": _initialize,
+    "ping": lambda *_: {},
+    "tools/list": _list_tools,
+    "tools/call": _call_tool,
+}
+"""The handler of each method. It is served in the revisions that define the method."""
