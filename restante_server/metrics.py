@@ -91,7 +91,7 @@ COUNTERS = {
 for _metric, _values in {
     EngineMetric.CLAIMED: ("first", "again"),
     EngineMetric.ATTEMPT_FAILED: ("lease_expired", "released", "rejected"),
-    EngineMetric.QUARANTINED: ("attempts_exhausted", "release_loop", "rejected"),
+    EngineMetric.QUARANTINED: ("attempts_exhausted", "release_loop", "rejected", "loop"),
 }.items():
     for _value in _values:  # Export each series from zero, so that rate() sees the first increase.
         COUNTERS[_metric].labels(_value)

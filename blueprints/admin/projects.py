@@ -20,6 +20,7 @@ from blueprints.api.fields import (
 )
 from blueprints.api.schemas import TimestampText
 from restante.accounts.projects import (
+    MAX_HOPS,
     MAX_UNREAD_SECONDS,
     OPERATORS,
     ProjectSettings,
@@ -37,11 +38,15 @@ from restante.errors import (
     RecipientRefused,
 )
 from restante.inbox.envelope import format_timestamp
+from restante.permissions.principal import DEFAULT_MAX_HOPS
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
 TAG = "Projects"
 _OnQuarantine = Literal["skip", "hold"]
+_MAX_HOPS_DESCRIPTION = (
+    "The loop limit. An event with more `hops` is stored in quarantine with the reason `loop`."
+)
 
 
 class CreateProjectRequest(RequestModel):
@@ -73,6 +78,9 @@ class UpdateProjectRequest(RequestModel):
     unread_escalate_to: IdText = Field(
         default=OPERATORS, description="The recipient of escalations: an agent ID, or `operators`."
     )
+    max_hops: Annotated[int, Field(ge=1, le=MAX_HOPS), BeforeValidator(coerce_whole_float)] = Field(
+        default=DEFAULT_MAX_HOPS, description=_MAX_HOPS_DESCRIPTION
+    )
 
 
 class Project(ResponseModel):
@@ -91,6 +99,7 @@ class Project(ResponseModel):
     unread_escalate_to: str = Field(
         description="The recipient of escalations: an agent ID, or `operators`."
     )
+    max_hops: int = Field(description=_MAX_HOPS_DESCRIPTION)
     created_at: TimestampText
 
 
@@ -107,6 +116,7 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     "on_quarantine": "skip",
     "unread_after_seconds": None,
     "unread_escalate_to": OPERATORS,
+    "max_hops": DEFAULT_MAX_HOPS,
     "created_at": "2031-05-01T09:30:00.125000Z",
 }
 
@@ -165,7 +175,7 @@ def list_projects(session: Session, call: ApiRequest) -> ApiResponse:
     access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Update a project",
-    description="Updates a project's quarantine and escalation settings. Changing "
+    description="Updates a project's quarantine, escalation and loop settings. Changing "
     "`on_quarantine` does not release ordering keys that are already held.\n\n"
     "Each unread event is escalated once. An escalation to an agent is an `unread_escalation` "
     "event, and that agent needs a grant in the project. An escalation to `operators` is "
@@ -180,13 +190,14 @@ def list_projects(session: Session, call: ApiRequest) -> ApiResponse:
             "unread_escalate_to": "agt_0198c5a1f3dc7a19a1b3c5d7e9f01234",
         },
         "turn escalation off": {"unread_after_seconds": None},
+        "loop limit": {"max_hops": 20},
     },
     response=Project,
     response_examples={"updated": {**PROJECT_EXAMPLE, "on_quarantine": "hold"}},
     problems=(RecipientRefused,),
 ).route(admin, "/projects/<slug>")
 def update_project(session: Session, call: ApiRequest) -> ApiResponse:
-    """Update a project's quarantine and escalation settings."""
+    """Update a project's settings."""
     body: UpdateProjectRequest = call.body
     changes = {name: getattr(body, name) for name in body.model_fields_set}
     project = change_project(session, current_admin(call), call.path["slug"], changes)
@@ -200,5 +211,6 @@ def _serialize_project(project: ProjectSettings) -> dict[str, Any]:
         "on_quarantine": project.on_quarantine,
         "unread_after_seconds": project.unread_after_seconds,
         "unread_escalate_to": project.unread_escalate_to,
+        "max_hops": project.max_hops,
         "created_at": format_timestamp(project.created_at),
     }

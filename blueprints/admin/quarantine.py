@@ -76,7 +76,8 @@ class QuarantineFilterFields(BaseModel):
         None, description="Filter by the `code` of the last error."
     )
     quarantine_reason: Annotated[str, Field(max_length=32)] | None = Field(
-        None, description="Filter by reason: `attempts_exhausted`, `release_loop` or `rejected`."
+        None,
+        description="Filter by reason: `attempts_exhausted`, `release_loop`, `rejected` or `loop`.",
     )
     since: Timestamp | None = Field(
         None, description="Select events that were quarantined at this time or later (RFC 3339)."

@@ -148,6 +148,7 @@ RESPONSE_EXAMPLE: dict[str, Any] = {
     "restanteproject": "main",
     "restantesequence": "1045",
     "restantestatus": "pending",
+    "restantehops": 0,
     "restantesender": schemas.EVENT["producer"]["id"],
     "restantesigned": False,
     "datacontenttype": "application/json",

@@ -23,6 +23,14 @@ LastProgress = Annotated[
     Field(description="The latest `progress` from a lease renewal in any attempt, or null."),
 ]
 
+Hops = Annotated[
+    int,
+    Field(
+        description="The length of the chain of events that led to this one: 0 without a parent, "
+        "and otherwise one more than the highest parent. A redrive resets it to 0."
+    ),
+]
+
 StoredResult = Annotated[
     Any, Field(description="The `result` that was sent with the ack, or null.")
 ]
@@ -77,6 +85,7 @@ class Event(ResponseModel):
     causation_id: str | None = Field(
         description="The ID of the event or request that caused this event."
     )
+    hops: Hops
     reply_to: str | None = Field(description="The ID of the agent that should receive replies.")
     ordering_key: str | None = Field(
         description="Events with the same key are processed one at a time, in order."
@@ -102,10 +111,12 @@ class LastError(ResponseModel):
         description="The consumer's report of the attempt's side effects."
     )
     at: TimestampText
-    attempt: int = Field(description="The number of the attempt that failed, starting at 1.")
+    attempt: int = Field(
+        description="The number of the attempt that failed, starting at 1. It is 0 for `loop`."
+    )
     quarantine_reason: str | None = Field(
-        description="`attempts_exhausted`, `release_loop` or `rejected`. Null if the failure did "
-        "not quarantine the event."
+        description="`attempts_exhausted`, `release_loop`, `rejected` or `loop`. Null if the "
+        "failure did not quarantine the event."
     )
 
 
@@ -168,6 +179,7 @@ EVENT: dict[str, Any] = {
     "priority": 0,
     "correlation_id": "release-2031-05",
     "causation_id": None,
+    "hops": 0,
     "reply_to": WORKER_ID,
     "ordering_key": "acme/site",
     "producer": {"kind": "service", "id": SERVICE_ID, "name": "ci", "signed": False},

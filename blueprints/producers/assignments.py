@@ -27,6 +27,7 @@ from blueprints.api.fields import (
 from blueprints.api.schemas import StoredResult, TimestampText
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.rooms import WRITE_ACCESS, parse_agent_id
+from blueprints.producers.schemas import CausationId
 from restante.coordination import assignments
 from restante.coordination.routing import MAX_CANDIDATES, RoutingPolicy, list_decisions
 from restante.errors import (
@@ -78,7 +79,8 @@ class Assignment(ResponseModel):
     assignment_id: str
     project: str
     state: AssignmentState = Field(
-        description="`unroutable` means that no candidate is left to take the assignment."
+        description="`unroutable` means that no candidate is left to take the assignment, or "
+        "that it is beyond the project's `max_hops`."
     )
     agent_id: str | None = Field(description="The ID of the current or most recent agent.")
     event_id: str | None = Field(description="The ID of that agent's `work_assignment` event.")
@@ -217,6 +219,7 @@ class CreateAssignmentRequest(RequestModel):
         default=2,
         description="The assignment becomes `unroutable` after this many agents have failed it.",
     )
+    causation_id: CausationId = None
 
     @model_validator(mode="after")
     def _check_sticky_key(self) -> CreateAssignmentRequest:
@@ -284,6 +287,7 @@ def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
         deadline_seconds=body.deadline_seconds,
         unread_timeout_seconds=body.unread_timeout_seconds,
         max_candidates=body.max_candidates,
+        causation_id=body.causation_id,
     )
     return idempotent(
         session,

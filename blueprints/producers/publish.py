@@ -136,7 +136,9 @@ class PublishedEvent(ResponseModel):
     sequence_number: int | None = Field(
         description="The event's position in the inbox. Null while the event is scheduled."
     )
-    status: Status
+    status: Status = Field(
+        description="`quarantined` for a new event means that it is beyond the project's `max_hops`."
+    )
     existing: bool | None = Field(
         default=None,
         description="Present if you had already published this event with the same "
@@ -242,6 +244,7 @@ class Receipt(ResponseModel):
     project: str
     type: str
     correlation_id: str | None
+    hops: schemas.Hops
     producer: Producer
     status: Status
     stage: Literal[
@@ -335,6 +338,7 @@ RECEIPT_EXAMPLE: dict[str, Any] = {
     "status": "completed",
     "stage": "completed",
     "attempts": 1,
+    "hops": 0,
     "accepted_at": schemas.CREATED_AT,
     "available_at": schemas.CREATED_AT,
     "read_at": None,

@@ -30,6 +30,7 @@ from blueprints.api.parsing import RAW_FIELDS
 from blueprints.api.raw_json import RawJson
 from blueprints.api.schemas import TimestampText
 from blueprints.producers.blueprint import coordination
+from blueprints.producers.schemas import CausationId
 from restante.coordination import posts, rooms
 from restante.errors import (
     IdempotencyInFlight,
@@ -305,6 +306,7 @@ class CreatePostRequest(RequestModel):
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"content"}
 
     content: Content
+    causation_id: CausationId = None
 
 
 class RoomPost(ResponseModel):
@@ -378,8 +380,15 @@ def create_room_post(session: Session, request: ApiRequest) -> ApiResponse:
     room_id, max_bytes = _path_room_id(request), app_state().settings.payload_limit_bytes
 
     def create() -> int:
-        content = request.body.content.text
-        return posts.add_post(session, request.principal, room_id, content, max_bytes=max_bytes)
+        body: CreatePostRequest = request.body
+        return posts.add_post(
+            session,
+            request.principal,
+            room_id,
+            body.content.text,
+            max_bytes=max_bytes,
+            causation_id=body.causation_id,
+        )
 
     def render(number: int) -> dict[str, Any]:
         return _serialize_post(posts.read_post(session, room_id or b"", number))

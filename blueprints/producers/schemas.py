@@ -47,6 +47,14 @@ _NO_REPORT: frozenset[str] = frozenset()
 AgentAddress = Annotated[PrintableText, Field(max_length=MAX_NAME_LENGTH)]
 """The name or the id of an agent."""
 ShortText = Annotated[PrintableText, Field(min_length=1, max_length=200)]
+CausationId = Annotated[
+    ShortText | None,
+    Field(
+        description="The ID of the event or request that caused this one. If it names an event in "
+        "your own inbox, the new event has one more hop than that event. Beyond the project's "
+        "`max_hops`, the new event is stored in quarantine with the reason `loop`."
+    ),
+]
 
 
 def check_size(
@@ -114,9 +122,7 @@ class AgentPublication(RequestModel):
     correlation_id: ShortText | None = Field(
         None, description="Your ID for a group of related events. You can list receipts by this ID."
     )
-    causation_id: ShortText | None = Field(
-        None, description="The ID of the event or request that caused this event."
-    )
+    causation_id: CausationId = None
     reply_to: AgentAddress | None = Field(
         None,
         description="The name or ID of the agent that should receive replies. The server does "
@@ -165,7 +171,8 @@ class AgentPublication(RequestModel):
     idempotency_key: Key | None = Field(
         None,
         description="Prevents duplicates of this event. If you already sent a recipient an event "
-        "with this key, the server returns that event with its current status.",
+        "with this key, the server returns that event with its current status. A repeat may have "
+        "a different `causation_id`.",
     )
     supersedes_key: ShortText | None = Field(
         None,

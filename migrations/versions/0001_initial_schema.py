@@ -80,6 +80,7 @@ def create_account_tables() -> None:
         sa.Column("created_at", INSTANT, nullable=False),
         sa.Column("unread_after_seconds", sa.Integer),
         sa.Column("unread_escalate_to", ID),
+        sa.Column("max_hops", sa.Integer, nullable=False, server_default="50"),
         sa.UniqueConstraint("tenant_id", "slug"),
     )
     create_table(

@@ -1,7 +1,7 @@
 """Create, list and configure projects: the labels on events that scopes refer to.
 
-A project's settings say what happens to an ordering key after a quarantine, and where events that
-stay unread for too long are escalated.
+A project's settings say what happens to an ordering key after a quarantine, where events that stay
+unread for too long are escalated, and after how many hops a chain of events is stopped.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ class TenantProjectRow(NamedTuple):
     project_id: bytes
     slug: str
     on_quarantine: str
+    max_hops: int
 
 
 class ProjectSettingsRow(Protocol):
@@ -48,6 +49,7 @@ class ProjectSettingsRow(Protocol):
     on_quarantine: str
     unread_after_seconds: int | None
     unread_escalate_to: bytes | None
+    max_hops: int
     created_at: datetime
 
 
@@ -82,7 +84,8 @@ def load_projects(session: Session, tenant_id: bytes) -> dict[str, Project]:
     """Return all of the tenant's projects, by slug."""
     rows = _SELECT_TENANT_PROJECTS.rows(session, {"tenant": tenant_id})
     return {
-        row.slug: Project(row.project_id, row.slug, row.on_quarantine == "hold") for row in rows
+        row.slug: Project(row.project_id, row.slug, row.on_quarantine == "hold", row.max_hops)
+        for row in rows
     }
 
 
@@ -95,7 +98,7 @@ def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
 
 
 _SELECT_TENANT_PROJECTS = CompiledStatement(
-    select(project.c.project_id, project.c.slug, project.c.on_quarantine).where(
+    select(project.c.project_id, project.c.slug, project.c.on_quarantine, project.c.max_hops).where(
         project.c.tenant_id == bindparam("tenant")
     ),
     TenantProjectRow,
@@ -161,6 +164,7 @@ class OnQuarantine(StrEnum):
 
 OPERATORS = "operators"
 MAX_UNREAD_SECONDS = 30 * 86_400
+MAX_HOPS = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +174,7 @@ class ProjectSettings:
     Attributes:
         unread_after_seconds: How long an event may stay unread before it is escalated, or None.
         unread_escalate_to: The target of escalations: an agent's public id, or `operators`.
+        max_hops: An event with more hops than this starts in quarantine.
         created_at: The creation time in UTC.
     """
 
@@ -178,6 +183,7 @@ class ProjectSettings:
     on_quarantine: OnQuarantine
     unread_after_seconds: int | None
     unread_escalate_to: str
+    max_hops: int
     created_at: datetime
 
     @property
@@ -235,7 +241,8 @@ def change_project(
     If no value changes, nothing is audited.
 
     Args:
-        changes: Any of `on_quarantine`, `unread_after_seconds` and `unread_escalate_to`.
+        changes: Any of `on_quarantine`, `unread_after_seconds`, `unread_escalate_to` and
+            `max_hops`.
 
     Raises:
         NotFound: The project does not exist.
@@ -286,6 +293,10 @@ def _column_value(
                 f"/{name}", f"must be between 1 and {MAX_UNREAD_SECONDS}, or null for no limit"
             )
         return value
+    if name == "max_hops":
+        if not 1 <= value <= MAX_HOPS:
+            raise ValidationFailed.at(f"/{name}", f"must be between 1 and {MAX_HOPS}")
+        return value
     if name != "unread_escalate_to":
         return OnQuarantine(value).value
     if value == OPERATORS:
@@ -296,13 +307,14 @@ def _column_value(
     return agent_id
 
 
-_SETTING_NAMES = ("on_quarantine", "unread_after_seconds", "unread_escalate_to")
+_SETTING_NAMES = ("on_quarantine", "unread_after_seconds", "unread_escalate_to", "max_hops")
 _SELECT_SETTINGS = select(
     project.c.project_id,
     project.c.slug,
     project.c.on_quarantine,
     project.c.unread_after_seconds,
     project.c.unread_escalate_to,
+    project.c.max_hops,
     project.c.created_at,
 )
 
@@ -327,5 +339,6 @@ def _settings_from_row(row: ProjectSettingsRow) -> ProjectSettings:
         OnQuarantine(row.on_quarantine),
         row.unread_after_seconds,
         OPERATORS if agent_id is None else encode_id(Prefix.AGENT, agent_id),
+        row.max_hops,
         row.created_at,
     )

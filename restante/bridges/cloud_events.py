@@ -45,6 +45,7 @@ STATE_ATTRIBUTES = {
     "restanteproject": "project",
     "restantestatus": "status",
     "restanteattempts": "attempts",
+    "restantehops": "hops",
     "restantemaxattempts": "max_attempts",
     "restantepriority": "priority",
     "restantereplyto": "reply_to",

@@ -29,9 +29,11 @@ from restante.coordination.routing import (
 from restante.errors import EventFinal, NotFound
 from restante.inbox.cancel import CANCEL_REQUESTED, withdraw
 from restante.inbox.provenance import WORK_ASSIGNMENT, check_payload_type
+from restante.inbox.publishing.hops import LOOP_REASON, check_hops, find_parents
 from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
+from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
@@ -90,12 +92,14 @@ class AssignmentRequest:
     deadline_seconds: float | None = None
     unread_timeout_seconds: float | None = None
     max_candidates: int = 2
+    causation_id: str | None = None
 
 
 def assign(session: Session, producer: Principal, work: AssignmentRequest) -> bytes:
     """Create an assignment, publish the work to the chosen candidate, and return its id.
 
-    If there is no eligible candidate, the assignment is created as unroutable.
+    If there is no eligible candidate, the assignment is created as unroutable. So is an assignment
+    beyond the project's `max_hops`, whose event starts in quarantine.
 
     Raises:
         InsufficientScope: The producer may not publish in the project.
@@ -128,16 +132,19 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
     publication = _build_publication(
         work, (), correlation_id=encode_id(Prefix.ASSIGNMENT, assignment_id)
     )
+    hops, _ = find_parents(session, producer, [publication]).count_hops(publication)
+    is_loop = check_hops(hops, project) is not None
     if chosen is not None:
         publication.recipients = (chosen.agent_id,)
         (event,) = publish(session, producer, [publication], server_type=WORK_ASSIGNMENT)
-        event_id = event.event_id
+        event_id, is_loop = event.event_id, event.state is State.QUARANTINED
         write_events(session)  # Lock order: inbox rows first.
+    is_routed = chosen is not None and not is_loop
     row: dict[str, Any] = {
         "assignment_id": assignment_id,
         "tenant_id": producer.tenant_id,
         "project_id": project.id,
-        "state": AssignmentState.UNROUTABLE if chosen is None else AssignmentState.ASSIGNED,
+        "state": AssignmentState.ASSIGNED if is_routed else AssignmentState.UNROUTABLE,
         "policy": work.policy,
         "capability": work.capability,
         "candidates": _dump_candidates(work.candidates),
@@ -145,20 +152,20 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         "max_candidates": work.max_candidates,
         "unread_ms": _milliseconds(work.unread_timeout_seconds),
         "created_by": producer.public_id,
-        "envelope": publication.envelope(producer, now),
+        "envelope": publication.envelope(producer, now, hops),
         "payload": work.payload,
         "agent_id": None if chosen is None else chosen.agent_id,
         "event_id": event_id,
-        "reason": None,
+        "reason": LOOP_REASON if is_loop else None,
         "created_at": now,
         "deadline_at": _after(now, work.deadline_seconds),
-        "ended_at": now if chosen is None else None,
-        "due_at": None if chosen is None else _after(now, work.unread_timeout_seconds),
+        "ended_at": None if is_routed else now,
+        "due_at": _after(now, work.unread_timeout_seconds) if is_routed else None,
     }
     session.connection().execute(insert(assignment), row)
     if chosen is not None and event_id is not None:
         link_event(session, assignment_id, event_id, chosen.agent_id)
-        if sticky is not None:
+        if sticky is not None and is_routed:
             set_sticky_agent(session, project.id, sticky, chosen.agent_id)
     record_decision(session, assignment_id, candidates, chosen, reason)
     return assignment_id
@@ -293,6 +300,7 @@ def _build_publication(
         type=WORK_ASSIGNMENT,
         payload=work.payload,
         correlation_id=correlation_id,
+        causation_id=work.causation_id,
         expires_in_seconds=work.deadline_seconds,
     )
 

@@ -43,13 +43,21 @@ class Post:
 
 
 def add_post(
-    session: Session, author: Principal, room_id: bytes | None, content: bytes, *, max_bytes: int
+    session: Session,
+    author: Principal,
+    room_id: bytes | None,
+    content: bytes,
+    *,
+    max_bytes: int,
+    causation_id: str | None = None,
 ) -> int:
     """Add a post, publish it to the members in the same transaction, and return its number.
 
     Members that were removed or have lost access to the project are skipped.
 
     `content` is the post as JSON. `max_bytes` is the size limit for the resulting event payload.
+    `causation_id` is copied to the events. Beyond the project's `max_hops`, the post is still added,
+    but its events start in quarantine.
 
     Raises:
         NotFound: The room does not exist, or the author may not post in it.
@@ -84,7 +92,7 @@ def add_post(
             limit_bytes=MAX_FANOUT_BYTES,
         )
     if recipients:
-        _publish_post(session, author, target_room, recipients, payload)
+        _publish_post(session, author, target_room, recipients, payload, causation_id)
     return _insert_post(session, target_room, post_id, author, content)
 
 
@@ -151,6 +159,7 @@ def _publish_post(
     target_room: Room,
     recipients: Sequence[bytes],
     payload: bytes,
+    causation_id: str | None,
 ) -> None:
     """Publish the post to the recipients, skipping those that can no longer receive it."""
     while recipients:
@@ -159,6 +168,7 @@ def _publish_post(
             project=target_room.project.slug,
             type=EVENT_TYPE,
             payload=payload,
+            causation_id=causation_id,
         )
         try:
             publish(session, author, [message], server_type=EVENT_TYPE)

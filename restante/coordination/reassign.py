@@ -28,7 +28,9 @@ from restante.coordination.rerouting import (
 from restante.coordination.routing import Candidate, find_candidates, record_decision
 from restante.errors import EventFinal, NotFound, ValidationFailed
 from restante.inbox import cancel, failures, rows
+from restante.inbox.envelope import reset_hops
 from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.hops import LOOP_REASON
 from restante.inbox.read import effective_row_state
 from restante.lifecycle import STATUS_BY_STATE, Status
 from restante.permissions.roles import Permission
@@ -102,6 +104,8 @@ def reassign(
 ) -> bytes:
     """Move the assignment to another agent, reset its failure count, and return the new event's id.
 
+    An assignment that the loop limit stopped continues with 0 hops, as after a redrive.
+
     Raises:
         NotFound: The tenant has no such assignment.
         EventFinal: The assignment has ended.
@@ -134,9 +138,9 @@ def reassign(
         session,
         locked,
         plan.to,
-        payload,
-        state=AssignmentState.ASSIGNED,
+        envelope=reset_hops(row.envelope) if row.reason == LOOP_REASON else row.envelope,
         payload=payload,
+        state=AssignmentState.ASSIGNED,
         failed=0,
         reason=None,
         ended_at=None,

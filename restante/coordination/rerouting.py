@@ -151,7 +151,7 @@ def _reroute(session: Session, row: AssignmentRow, cause: str) -> bytes | None:
     if chosen is None:
         _end_assignment(session, row, AssignmentState.UNROUTABLE, reason=f"{cause}: {reason}")
         return None
-    return send_to_candidate(session, row, chosen, row.payload)
+    return send_to_candidate(session, row, chosen, envelope=row.envelope, payload=row.payload)
 
 
 def choose_next_candidate(
@@ -193,14 +193,21 @@ def get_project_slug(session: Session, project_id: bytes) -> str:
 
 
 def send_to_candidate(
-    session: Session, row: AssignmentRow, chosen: Candidate, content: bytes, **values: Any
+    session: Session,
+    row: AssignmentRow,
+    chosen: Candidate,
+    *,
+    envelope: bytes,
+    payload: bytes,
+    **values: Any,
 ) -> bytes:
     """Publish the work to a candidate as a new event, and return the event's id.
 
-    The caller must hold the lock of the assignment row. `values` are further columns to update.
+    The caller must hold the lock of the assignment row. `envelope` and `payload` are also stored
+    in that row, and `values` are further columns to update.
     """
     event_id, now = new_id(), database_now(session)
-    envelope = orjson.loads(row.envelope) | {"created_at": format_timestamp(now)}
+    values |= {"envelope": envelope, "payload": payload}
     append_before_commit(
         session,
         NewEvent(
@@ -212,9 +219,9 @@ def send_to_candidate(
             key_hash=None,
             available_at=now,
             expires_at=row.deadline_at,
-            envelope=orjson.dumps(envelope),
+            envelope=orjson.dumps(orjson.loads(envelope) | {"created_at": format_timestamp(now)}),
             options=None,
-            payload=content,
+            payload=payload,
             claim_only=True,
         ),
     )

@@ -89,7 +89,7 @@ def require_scopes(
 
 
 def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
-    """Run all parts of the turn.
+    """Run all parts of the turn. The events that it settles are parents of those that it publishes.
 
     A repeated ack succeeds only in a turn that neither publishes nor writes memory. Otherwise a
     retry would do those things twice for one event.
@@ -119,7 +119,8 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
     )
     published = []
     if turn.publish and not errors:
-        published = publish(session, agent, turn.publish)
+        parent_ids = [settlement.event_id for settlement in settlements]
+        published = publish(session, agent, turn.publish, settled=parent_ids)
         write_events(session)
     written = write_many(session, agent, agent.id, turn.memory) if turn.memory else []
     for outcome in written:

@@ -1,8 +1,9 @@
 """Serialise events as JSON.
 
-The fields that never change form the envelope, which is stored as finished JSON text: project,
-type, priority, correlation_id, causation_id, reply_to, ordering_key, producer, created_at, corrects
-and traceparent. The event's row supplies the other fields. The payload is inserted byte for byte.
+The envelope is stored as finished JSON text: project, type, priority, correlation_id, causation_id,
+hops, reply_to, ordering_key, producer, created_at, corrects and traceparent. It never changes, except
+that a redrive resets hops. The event's row supplies the other fields. The payload is inserted byte
+for byte.
 """
 
 from __future__ import annotations
@@ -55,11 +56,16 @@ def format_timestamp(moment: datetime | None) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class EventOptions:
-    """The publisher's backoff and delivery report options. Readers do not see them."""
+    """The publisher's backoff and delivery report options. Readers do not see them.
+
+    `parent_id` is the event that a turn settled, if the hops come from it and not from the event
+    that `causation_id` names.
+    """
 
     backoff_base: timedelta = DEFAULT_BACKOFF_BASE
     backoff_max: timedelta = DEFAULT_BACKOFF_MAX
     report: frozenset[str] = frozenset()
+    parent_id: bytes | None = None
 
     def dump(self) -> bytes | None:
         """Serialise the options for storage, or return None if all are at their defaults."""
@@ -69,6 +75,7 @@ class EventOptions:
             {
                 "backoff": [self.backoff_base.total_seconds(), self.backoff_max.total_seconds()],
                 "report": sorted(self.report),
+                **({} if self.parent_id is None else {"parent": self.parent_id.hex()}),
             }
         )
 
@@ -79,10 +86,20 @@ class EventOptions:
             return _DEFAULT_OPTIONS
         data = orjson.loads(stored)
         base, maximum = data["backoff"]
-        return cls(timedelta(seconds=base), timedelta(seconds=maximum), frozenset(data["report"]))
+        return cls(
+            timedelta(seconds=base),
+            timedelta(seconds=maximum),
+            frozenset(data["report"]),
+            bytes.fromhex(data["parent"]) if "parent" in data else None,
+        )
 
 
 _DEFAULT_OPTIONS = EventOptions()
+
+
+def reset_hops(envelope: bytes) -> bytes:
+    """Return a stored envelope with `hops` set to 0."""
+    return orjson.dumps(orjson.loads(envelope) | {"hops": 0})
 
 
 def serialize_event(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
@@ -20,7 +20,9 @@ from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import format_timestamp
 from restante.inbox.leasing.claim_order import ClaimRow
+from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.rows import LockedEvent, load_envelope
+from restante.instrumentation import EngineMetric, record_metric
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.quarantine import event_failure, event_history
@@ -82,16 +84,7 @@ def record_failure(
     """Save an event's last failure. Pass `quarantine_reason` if it puts the event in quarantine."""
     connection = session.connection()
     content = load_envelope(session, row)
-    values = {
-        "code": failure.code[:MAX_CODE_LENGTH],
-        "message": failure.message[:MAX_MESSAGE_LENGTH],
-        "outcome": failure.outcome,
-        "failed_at": now,
-        "attempt": row.attempts,
-        "failure_signature": compute_signature(orjson.loads(content.envelope)["type"], failure),
-        "quarantined_at": now if quarantine_reason else None,
-        "quarantine_reason": quarantine_reason,
-    }
+    values = _build_failure_values(content.envelope, failure, row.attempts, now, quarantine_reason)
     changed = connection.execute(_UPDATE_FAILURE, {"event": row.event_id, **values})
     if changed.rowcount == 0:
         connection.execute(
@@ -104,6 +97,55 @@ def record_failure(
                 **values,
             },
         )
+
+
+def record_quarantined(
+    session: Session,
+    tenant_id: bytes,
+    events: Sequence[tuple[NewEvent, Failure]],
+    now: datetime,
+    reason: str,
+) -> None:
+    """Save the failures and first timeline entries of new events that start in quarantine."""
+    failure_rows, entries = [], []
+    for event, failure in events:
+        record_metric(session, EngineMetric.QUARANTINED, reason, recipient_id=event.recipient_id)
+        failure_rows.append(
+            {
+                "event_id": event.event_id,
+                "tenant_id": tenant_id,
+                "recipient_id": event.recipient_id,
+                "project_id": event.project_id,
+                **_build_failure_values(event.envelope, failure, 0, now, reason),
+            }
+        )
+        entries.append(
+            {
+                "event_id": event.event_id,
+                "entry_id": new_id(),
+                "at": now,
+                "kind": TimelineKind.QUARANTINED,
+                "generation": 0,
+                "reason": reason,
+            }
+        )
+    session.connection().execute(_INSERT_FAILURE, failure_rows)
+    session.connection().execute(_INSERT_ENTRY, entries)
+
+
+def _build_failure_values(
+    envelope: bytes, failure: Failure, attempt: int, now: datetime, quarantine_reason: str | None
+) -> dict[str, Any]:
+    return {
+        "code": failure.code[:MAX_CODE_LENGTH],
+        "message": failure.message[:MAX_MESSAGE_LENGTH],
+        "outcome": failure.outcome,
+        "failed_at": now,
+        "attempt": attempt,
+        "failure_signature": compute_signature(orjson.loads(envelope)["type"], failure),
+        "quarantined_at": now if quarantine_reason else None,
+        "quarantine_reason": quarantine_reason,
+    }
 
 
 def leave_quarantine(session: Session, event_id: bytes) -> None:

@@ -135,7 +135,10 @@ def send_report_with_content(
 def server_envelope(
     original: dict[str, Any], event_id: bytes, now: datetime, *, type: str
 ) -> dict[str, Any]:
-    """Build the envelope of a server event about the event with the envelope `original`."""
+    """Build the envelope of a server event about the event with the envelope `original`.
+
+    It keeps the original's project, correlation id, trace and hops.
+    """
     return {
         **original,
         "type": type,

@@ -17,6 +17,9 @@ from restante.storage.transaction import TransactionLocal, after_commit, before_
 
 _PENDING: TransactionLocal[dict[tuple[bytes, bytes], Notification]] = TransactionLocal()
 
+NO_PROJECT = bytes(16)
+"""A project id that wakes nobody. Streams still learn the head, so the sweep stays quiet too."""
+
 
 @dataclass(frozen=True, slots=True)
 class Notification:

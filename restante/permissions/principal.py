@@ -18,6 +18,7 @@ _TENANT_WIDE_SCOPES = {
 
 
 _MAX_SUGGESTED_SCOPES = 3
+DEFAULT_MAX_HOPS = 50
 
 
 class NoSingleScope(InsufficientScope):
@@ -56,12 +57,13 @@ class Project:
     """The parts of a project that operations need.
 
     If `holds_ordering_key` is true, a quarantined event blocks later events with the same ordering
-    key.
+    key. An event with more than `max_hops` hops starts in quarantine.
     """
 
     id: bytes
     slug: str
     holds_ordering_key: bool = False
+    max_hops: int = DEFAULT_MAX_HOPS
 
 
 @dataclass(frozen=True, slots=True)

@@ -108,7 +108,8 @@ def publish_correction(
 ) -> None:
     """Add a copy of an event to its inbox, with `corrects` naming the original.
 
-    The copy requests no delivery reports, and keeps `expires_at` only if that is still ahead.
+    The copy has 0 hops, requests no delivery reports, and keeps `expires_at` only if that is still
+    ahead.
 
     Args:
         session: The open transaction, which holds the lock of the inbox row.
@@ -125,6 +126,7 @@ def publish_correction(
     envelope = orjson.loads(original.envelope)
     ordering_key = envelope["ordering_key"]
     envelope |= {
+        "hops": 0,
         "producer": _build_producer(session, by),
         "created_at": format_timestamp(now),
         "corrects": encode_id(Prefix.EVENT, found.event_id),
@@ -142,7 +144,9 @@ def publish_correction(
         else None,
         envelope=orjson.dumps(envelope),
         options=replace(
-            EventOptions.load(getattr(original, "options", None)), report=frozenset()
+            EventOptions.load(getattr(original, "options", None)),
+            report=frozenset(),
+            parent_id=None,
         ).dump(),
         payload=payload,
     )

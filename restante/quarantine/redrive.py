@@ -5,11 +5,12 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any, Protocol
 
-from sqlalchemy import bindparam, func, select
+from sqlalchemy import bindparam, func, select, update
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
 from restante.inbox import failures, indexes, ordering, rows, transitions
+from restante.inbox.envelope import reset_hops
 from restante.inbox.failures import TimelineKind
 from restante.inbox.publishing import capacity
 from restante.inbox.publishing.append import lock_inboxes
@@ -26,7 +27,7 @@ from restante.notifications.notify import notify
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import agent_inbox, blocked_event, queue_entry
+from restante.storage.tables.inbox import agent_inbox, blocked_event, event_content, queue_entry
 
 
 class OrderedEventRow(Protocol):
@@ -69,7 +70,7 @@ def redrive(
     reason: str,
     force: bool = False,
 ) -> None:
-    """Return a quarantined event to its inbox with a new attempt budget.
+    """Return a quarantined event to its inbox with a new attempt budget and 0 hops.
 
     The event keeps its id, sequence number and generation. If it has an ordering key, it waits
     behind the key's current head. It remains the head if its project blocks keys on quarantine.
@@ -109,6 +110,8 @@ def redrive(
     else:
         values["due_at"] = row.expires_at
     update_event(session, row, values)
+    if (envelope := reset_hops(found.row.envelope)) != found.row.envelope:
+        session.connection().execute(_UPDATE_CONTENT, {**primary_key(row), "envelope": envelope})
     if is_blocked and key is not None:
         ordering.block_events(session, [(key, row.sequence_number)])
     capacity.add_pending(session, {row.recipient_id: 1})
@@ -234,5 +237,9 @@ def _add_to_timeline(
 
 _LOCK_EVENT = CompiledStatement(
     select_by_pk(*transitions.TRANSITION_COLUMNS).where(*WHERE_PK).with_for_update(), LockedEventRow
+)
+_UPDATE_CONTENT = update(event_content).where(
+    event_content.c.recipient_id == bindparam("recipient"),
+    event_content.c.sequence_number == bindparam("number"),
 )
 _AGENT_STATUS = select(principal.c.status).where(principal.c.principal_id == bindparam("agent"))

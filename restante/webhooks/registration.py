@@ -328,6 +328,7 @@ def _append_suspension_event(
         "priority": 0,
         "correlation_id": None,
         "causation_id": None,
+        "hops": 0,
         "reply_to": None,
         "ordering_key": None,
         "producer": SERVER_PRODUCER,

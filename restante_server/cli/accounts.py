@@ -207,6 +207,7 @@ def _serialize_project(project: ProjectSettings) -> dict[str, Any]:
         "project_id": project.public_id,
         "slug": project.slug,
         "on_quarantine": project.on_quarantine,
+        "max_hops": project.max_hops,
         "created_at": format_timestamp(project.created_at),
     }
 

@@ -31,6 +31,7 @@ _ICON_AND_TITLE = {
 QUARANTINE_REASONS = {
     "attempts_exhausted": "max attempts reached",
     "release_loop": "release limit reached",
+    "loop": "loop limit reached",
     "rejected": "rejected by the agent",
 }
 

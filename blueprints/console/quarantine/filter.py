@@ -30,6 +30,7 @@ REASON_LABELS = {
     "attempts_exhausted": "Max attempts reached",
     "rejected": "Rejected by the agent",
     "release_loop": "Release limit reached",
+    "loop": "Loop limit reached",
 }
 INVALID_CHOICE = "This value is not one of the available options"
 MAX_SELECTED_EVENTS = 100

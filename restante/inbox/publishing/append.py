@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante.inbox import indexes, ordering
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import State
-from restante.notifications.notify import notify
+from restante.notifications.notify import NO_PROJECT, notify
 from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 from restante.storage.transaction import may_wait
@@ -50,6 +50,8 @@ def append(
 ) -> None:
     """Insert events into locked inboxes in the order given, and notify the recipients.
 
+    An event that starts in quarantine wakes no subscriber and does not block its ordering key.
+
     Args:
         session: The open transaction, which holds the locks of the inbox rows.
         events: The events to insert.
@@ -68,11 +70,16 @@ def append(
         recipient_id = event.recipient_id
         number = new_heads[recipient_id] = new_heads[recipient_id] + 1
         state, fence_base, ordering_sequence = State.CLAIMABLE, None, None
+        due_at = event.expires_at
+        if event.quarantined:
+            state, due_at = State.QUARANTINED, None
         if event.key_hash is not None:
             key = keys[recipient_id, event.project_id, event.key_hash]
             key.ordering_sequence += 1
             ordering_sequence = key.ordering_sequence
-            if key.head_sequence is None:
+            if event.quarantined:
+                pass  # It keeps its position in the key for a redrive.
+            elif key.head_sequence is None:
                 key.head_sequence, fence_base = number, key.fence
             else:
                 state = State.WAITING
@@ -99,16 +106,14 @@ def append(
                     ordering_sequence,
                     fence_base,
                     event.expires_at,
-                    event.expires_at,
+                    due_at,
                     claim_only,
                     event.claim_generation,
                 )
             )
         content_rows.append((recipient_id, number, event.envelope, event.options, event.payload))
         indexed.append(
-            indexes.IndexedValues(
-                recipient_id, number, event.project_id, event.rank, state, event.expires_at
-            )
+            indexes.IndexedValues(recipient_id, number, event.project_id, event.rank, state, due_at)
         )
         if event.published is not None:
             event.published.sequence_number = number
@@ -121,7 +126,8 @@ def append(
         ordering.block_events(session, blocked)
         ordering.save_keys(session, keys.values())
     _advance_heads(session, heads, new_heads, now)
-    for recipient_id, project_id in {(e.recipient_id, e.project_id) for e in events}:
+    changed = {(e.recipient_id, NO_PROJECT if e.quarantined else e.project_id) for e in events}
+    for recipient_id, project_id in changed:
         notify(session, recipient_id, project_id, head=new_heads[recipient_id])
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import product
@@ -13,7 +13,9 @@ from sqlalchemy.orm import Session
 from restante.context import context
 from restante.inbox import provenance
 from restante.inbox.delays import validate_times
+from restante.inbox.failures import Failure
 from restante.inbox.publishing import idempotency
+from restante.inbox.publishing.hops import check_hops, find_parents
 from restante.inbox.publishing.publication import (
     NewEvent,
     Publication,
@@ -37,6 +39,7 @@ class EventBatch:
         events: The new events.
         key_rows: The rows for `publication_key`.
         correlation_rows: The rows for `event_correlation`.
+        loops: The new events that are beyond `max_hops`, each with its failure.
     """
 
     tenant_id: bytes
@@ -46,6 +49,7 @@ class EventBatch:
     events: list[NewEvent] = field(default_factory=list)
     key_rows: list[tuple[Any, ...]] = field(default_factory=list)
     correlation_rows: list[tuple[bytes, bytes, bytes]] = field(default_factory=list)
+    loops: list[tuple[NewEvent, Failure]] = field(default_factory=list)
 
 
 def check_publications(
@@ -66,23 +70,26 @@ def build_batch(
     publications: Sequence[Publication],
     recipients: Recipients,
     earlier: Sequence[EventBatch] = (),
+    settled: Collection[bytes] = (),
 ) -> EventBatch:
     """Build the events of publications that passed `check_publications` and `Recipients.check`.
 
     Args:
-        session: The open transaction. Only `idempotency_key` and `corrects` need queries.
+        session: The open transaction. Only `idempotency_key`, `corrects` and parents need queries.
         producer: The service or agent that publishes.
         publications: The messages.
         recipients: The lookup of their recipients.
         earlier: The unwritten batches of this transaction. All batches use the time of the first.
+        settled: The ids of the events that the same turn settles.
 
     Raises:
         ValidationFailed: A time is out of range, or `corrects` names no event of this producer.
         IdempotencyKeyReused: An idempotency key was used before with a different body.
     """
     duplicates = idempotency.find_duplicates(session, producer, publications)
-    unwritten = (event for batch in earlier for event in batch.events)
+    unwritten = [event for batch in earlier for event in batch.events]
     provenance.check_corrections(session, producer, publications, unwritten)
+    parents = find_parents(session, producer, publications, settled, unwritten)
     batch = EventBatch(producer.tenant_id, recipients, (earlier[0] if earlier else recipients).now)
     ids = iter(new_ids(sum(len(p.recipients) * (1 + len(p.extra_payloads)) for p in publications)))
     now, default_max_attempts = batch.now, context(session).limits.max_attempts
@@ -98,16 +105,20 @@ def build_batch(
             continue
         available_at, expires_at = validate_times(session, publication, now, f"/events/{index}")
         state = State.SCHEDULED if available_at > now else State.CLAIMABLE
+        project = producer.projects[publication.project]
+        hops, parent_id = parents.count_hops(publication)
+        if (loop := check_hops(hops, project)) is not None:
+            state, available_at = State.QUARANTINED, now
         envelope_key = publication.envelope_key()
         # Consecutive publications often share an envelope.
         if envelope_key != previous_envelope_key:
-            previous_envelope_key, envelope = envelope_key, publication.envelope(producer, now)
-        options = publication.options()
+            previous_envelope_key = envelope_key
+            envelope = publication.envelope(producer, now, hops)
+        options = publication.options(parent_id)
         key_hash, idempotency_key = publication.key_hash(), publication.idempotency_key
         correlation_id = publication.correlation_id
         correlation_hash = hash_key(correlation_id) if correlation_id else None
         supersedes_hash = publication.supersedes_hash(producer)
-        project_id = producer.projects[publication.project].id
         max_attempts = publication.max_attempts or default_max_attempts
         claim_only = publication.type == provenance.WORK_ASSIGNMENT
         for payload, recipient_id in product(
@@ -129,7 +140,7 @@ def build_batch(
                 NewEvent(  # Keyword arguments would take twice as long.
                     event.event_id,
                     recipient_id,
-                    project_id,
+                    project.id,
                     -publication.priority,
                     max_attempts,
                     key_hash,
@@ -141,8 +152,11 @@ def build_batch(
                     event,
                     supersedes_hash,
                     claim_only,
+                    loop is not None,
                 )
             )
+            if loop is not None:
+                batch.loops.append((events[-1], loop))
             if idempotency_key:
                 batch.key_rows.append(
                     idempotency.build_key_row(session, producer, publication, event, available_at)

@@ -106,15 +106,17 @@ class Publication:
             return None
         return hashlib.sha256(producer.id + self.supersedes_key.encode()).digest()
 
-    def options(self) -> bytes | None:
-        """Serialise the backoff and report options, or return None for the defaults."""
-        if self.backoff is None and not self.report:
+    def options(self, parent_id: bytes | None = None) -> bytes | None:
+        """Serialise the event's `EventOptions`, or return None for the defaults."""
+        if self.backoff is None and not self.report and parent_id is None:
             return None
         base, maximum = self.backoff or (
             DEFAULT_BACKOFF_BASE.total_seconds(),
             DEFAULT_BACKOFF_MAX.total_seconds(),
         )
-        return EventOptions(timedelta(seconds=base), timedelta(seconds=maximum), self.report).dump()
+        return EventOptions(
+            timedelta(seconds=base), timedelta(seconds=maximum), self.report, parent_id
+        ).dump()
 
     def envelope_key(self) -> tuple[object, ...]:
         """Return the fields of the envelope. Publications with equal keys can share one."""
@@ -130,8 +132,8 @@ class Publication:
             self.traceparent,
         )
 
-    def envelope(self, producer: Principal, now: datetime) -> bytes:
-        """Serialise the fields of the event that never change as a JSON object."""
+    def envelope(self, producer: Principal, now: datetime, hops: int) -> bytes:
+        """Serialise the event's envelope as a JSON object."""
         reply_to, corrects = self.reply_to, self.corrects
         return orjson.dumps(
             {
@@ -140,6 +142,7 @@ class Publication:
                 "priority": self.priority,
                 "correlation_id": self.correlation_id,
                 "causation_id": self.causation_id,
+                "hops": hops,
                 "reply_to": None if reply_to is None else encode_id(Prefix.AGENT, reply_to),
                 "ordering_key": self.ordering_key,
                 "producer": {
@@ -155,8 +158,10 @@ class Publication:
         )
 
 
-# A retry has a new trace, and a key is stored per recipient.
-_UNHASHED_FIELDS = frozenset({"recipients", "idempotency_key", "traceparent", "extra_payloads"})
+# A key is stored per recipient. A retry has a new trace, and may run while another event is handled.
+_UNHASHED_FIELDS = frozenset(
+    {"recipients", "idempotency_key", "traceparent", "causation_id", "extra_payloads"}
+)
 
 
 def _canonical(value: object) -> object:
@@ -249,4 +254,6 @@ class NewEvent:
     supersedes: bytes | None = None
     # True for a work assignment: only an ack completes it, and a cursor commit does not.
     claim_only: bool = False
+    # True for an event beyond its project's `max_hops`, which starts in quarantine.
+    quarantined: bool = False
     claim_generation: int = 0

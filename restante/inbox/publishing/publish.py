@@ -11,14 +11,16 @@ Lock order: the inbox rows of all recipients in ascending order, then the rows t
 from __future__ import annotations
 
 from collections import ChainMap, Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 
 from sqlalchemy import insert
 from sqlalchemy.orm import Session
 
+from restante.inbox import failures
 from restante.inbox.publishing import capacity, idempotency, supersede
 from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
+from restante.inbox.publishing.hops import LOOP_REASON
 from restante.inbox.publishing.prepare import EventBatch, build_batch, check_publications
 from restante.inbox.publishing.publication import NewEvent, Publication, Published
 from restante.inbox.publishing.recipients import check_recipients
@@ -38,6 +40,7 @@ def publish(
     publications: Sequence[Publication],
     *,
     server_type: str | None = None,
+    settled: Collection[bytes] = (),
 ) -> list[Published]:
     """Publish events as part of the session's transaction.
 
@@ -50,6 +53,7 @@ def publish(
         producer: The service or agent that publishes.
         publications: The messages to publish. Applications use `library.publish` instead.
         server_type: For the server's own use. Permits this one reserved event type.
+        settled: The ids of the events that the same turn settles. They are parents of the new ones.
 
     Returns:
         One `Published` for each message and recipient, in the order given.
@@ -66,7 +70,8 @@ def publish(
     session = join_transaction(session)
     check_publications(producer, publications, server_type)
     recipients = check_recipients(session, producer, publications)
-    batch = build_batch(session, producer, publications, recipients, _BUFFER.get(session) or ())
+    earlier = _BUFFER.get(session) or ()
+    batch = build_batch(session, producer, publications, recipients, earlier, settled)
     if batch.events:
         _BUFFER.setdefault(session, []).append(batch)
         before_commit(session, write_events)
@@ -104,6 +109,9 @@ def write_batches(
         append(session, due, {r: inbox.head for r, inbox in inboxes.items()}, now)
     _schedule(session, [e for e in events if e.available_at > now])
     supersede.cancel_within_transaction(session, superseding)
+    for batch in batches:
+        if batch.loops:
+            failures.record_quarantined(session, batch.tenant_id, batch.loops, now, LOOP_REASON)
 
 
 def _check_capacity(
@@ -113,7 +121,7 @@ def _check_capacity(
     now: datetime,
 ) -> None:
     """Raise InboxFull if the batches of one tenant exceed the limit of an inbox or the tenant."""
-    events = [event for batch in batches for event in batch.events]
+    events = [event for batch in batches for event in batch.events if not event.quarantined]
     due = Counter([e.recipient_id for e in events if e.available_at <= now])
     scheduled = Counter([e.recipient_id for e in events if e.available_at > now])
     limits = ChainMap(*[batch.recipients.limits for batch in batches])

@@ -272,6 +272,7 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
         "project": envelope["project"],
         "type": envelope["type"],
         "correlation_id": envelope["correlation_id"],
+        "hops": envelope["hops"],
         "producer": envelope["producer"],
         "status": STATUS_BY_STATE[state],
         "stage": _stage(state, read_at, claimed_at),

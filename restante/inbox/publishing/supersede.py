@@ -1,8 +1,9 @@
 """Cancel earlier events when a newer event has the same `supersedes_key`.
 
 Like an idempotency key, the key is scoped to its producer. Claimed and quarantined events are not
-cancelled. The work happens in the transaction that publishes the newer event, while it holds the
-lock of the inbox row. Of two concurrent publishes, the one that commits last therefore wins.
+cancelled, and an event that starts in quarantine cancels nothing. The work happens in the
+transaction that publishes the newer event, while it holds the lock of the inbox row. Of two
+concurrent publishes, the one that commits last therefore wins.
 
 Lock order: inbox rows, then the ordering keys of the older and newer events together, then events.
 """
@@ -71,7 +72,7 @@ def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> 
         newer: The new events that have a `supersedes_key`.
         now: The database's time.
     """
-    key_ids = {_key_id(event) for event in newer}
+    key_ids = {_key_id(event) for event in newer if not event.quarantined}
     keys = {(e.recipient_id, e.project_id, e.key_hash) for e in newer if e.key_hash is not None}
     _cancel(session, key_ids, keys)
     session.connection().execute(
@@ -92,6 +93,7 @@ def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> 
 
 def cancel_within_transaction(session: Session, newer: Sequence[NewEvent]) -> None:
     """Cancel all but the last of a transaction's own events with each key. Call it after `append`."""
+    newer = [event for event in newer if not event.quarantined]
     last = {_key_id(event): event.event_id for event in newer}
     older = [event for event in newer if last[_key_id(event)] != event.event_id]
     if not older:

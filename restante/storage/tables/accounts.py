@@ -52,6 +52,8 @@ project = Table(
     Column("unread_after_seconds", Integer, nullable=True),
     # The agent that receives escalations. NULL means the operators.
     Column("unread_escalate_to", Id, nullable=True),
+    # An event with more hops starts in quarantine.
+    Column("max_hops", Integer, nullable=False, server_default="50"),
     UniqueConstraint("tenant_id", "slug"),
     **TABLE_OPTIONS,
 )

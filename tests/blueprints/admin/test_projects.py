@@ -36,6 +36,7 @@ def test_created_project_is_listed_and_usable(world: World, admin: Caller) -> No
         "on_quarantine": "skip",
         "unread_after_seconds": None,
         "unread_escalate_to": "operators",
+        "max_hops": 50,
         "created_at": created.json["created_at"],
     }
     assert created.json["project_id"].startswith("prj_")
@@ -190,6 +191,7 @@ def test_other_tenants_project_looks_like_an_unknown_project(world: World, admin
         ({"unread_escalate_to": None}, "/unread_escalate_to"),
         ({"on_quarantine": "drop"}, "/on_quarantine"),
         ({"on_quarantine": None}, "/on_quarantine"),
+        *(({"max_hops": value}, "/max_hops") for value in (0, 10**6 + 1, 1.5, True, "5", None)),
         ({"on_quarantine": "hold", "slug": "new"}, "/slug"),
     ],
 )

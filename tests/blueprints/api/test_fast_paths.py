@@ -217,7 +217,7 @@ def test_event_text_agrees_with_building_a_dict(
     row: Any, text: str, payload: str | None, state: State, now: datetime
 ) -> None:
     publication = Publication(recipients=(), project="p", type=text, payload=b"", ordering_key=text)
-    envelope = publication.envelope(_PRODUCER, now)
+    envelope = publication.envelope(_PRODUCER, now, 0)
     stored = None if payload is None else payload.encode()
     plain = {
         **json.loads(envelope),

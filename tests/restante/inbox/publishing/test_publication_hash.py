@@ -20,7 +20,6 @@ OTHER_VALUES: dict[str, Any] = {
     "payload": b'{"a":1}',
     "priority": 1,
     "correlation_id": "x",
-    "causation_id": "x",
     "reply_to": b"x",
     "ordering_key": "x",
     "available_at": datetime(2030, 1, 1),
@@ -36,6 +35,7 @@ OTHER_VALUES: dict[str, Any] = {
 NOT_COMPARED: dict[str, Any] = {
     "recipients": (b"other",),
     "idempotency_key": "k",
+    "causation_id": "x",
     "traceparent": "00-trace",
     "extra_payloads": (b"{}",),
 }

@@ -97,6 +97,7 @@ def test_read_returns_all_published_fields(mail: Mailbox, tenant: Tenant) -> Non
         "max_attempts": 3,
         "not_before": None,
         "corrects": encode_id(Prefix.EVENT, corrected),
+        "hops": 0,
         "redriven": False,
         "traceparent": "00-1-2-01",
         "result": None,

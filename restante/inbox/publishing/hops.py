@@ -1,0 +1,141 @@
+"""Count an event's hops, which stop agents that answer each other without end.
+
+An event has 0 hops without a parent, and otherwise one more than its highest parent. Its parents
+are the event that its `causation_id` names and the events that the same turn settles. Only events
+in the publisher's own inbox count. An event beyond its project's `max_hops` starts in quarantine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import orjson
+from sqlalchemy import bindparam, select, union_all
+from sqlalchemy.orm import Session
+
+from restante.inbox.failures import Failure, FailureOutcome
+from restante.inbox.publishing.publication import NewEvent, Publication
+from restante.inbox.rows import select_by_event_id
+from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    archived_event,
+    event_content,
+    scheduled_event,
+)
+
+LOOP_REASON = "loop"
+
+
+class ParentRow(NamedTuple):
+    """An event that a publication may descend from."""
+
+    event_id: bytes
+    recipient_id: bytes
+    envelope: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Parents:
+    """The parents that a lookup found.
+
+    Attributes:
+        hops: The hops of each parent, by event id.
+        settled_id: The parent with the most hops among those that the turn settles.
+    """
+
+    hops: Mapping[bytes, int] = field(default_factory=dict)
+    settled_id: bytes | None = None
+
+    def count_hops(self, publication: Publication) -> tuple[int, bytes | None]:
+        """Return a publication's hops, and its highest parent unless `causation_id` names that."""
+        if not self.hops:
+            return 0, None
+        by_cause = self.hops.get(_get_cause_id(publication) or b"", -1)
+        if self.settled_id is not None and self.hops[self.settled_id] > by_cause:
+            return self.hops[self.settled_id] + 1, self.settled_id
+        return by_cause + 1, None
+
+
+_NO_PARENTS = Parents()
+
+
+def find_parents(
+    session: Session,
+    producer: Principal,
+    publications: Sequence[Publication],
+    settled: Collection[bytes] = (),
+    unwritten: Iterable[NewEvent] = (),
+) -> Parents:
+    """Look up the parents of publications with one query, or with none if they can have no parent.
+
+    Args:
+        session: The open transaction.
+        producer: The publisher. A service has no inbox, so its events have no parents.
+        publications: The messages.
+        settled: The ids of the events that the same turn settles.
+        unwritten: The events that this transaction has published but not written yet.
+    """
+    if producer.kind is not PrincipalKind.AGENT:
+        return _NO_PARENTS
+    ids = {*settled, *filter(None, map(_get_cause_id, publications))}
+    if not ids:
+        return _NO_PARENTS
+    candidates: list[ParentRow | NewEvent] = [event for event in unwritten if event.event_id in ids]
+    candidates += _PARENTS.rows(session, dict.fromkeys(_ID_PARAMETERS, sorted(ids)))
+    hops = {
+        event.event_id: orjson.loads(event.envelope)["hops"]
+        for event in candidates
+        if event.recipient_id == producer.id
+    }
+    return Parents(
+        hops, max(filter(hops.__contains__, settled), key=hops.__getitem__, default=None)
+    )
+
+
+def check_hops(hops: int, project: Project) -> Failure | None:
+    """Return the failure to quarantine an event with, or None if its hops are within the limit."""
+    if hops <= project.max_hops:
+        return None
+    return Failure(
+        LOOP_REASON,
+        f"The event has {hops} hops, and the project's max_hops is {project.max_hops}. Agents may "
+        "be answering each other in a loop. Redrive the event to continue, or discard it.",
+        FailureOutcome.NONE,
+    )
+
+
+def _get_cause_id(publication: Publication) -> bytes | None:
+    text = publication.causation_id
+    return None if text is None else decode_id(Prefix.EVENT, text)
+
+
+_ID_PARAMETERS = ("live", "scheduled", "archived")
+# One statement, so that an event that moves between the tables meanwhile is not missed. The
+# recipient is compared afterwards, so that the optimiser cannot choose to scan the inbox.
+_PARENTS = CompiledStatement(
+    union_all(
+        select_by_event_id(
+            agent_inbox.c.event_id, agent_inbox.c.recipient_id, event_content.c.envelope
+        )
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .join_from(
+            agent_inbox,
+            event_content,
+            (event_content.c.recipient_id == agent_inbox.c.recipient_id)
+            & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
+        )
+        .where(agent_inbox.c.event_id.in_(bindparam("live", expanding=True))),
+        *(
+            select(table.c.event_id, table.c.recipient_id, table.c.envelope).where(
+                table.c.event_id.in_(bindparam(name, expanding=True))
+            )
+            for name, table in (("scheduled", scheduled_event), ("archived", archived_event))
+        ),
+    ),
+    ParentRow,
+)
