@@ -25,6 +25,7 @@ from blueprints.api.fields import (
 from blueprints.api.schemas import TimestampText
 from restante.accounts.agents import (
     MAX_CAPABILITIES,
+    MAX_CLAIMS_PER_HOUR,
     MAX_IN_FLIGHT,
     add_agent,
     change_agent,
@@ -86,6 +87,9 @@ class Agent(ResponseModel):
         description="The maximum number of pending events in the inbox. Null means the server's "
         "default."
     )
+    max_claims_per_hour: int | None = Field(
+        description="The number of events that the agent can claim in an hour. Null means no limit."
+    )
     created_at: TimestampText
     last_seen_at: TimestampText | None = Field(
         description="When the agent was last active, accurate to about 10 seconds."
@@ -106,6 +110,7 @@ AGENT_EXAMPLE: dict[str, Any] = {
     "capabilities": ["build", "test:linux"],
     "max_in_flight": None,
     "max_pending": 5000,
+    "max_claims_per_hour": None,
     "created_at": schemas.CREATED_AT,
     "last_seen_at": schemas.LATER,
 }
@@ -127,6 +132,7 @@ def serialize_agent(agent: Client) -> dict[str, Any]:
         "capabilities": agent.capabilities,
         "max_in_flight": agent.max_in_flight,
         "max_pending": agent.max_pending,
+        "max_claims_per_hour": agent.max_claims_per_hour,
         "created_at": format_timestamp(agent.created_at),
         "last_seen_at": format_timestamp(agent.last_seen_at),
     }
@@ -230,6 +236,15 @@ class UpdateAgentRequest(RequestModel):
         "returns 429. Scheduled events have a separate limit of the same size. Null restores the "
         "server's default.",
     )
+    max_claims_per_hour: (
+        Annotated[int, Field(ge=1, le=MAX_CLAIMS_PER_HOUR), BeforeValidator(coerce_whole_float)]
+        | None
+    ) = Field(
+        default=None,
+        description="The number of events that the agent can claim in an hour, including retries "
+        "and webhook deliveries. The hour starts with the first claim. Beyond the limit, claims "
+        "return no events, with the reason `throttled`. Null removes the limit.",
+    )
 
 
 class CreateAgentResponse(ResponseModel):
@@ -332,6 +347,7 @@ def get_agent(session: Session, call: ApiRequest) -> ApiResponse:
     examples={
         "capabilities": {"capabilities": ["build", "test:linux"]},
         "limits": {"max_in_flight": 5, "max_pending": 5000},
+        "throttle": {"max_claims_per_hour": 100},
         "restore the default": {"max_pending": None},
     },
     response=AgentDetail,

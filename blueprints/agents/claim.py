@@ -106,10 +106,10 @@ class ClaimResponse(ResponseModel):
         "settled events, they are counted only up to 1."
     )
     next_poll_ms: int = Field(description="How long to wait before the next poll, in milliseconds.")
-    reason: Literal["paused", "in_flight"] | None = Field(
+    reason: Literal["paused", "throttled", "in_flight"] | None = Field(
         default=None,
-        description="Present if the agent is paused (`paused`) or holds its maximum number of "
-        "events (`in_flight`).",
+        description="Present if the agent is paused (`paused`), has reached its "
+        "`max_claims_per_hour` (`throttled`) or holds its maximum number of events (`in_flight`).",
     )
     spent: bool = Field(
         default=False,
@@ -200,7 +200,7 @@ def claim_events(call: ApiRequest) -> ApiResponse:
     """Settle the events that the body lists, then claim events from the caller's inbox.
 
     A response marked `empty` makes a long poll wait and run this view again, without the
-    settlements. A paused agent, a full in-flight limit and a spent `claim_id` are reported at once.
+    settlements. A response with a `reason` or a spent `claim_id` is sent at once.
     """
     body: ClaimRequest = call.body
     environ, items = call.http_request.environ, body.settlements()

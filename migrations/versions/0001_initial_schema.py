@@ -95,7 +95,11 @@ def create_account_tables() -> None:
         sa.Column("paused", sa.Boolean, nullable=False, server_default="0"),
         sa.Column("max_in_flight", sa.Integer),
         sa.Column("max_pending", sa.Integer),
+        sa.Column("max_claims_per_hour", sa.Integer),
+        sa.Column("claims_in_hour", sa.Integer, nullable=False, server_default="0"),
+        sa.Column("claim_hour_ends_at", INSTANT),
         sa.UniqueConstraint("tenant_id", "kind", "name"),
+        sa.Index(None, "claim_hour_ends_at"),
         sa.Index(None, "tenant_id", "kind", "status", "paused"),
         sa.Index(None, "tenant_id", "max_pending"),
     )

@@ -15,17 +15,16 @@ import orjson
 from sqlalchemy import insert, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, lock_live_client
+from restante.accounts.clients import Client, find_client, lock_live_client
 from restante.accounts.enrollment import EnrolledClient, enroll_client
 from restante.accounts.grants import check_grants
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import MAX_PENDING
+from restante.accounts.throttle import NO_CLAIMS, notify_agent
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
 from restante.errors import ValidationFailed
-from restante.notifications.notify import notify
-from restante.notifications.tailer import sweep_inboxes
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
@@ -90,7 +89,12 @@ def check_capabilities(capabilities: Sequence[str]) -> list[str]:
 
 
 MAX_IN_FLIGHT = 1_000_000
-_LIMIT_MAXIMUMS = {"max_in_flight": MAX_IN_FLIGHT, "max_pending": MAX_PENDING}
+MAX_CLAIMS_PER_HOUR = 1_000_000_000
+_LIMIT_MAXIMUMS = {
+    "max_claims_per_hour": MAX_CLAIMS_PER_HOUR,
+    "max_in_flight": MAX_IN_FLIGHT,
+    "max_pending": MAX_PENDING,
+}
 
 
 def add_agent(
@@ -128,8 +132,8 @@ def change_agent(
     nothing is audited.
 
     Args:
-        changes: Any of `capabilities`, `max_in_flight` and `max_pending`. A limit of None selects
-            the server's default.
+        changes: Any of `capabilities`, `max_in_flight`, `max_pending` and `max_claims_per_hour`.
+            A limit of None selects the default, which for `max_claims_per_hour` is no limit.
 
     Raises:
         NotFound: The agent does not exist or is removed.
@@ -143,13 +147,17 @@ def change_agent(
         return before
     encoded = {name: orjson.dumps(value).decode() for name, value in changed.items()}
     row = {name: encoded[name] if name == "capabilities" else changed[name] for name in changed}
+    if changed.get("max_claims_per_hour", 0) is None:
+        row |= NO_CLAIMS
     _update_agent(session, before, row)
+    if before.throttle.blocked_until(database_now(session)) is not None:
+        notify_agent(session, admin.tenant_id, before.id)  # Does nothing if it is still throttled.
     reason = ", ".join(f"{name} {text}" for name, text in encoded.items())
     entry = AuditEntry(
         admin.tenant_id, admin.audit, Action.AGENT_UPDATE, before.public_id, reason=reason
     )
     record(session, entry)
-    return replace(before, **changed)
+    return find_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
 
 
 def pause_agent(
@@ -166,11 +174,7 @@ def pause_agent(
         return before
     _update_agent(session, before, {"paused": paused})
     if not paused:
-        projects = load_projects(session, admin.tenant_id).values()
-        backlogs = sweep_inboxes(session, [(before.id, project.id) for project in projects])
-        for (recipient_id, project_id), backlog in backlogs.items():
-            if backlog.has_work:
-                notify(session, recipient_id, project_id, head=backlog.head)
+        notify_agent(session, admin.tenant_id, before.id)
     action = Action.AGENT_PAUSE if paused else Action.AGENT_RESUME
     record(
         session,
@@ -182,7 +186,7 @@ def pause_agent(
 def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
     if not changes:
         raise ValidationFailed.at(
-            "", "must include at least one of capabilities, max_in_flight and max_pending"
+            "", f"must include at least one of capabilities, {', '.join(_LIMIT_MAXIMUMS)}"
         )
     checked = dict(changes)
     if "capabilities" in checked:
@@ -191,7 +195,7 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
         value = checked.get(name)
         if value is not None and not 1 <= value <= maximum:
             raise ValidationFailed.at(
-                f"/{name}", f"must be between 1 and {maximum}, or null to use the server's default"
+                f"/{name}", f"must be between 1 and {maximum}, or null for the default"
             )
     return checked
 

@@ -16,6 +16,7 @@ from sqlalchemy import Select, delete, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.accounts.throttle import THROTTLE_COLUMNS, Throttle
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.errors import NotFound
@@ -47,6 +48,9 @@ class ClientRow(Protocol):
     capabilities: str | None
     max_in_flight: int | None
     max_pending: int | None
+    max_claims_per_hour: int | None
+    claims_in_hour: int
+    claim_hour_ends_at: datetime | None
     last_seen_at: datetime | None
 
 
@@ -75,7 +79,13 @@ class Client:
     capabilities: tuple[str, ...]
     max_in_flight: int | None
     max_pending: int | None
+    throttle: Throttle
     last_seen_at: datetime | None
+
+    @property
+    def max_claims_per_hour(self) -> int | None:
+        """Return the number of events that the agent may claim in an hour, or None for no limit."""
+        return self.throttle.limit
 
     @property
     def public_id(self) -> str:
@@ -204,6 +214,7 @@ def select_clients() -> Select[Any]:
         principal.c.capabilities,
         principal.c.max_in_flight,
         principal.c.max_pending,
+        *THROTTLE_COLUMNS,
         presence.c.last_seen_at,
     ).select_from(
         principal.outerjoin(presence, presence.c.recipient_id == principal.c.principal_id)
@@ -222,6 +233,7 @@ def client_from_row(row: ClientRow) -> Client:
         capabilities=tuple(json.loads(row.capabilities or "[]")),
         max_in_flight=row.max_in_flight,
         max_pending=row.max_pending,
+        throttle=Throttle(row.max_claims_per_hour, row.claims_in_hour, row.claim_hour_ends_at),
         last_seen_at=row.last_seen_at,
     )
 

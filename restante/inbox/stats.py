@@ -64,7 +64,7 @@ def load_stats(
     result: dict[str, Any] = {}
     for name, states in (
         ("pending", PENDING_STATES),
-        ("claimable", (State.CLAIMABLE,)),
+        ("claimable", () if summary.throttled_until else (State.CLAIMABLE,)),
         ("scheduled", (State.SCHEDULED,)),
         ("claimed", (State.CLAIMED,)),
         ("quarantined", (State.QUARANTINED,)),

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Protocol
 from sqlalchemy import BindParameter, ColumnElement, bindparam, case, func, literal, select
 from sqlalchemy.orm import Session
 
+from restante.accounts.throttle import THROTTLE_COLUMNS, Throttle
 from restante.context import context
 from restante.errors import CursorGone, NotFound
 from restante.inbox import timers
@@ -85,6 +86,9 @@ class InboxStateRow(NamedTuple):
     changed_at: datetime | None
     paused: bool
     max_in_flight: int | None
+    max_claims_per_hour: int | None
+    claims_in_hour: int
+    claim_hour_ends_at: datetime | None
     in_flight: int | None
     stream_seen_at: datetime | None
     now: datetime
@@ -124,17 +128,28 @@ class InboxSummary(NamedTuple):
     changed_at: datetime | None
     paused: bool
     max_in_flight: int
+    throttle: Throttle
     in_flight: int | None
     streaming: bool
     claimable_count: int
     claimable_projects: tuple[Project, ...]
 
+    @property
+    def throttled_until(self) -> datetime | None:
+        """The end of the agent's hour if it has reached `max_claims_per_hour`, or else None."""
+        return self.throttle.blocked_until(self.now)
+
     def claimable(self, taken: int = 0) -> int:
         """Return how many events are claimable after `taken` are claimed, up to `COUNT_CAP`."""
+        if self.throttled_until is not None:
+            return 0
         return max(0, min(COUNT_CAP, self.claimable_count - taken))
 
     def next_poll_ms(self, claimable: int) -> int:
         """Return how long the agent should wait before it polls again."""
+        if (until := self.throttled_until) is not None:
+            # Not the whole hour, because an administrator may raise the limit.
+            return min(MAX_POLL_MS, BUSY_POLL_MS + (until - self.now) // timedelta(milliseconds=1))
         return next_poll_ms(
             claimable=claimable,
             idle=None if self.changed_at is None else self.now - self.changed_at,
@@ -199,6 +214,7 @@ def _build_summary(
         changed_at=row.changed_at,
         paused=bool(row.paused),
         max_in_flight=default_limit if row.max_in_flight is None else row.max_in_flight,
+        throttle=Throttle(row.max_claims_per_hour, row.claims_in_hour, row.claim_hour_ends_at),
         in_flight=row.in_flight,
         streaming=row.stream_seen_at is not None and now - row.stream_seen_at < STREAM_TIMEOUT,
         claimable_count=sum([count for _, count in counts]),
@@ -304,6 +320,7 @@ def _summary_statement(count_columns: int) -> CompiledStatement[tuple[Any, ...]]
             inbox.c.changed_at,
             principal.c.paused,
             principal.c.max_in_flight,
+            *THROTTLE_COLUMNS,
             case((is_counting, leases.scalar_subquery())).label("in_flight"),
             streams.scalar_subquery().label("stream_seen_at"),
             utc_now().label("now"),

@@ -21,7 +21,7 @@ from sqlalchemy import TextClause, bindparam, delete, func, or_, select, text
 from sqlalchemy.orm import Session
 
 from restante.lifecycle import State
-from restante.notifications.notify import Notification
+from restante.notifications.notify import Notification, notify
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.notifications import notification
@@ -190,7 +190,8 @@ class SweepResult:
 
     Attributes:
         head: The inbox's highest sequence number.
-        has_work: Whether an event is claimable, or will be once overdue timers have run.
+        has_work: Whether an event is claimable, or will be once overdue timers have run. It is
+            false while the agent is throttled.
     """
 
     head: int
@@ -221,6 +222,13 @@ def sweep_inboxes(
     return found
 
 
+def notify_if_claimable(session: Session, pairs: Collection[InboxProject]) -> None:
+    """Notify the subscribers of those inboxes and projects that have claimable events."""
+    for (recipient_id, project_id), result in sweep_inboxes(session, pairs).items():
+        if result.has_work:
+            notify(session, recipient_id, project_id, head=result.head)
+
+
 def _padded_size(count: int) -> int:
     """Round a count up to 1, 10 or 100, so that only three statements need to be compiled."""
     size = 1
@@ -243,7 +251,7 @@ def _build_sweep_query(count: int) -> TextClause:
 
 _SWEEP_SQL = """
 SELECT w.r, w.p, i.head,
-    EXISTS (SELECT 1 FROM restante_queue_entry q
+    (EXISTS (SELECT 1 FROM restante_queue_entry q
         WHERE q.recipient_id = w.r AND q.project_id = w.p AND q.state = :claimable)
     OR EXISTS (SELECT 1 FROM restante_lease_entry l
         WHERE l.recipient_id = w.r AND l.due_at <= :now AND l.project_id = w.p)
@@ -253,6 +261,9 @@ SELECT w.r, w.p, i.head,
             WHERE a.recipient_id = t.recipient_id AND a.sequence_number = t.sequence_number
             AND a.project_id = w.p AND a.state = :delayed))
     OR EXISTS (SELECT 1 FROM restante_scheduled_event s
-        WHERE s.recipient_id = w.r AND s.due_at <= :now AND s.project_id = w.p) AS waits
+        WHERE s.recipient_id = w.r AND s.due_at <= :now AND s.project_id = w.p))
+    AND NOT EXISTS (SELECT 1 FROM restante_principal g
+        WHERE g.principal_id = w.r AND g.claims_in_hour >= g.max_claims_per_hour
+        AND g.claim_hour_ends_at > :now) AS waits
 FROM (:pairs) w JOIN restante_inbox i ON i.recipient_id = w.r
 """

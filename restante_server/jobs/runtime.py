@@ -47,6 +47,7 @@ from restante_server.jobs.schedule import (
     PRESENCE_JOB,
     READ_MARKS_JOB,
     SWEEPER_JOB,
+    THROTTLES_JOB,
     TIMERS_JOB,
     TRIAGE_JOB,
 )
@@ -81,6 +82,7 @@ def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> lis
         KEY_ROTATION_JOB.bind(database),
         TRIAGE_JOB.bind(database),
         ASSIGNMENTS_JOB.bind(database),
+        THROTTLES_JOB.bind(database),
         ESCALATIONS_JOB.bind(database),
     ]
     if relay is not None:

@@ -21,6 +21,7 @@ from sqlalchemy import Column
 from sqlalchemy.exc import SQLAlchemyError
 
 from restante.accounts.projects import load_escalation_policies
+from restante.accounts.throttle import end_hours
 from restante.auth.access_tokens import Claims
 from restante.auth.server_keys import rotate_due_keys
 from restante.coordination.rerouting import due_assignments, run_timer
@@ -43,6 +44,7 @@ from restante.quarantine.runner import (
 from restante.stats.samples import SLOT_SECONDS
 from restante.stats.tenant_history import ActivityCounts, CounterBuffer, add_counts
 from restante.storage.lookups import find_tenant_ids
+from restante.storage.tables.accounts import principal
 from restante.storage.tables.coordination import assignment
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.transaction import Database, Session
@@ -151,6 +153,12 @@ def reroute_unread_assignments(job: PeriodicJob) -> JobResult:
                 id=assignment_id.hex(),
             )
     return {"routed": routed, "failed": failed, "more": int(len(due) == BATCH_SIZE and routed > 0)}
+
+
+def end_throttle_hours(job: PeriodicJob) -> JobResult:
+    """Notify the throttled agents whose hour is over."""
+    ended = job.database.run(partial(end_hours, limit=BATCH_SIZE))
+    return {"agents": ended, "more": int(ended == BATCH_SIZE)}
 
 
 def escalate_unread_events(job: PeriodicJob) -> JobResult:
@@ -305,6 +313,9 @@ def _warn(message: str, verb: str, error: Exception, **fields: str) -> None:
 TIMERS_JOB = JobSchedule("timers", 1.0, run_inbox_timers, due_columns=TIMER_COLUMNS)
 ASSIGNMENTS_JOB = JobSchedule(
     "assignments", 1.0, reroute_unread_assignments, due_columns=[assignment.c.due_at]
+)
+THROTTLES_JOB = JobSchedule(
+    "throttles", 1.0, end_throttle_hours, due_columns=[principal.c.claim_hour_ends_at]
 )
 ESCALATIONS_JOB = JobSchedule("escalations", 5.0, escalate_unread_events)
 TRIAGE_JOB = JobSchedule("triage", 0.5, advance_triage_job, due_columns=[triage_job.c.due_at])

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
+from restante.accounts.throttle import lock_throttles, save_throttle
 from restante.context import context
 from restante.errors import CursorGone
 from restante.inbox import failures, indexes
@@ -94,7 +95,7 @@ class ClaimResult:
     Attributes:
         events: The claimed events, each serialised as a JSON object.
         claimable: The number of events that are still claimable, up to `count_cap`.
-        reason: Why the agent may not claim at the moment: `paused` or `in_flight`.
+        reason: Why the agent may not claim at the moment: `paused`, `throttled` or `in_flight`.
         spent: True if the claim id was used before and none of its leases is still live.
     """
 
@@ -127,6 +128,7 @@ class _Claim:
 class _Inbox:
     """The claims on one inbox. `new` are those that may take events, at most `room` in total."""
 
+    agent_id: bytes
     summary: InboxSummary
     claims: list[_Claim]
     room: int
@@ -177,13 +179,19 @@ def claim_many(
 
 def _serve(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> None:
     inboxes = _load_inboxes(session, by_inbox)
+    _apply_throttles(session, inboxes)
     _admit(session, inboxes)
     _take_events(session, inboxes)
     _grant_leases(session, [item for inbox in inboxes for item in inbox.new if item.rows])
     for inbox in inboxes:
         summary, taken = inbox.summary, sum([len(item.rows) for item in inbox.new])
+        if taken and summary.throttle.limit is not None:
+            summary = summary._replace(throttle=summary.throttle.add(taken, summary.now))
+            save_throttle(session, inbox.agent_id, summary.throttle)
         for item in inbox.claims:
             result = item.result
+            if result.reason == "in_flight" and summary.throttled_until is not None:
+                result.reason = "throttled"  # The claim found no room, and this limit lasts longer.
             result.claim_id = item.id.text if result.events or result.spent else item.id.unused_text
             if not summary.paused:
                 result.claimable = min(summary.claimable(taken), item.request.count_cap)
@@ -191,7 +199,7 @@ def _serve(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> None:
 
 
 def _load_inboxes(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> list[_Inbox]:
-    """Run due timers, summarise the inboxes and work out their room below `max_in_flight`."""
+    """Run due timers, summarise the inboxes and work out how many events each may give."""
     estimator = context(session).in_flight
     wanted = {r: sum([item.request.limit for item in by_inbox[r]]) for r in by_inbox}
     assumed_limits = [estimator.try_reserve(r, wanted[r]) if estimator else None for r in wanted]
@@ -214,8 +222,23 @@ def _load_inboxes(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> list
         if estimator is not None and summary.in_flight is not None:
             estimator.record(r, summary.in_flight + wanted[r], summary.max_in_flight)
         room = 0 if summary.paused else summary.max_in_flight - (summary.in_flight or 0)
-        inboxes.append(_Inbox(summary, claims, room))
+        inboxes.append(_Inbox(r, summary, claims, summary.throttle.cap(room, summary.now)))
     return inboxes
+
+
+def _apply_throttles(session: Session, inboxes: Sequence[_Inbox]) -> None:
+    """Lock the counts of the agents with `max_claims_per_hour`, and limit their room to the rest."""
+    limited = {
+        inbox.agent_id: inbox
+        for inbox in inboxes
+        if inbox.summary.throttle.limit is not None and _has_events_to_take(inbox)
+    }
+    if not limited:
+        return
+    for agent_id, throttle in lock_throttles(session, limited).items():
+        inbox = limited[agent_id]
+        inbox.summary = inbox.summary._replace(throttle=throttle)
+        inbox.room = throttle.cap(inbox.room, inbox.summary.now)
 
 
 def _admit(session: Session, inboxes: Sequence[_Inbox]) -> None:
@@ -262,7 +285,7 @@ def _take_events(session: Session, inboxes: Sequence[_Inbox]) -> None:
     named = [item for inbox in active for item in inbox.new if item.request.claim_id is not None]
     queries = [
         ClaimQuery(
-            inbox.new[0].agent.id,
+            inbox.agent_id,
             inbox.summary.claimable_projects,
             min(inbox.room, sum([item.request.limit for item in inbox.new])),
         )

@@ -74,7 +74,13 @@ principal = Table(
     Column("paused", Boolean, nullable=False, server_default="0"),
     Column("max_in_flight", Integer, nullable=True),
     Column("max_pending", Integer, nullable=True),
+    # The next two columns are used only while this limit is set (see accounts/throttle.py).
+    Column("max_claims_per_hour", Integer, nullable=True),
+    Column("claims_in_hour", Integer, nullable=False, server_default="0"),
+    Column("claim_hour_ends_at", Instant, nullable=True),
     UniqueConstraint("tenant_id", "kind", "name"),
+    # Finds the agents whose hour is over.
+    Index(None, "claim_hour_ends_at"),
     # Finds the agents that have their own limit.
     Index(None, "tenant_id", "max_pending"),
     # Finds disabled and paused clients.

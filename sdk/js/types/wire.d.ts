@@ -74,7 +74,7 @@ export interface Claim {
   /** The number of events that are still claimable. It is only a lower bound if the claim had settlements. */
   claimable: number;
   next_poll_ms: number;
-  reason?: "paused" | "in_flight";
+  reason?: "paused" | "throttled" | "in_flight";
   /** The `claim_id` was used before, and none of its leases is still active. */
   spent?: boolean;
   /** The earliest time at which the leases can have started, in seconds on the client's monotonic clock. */

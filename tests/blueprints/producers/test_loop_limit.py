@@ -14,7 +14,14 @@ from tests.blueprints.support.world import Caller, World, verbs
 
 @pytest.fixture
 def admin(world: World) -> Caller:
-    admin = administrator(world)
+    scopes = (
+        "agents:write",
+        "quarantine:read",
+        "quarantine:write",
+        "events:publish",
+        "events:cancel",
+    )
+    admin = administrator(world, "acme", "admin", *(f"tenant:{scope}" for scope in scopes))
     assert admin.call("PATCH", "admin/projects/main", json={"max_hops": 1}).json["max_hops"] == 1
     return admin
 

@@ -332,3 +332,15 @@ def test_refused_notification_counts_against_the_endpoint(
     assert hooks.pass_once() == 1
     row = hooks.row(callback)
     assert (row.failures, row.circuit, row.notified_cursor) == (1, "open", None)
+
+
+def test_deliveries_count_towards_max_claims_per_hour(hooks: Hooks, mail: Mailbox) -> None:
+    mail.set_limits(max_claims_per_hour=3)
+    mail.publish_many([mail.publication()] * 5)
+    mail.ack(mail.take_one())
+    hooks.active(mail)
+    assert hooks.pass_once() == 2
+    pass_time(mail.database, 3500)
+    assert hooks.pass_once() == 0
+    pass_time(mail.database, 101)
+    assert hooks.pass_once() == 2

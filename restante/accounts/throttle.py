@@ -1,0 +1,113 @@
+"""Limit how many events an agent may claim in an hour (`max_claims_per_hour`).
+
+The count is in the agent's row, so it holds across all processes. An hour starts with the first
+claim after the previous hour. Claims lock the row only if the agent has a limit. They lock it before
+the events that they take, which cannot deadlock because a claim skips locked events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from datetime import datetime, timedelta
+from typing import NamedTuple
+
+from sqlalchemy import bindparam, select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.projects import load_projects
+from restante.notifications.tailer import notify_if_claimable
+from restante.storage.clock import database_now
+from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.tables.accounts import principal
+
+HOUR = timedelta(hours=1)
+THROTTLE_COLUMNS = (
+    principal.c.max_claims_per_hour,
+    principal.c.claims_in_hour,
+    principal.c.claim_hour_ends_at,
+)
+"""The columns of a `Throttle`, in order."""
+NO_CLAIMS = {"claims_in_hour": 0, "claim_hour_ends_at": None}
+"""The column values of an agent whose hour has not started."""
+
+
+class Throttle(NamedTuple):
+    """An agent's limit, and the events that it has claimed in the hour that ends at `ends_at`."""
+
+    limit: int | None = None
+    claimed: int = 0
+    ends_at: datetime | None = None
+
+    def count_claimed(self, now: datetime) -> int:
+        """Return the number of events claimed in the current hour, or 0 if none has started."""
+        return self.claimed if self.ends_at is not None and self.ends_at > now else 0
+
+    def cap(self, wanted: int, now: datetime) -> int:
+        """Return how many of the `wanted` events the agent may still claim."""
+        if self.limit is None:
+            return wanted
+        return min(wanted, max(0, self.limit - self.count_claimed(now)))
+
+    def blocked_until(self, now: datetime) -> datetime | None:
+        """Return the end of the hour if the allowance is used up, and otherwise None."""
+        return None if self.limit is None or self.cap(1, now) else self.ends_at
+
+    def add(self, count: int, now: datetime) -> Throttle:
+        """Return the throttle after `count` more events are claimed."""
+        if claimed := self.count_claimed(now):
+            return self._replace(claimed=claimed + count)
+        return self._replace(claimed=count, ends_at=now + HOUR)
+
+
+def lock_throttles(session: Session, agent_ids: Collection[bytes]) -> dict[bytes, Throttle]:
+    """Lock the rows of agents in ascending order, and return their throttles by agent id."""
+    results = _LOCK.rows_for_each(session, [{"agent": agent_id} for agent_id in sorted(agent_ids)])
+    return {row[0]: Throttle(*row[1:]) for rows in results for row in rows}
+
+
+def save_throttle(session: Session, agent_id: bytes, throttle: Throttle) -> None:
+    """Save the count and the hour of a locked agent."""
+    _SAVE.defer(session, {"agent": agent_id, "claimed": throttle.claimed, "end": throttle.ends_at})
+
+
+def end_hours(session: Session, *, limit: int) -> int:
+    """Reset up to `limit` counts whose hour is over, and notify the agents that were throttled.
+
+    Claims do not depend on this, because they ignore the count of a past hour.
+
+    Returns:
+        The number of agents whose count was reset.
+    """
+    connection, now = session.connection(), database_now(session)
+    due = connection.execute(
+        select(principal.c.principal_id, principal.c.tenant_id)
+        .where(principal.c.claim_hour_ends_at <= now)
+        .order_by(principal.c.claim_hour_ends_at)
+        .limit(limit)
+    )
+    tenant_ids = {row.principal_id: row.tenant_id for row in due}
+    for agent_id, throttle in lock_throttles(session, tenant_ids).items():
+        if throttle.count_claimed(now):
+            continue  # A claim has just started the next hour.
+        save_throttle(session, agent_id, Throttle())
+        if throttle.limit is not None and throttle.claimed >= throttle.limit:
+            notify_agent(session, tenant_ids[agent_id], agent_id)
+    return len(tenant_ids)
+
+
+def notify_agent(session: Session, tenant_id: bytes, agent_id: bytes) -> None:
+    """Notify an agent that may claim again, in each project in which events are waiting."""
+    projects = load_projects(session, tenant_id).values()
+    notify_if_claimable(session, [(agent_id, project.id) for project in projects])
+
+
+_IS_AGENT = principal.c.principal_id == bindparam("agent")
+# One statement per agent. With several, the database may scan a small table and lock other rows.
+_LOCK = CompiledStatement(
+    select(principal.c.principal_id, *THROTTLE_COLUMNS).where(_IS_AGENT).with_for_update()
+)
+_SAVE = CompiledStatement(
+    update(principal)
+    .where(_IS_AGENT)
+    .values(claims_in_hour=bindparam("claimed"), claim_hour_ends_at=bindparam("end"))
+)
