@@ -7,10 +7,10 @@ of the HTTP request (token, size, rate limit, database) is a problem document, a
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from time import perf_counter
 from typing import Any
-from urllib.parse import urlsplit
 
 from flask import Blueprint, Request, Response, request
 from mcp_types import SERVER_INFO_META_KEY
@@ -48,7 +48,7 @@ SERVER_INFO = {"name": "restante", "title": "Restante inbox", "version": __versi
 CAPABILITIES: dict[str, Any] = {"tools": {}}
 CACHE_MS = 300_000
 """How long a client may reuse the list of tools, which changes only with an upgrade."""
-_LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
+_LOOPBACK = re.compile(r"http://(localhost|127\.0\.0\.1|\[::1\])(:[0-9]+)?")
 
 Result = dict[str, Any]
 
@@ -91,8 +91,7 @@ def _check_origin(http_request: Request) -> None:
     origin = http_request.headers.get("Origin")
     if origin is None or origin == app_state().settings.public_url:
         return
-    host = http_request.host
-    if origin != f"http://{host}" or urlsplit(origin).hostname not in _LOOPBACK_HOSTS:
+    if origin != f"http://{http_request.headers.get('Host')}" or not _LOOPBACK.fullmatch(origin):
         raise ForeignOrigin(
             "Web pages of other origins cannot call this endpoint. Send the request from a "
             "server or a native client, without an Origin header."

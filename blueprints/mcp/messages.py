@@ -153,14 +153,16 @@ def select_version(message: Message, headers: Headers) -> str:
     header = headers.get(VERSION_HEADER)
     meta = message.params.get("_meta")
     meta = meta if type(meta) is dict else {}
-    if message.id is not None and (
+    is_self_describing = message.id is not None and (
         PROTOCOL_VERSION_META_KEY in meta
         or header == CURRENT_VERSION
         or message.method == "server/discover"
-    ):
+    )
+    if is_self_describing:
         _check_meta(meta)
-        _check_headers(message, meta[PROTOCOL_VERSION_META_KEY], headers)
-    elif message.method == "initialize":
+        _check_header(VERSION_HEADER, header, meta[PROTOCOL_VERSION_META_KEY])
+    _check_routing_headers(message, headers, required=is_self_describing)
+    if message.method == "initialize" and not is_self_describing:
         requested = message.params.get("protocolVersion")
         return requested if requested in HANDSHAKE_VERSIONS else HANDSHAKE_VERSIONS[0]
     if header is None:
@@ -179,23 +181,21 @@ def _check_meta(meta: Mapping[str, Any]) -> None:
             raise InvalidParams(f"params._meta must contain {key}, as {description}.")
 
 
-def _check_headers(message: Message, version: str, headers: Headers) -> None:
+def _check_routing_headers(message: Message, headers: Headers, *, required: bool) -> None:
     """Check that a gateway that routes by the headers has seen the same request as this server."""
-    pairs = [
-        (VERSION_HEADER, headers.get(VERSION_HEADER), version),
-        ("Mcp-Method", headers.get("Mcp-Method"), message.method),
-    ]
-    name = (
-        message.params.get(_NAME_FIELDS[message.method]) if message.method in _NAME_FIELDS else None
-    )
-    if type(name) is str:
-        pairs.append(("Mcp-Name", _decode_header(headers.get("Mcp-Name")), name))
-    for header, sent, expected in pairs:
-        if sent != expected:
-            raise HeaderMismatch(
-                f"The {header} header is missing or differs from the body. Set it to "
-                f"{expected[:100]!r}."
-            )
+    if required or "Mcp-Method" in headers:
+        _check_header("Mcp-Method", headers.get("Mcp-Method"), message.method)
+    if message.method in _NAME_FIELDS and (required or "Mcp-Name" in headers):
+        name = message.params.get(_NAME_FIELDS[message.method])
+        if type(name) is str:  # Any other value is an invalid parameter.
+            _check_header("Mcp-Name", _decode_header(headers.get("Mcp-Name")), name)
+
+
+def _check_header(name: str, sent: str | None, expected: str) -> None:
+    if sent != expected:
+        raise HeaderMismatch(
+            f"The {name} header is missing or differs from the body. Set it to {expected[:100]!r}."
+        )
 
 
 def _decode_header(value: str | None) -> str | None:

@@ -38,7 +38,12 @@ from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant, p
 from restante.auth.oauth.refresh_tokens import RefreshResult, rotate_refresh_token
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
-from restante.permissions.token_scopes import InvalidScope, scopes_for_token, split_scopes
+from restante.permissions.token_scopes import (
+    InvalidScope,
+    replace_granted,
+    scopes_for_token,
+    split_scopes,
+)
 from restante_server.extensions import app_state
 
 _INVALID_GRANT_MESSAGE = (
@@ -122,13 +127,11 @@ class _ClientCredentialsGrant(_IssueTokenMixin, ClientCredentialsGrant[OAuthClie
         """Choose the token's scopes. A request for more than is granted fails, and is not narrowed."""
         session = current_session()
         client: AuthenticatedClient = self.request.client.confidential
+        grants = get_grants(session, client.principal_id)
+        slugs = load_projects(session, client.tenant_id)
         try:
-            scopes = scopes_for_token(
-                self.request.payload.scope,
-                client.kind,
-                grants=get_grants(session, client.principal_id),
-                slugs=load_projects(session, client.tenant_id),
-            )
+            requested = replace_granted(self.request.payload.scope, grants=grants, slugs=slugs)
+            scopes = scopes_for_token(requested, client.kind, grants=grants, slugs=slugs)
         except InvalidScope as error:
             raise InvalidScopeError(error.detail) from None
         self.granted = _TokenGrant(client, scopes, self.request.client.name)

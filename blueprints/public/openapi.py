@@ -233,6 +233,7 @@ TAGS = {
     "Rooms": "Post messages to a group of agents.",
     "Assignments": "Route a task to a suitable agent, and to another agent if the first one fails.",
     "A2A": "Receive push notifications from Agent2Agent (A2A) servers as events.",
+    "MCP": "Give a model the inbox as tools, through the Model Context Protocol (MCP).",
     "Signing keys": "Manage the keys that an agent uses to sign requests (RFC 9421).",
     "Agents": "Manage agents and their grants. An agent is a client that has an inbox.",
     "Services": "Manage services. A service is a client without an inbox, such as a producer.",
@@ -454,6 +455,13 @@ def _load_static_paths() -> dict[str, Any]:
     paths["/api/v1/a2a/notifications"]["post"]["responses"] |= problem_responses(
         (*BODY_ERRORS, errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
     )
+    # These statuses of /mcp have either a JSON-RPC error or a problem document.
+    responses = paths["/mcp"]["post"]["responses"]
+    for status, problems in problem_responses((BodyTooLarge, UnsupportedMediaType)).items():
+        if rpc_error := responses.get(status):
+            problems["description"] = f"{rpc_error['description']} Or: {problems['description']}"
+            problems["content"] |= rpc_error["content"]
+        responses[status] = problems
     return paths
 
 

@@ -41,6 +41,38 @@ def split_scopes(requested: str | None) -> list[str]:
     return list(dict.fromkeys(requested.split(" ")))
 
 
+def replace_granted(
+    requested: str | None, *, grants: Iterable[Scope], slugs: Collection[str]
+) -> str | None:
+    """Replace `granted` and `granted:PROJECT` in a `scope` parameter with the scopes they stand for.
+
+    `granted` means all of the client's grants, and `granted:PROJECT` those in one project. A client
+    that does not know which calls it will make, such as the MCP proxy, cannot list its scopes.
+
+    Raises:
+        InvalidScope: The parameter is blank, or no scope is left.
+    """
+    if not requested or "granted" not in requested:
+        return requested
+    granted, names = expand_grants(grants, slugs), []
+    for name in split_scopes(requested):
+        if name == "granted":
+            names += map(str, granted)
+        elif name.startswith("granted:"):
+            project = name.removeprefix("granted:")
+            names += (
+                str(s) for s in granted if isinstance(s, ProjectScope) and s.project == project
+            )
+        else:
+            names.append(name)
+    if not names:
+        raise InvalidScope(
+            "This client has no grants in the requested projects. Check their spelling, or ask an "
+            "administrator to grant scopes."
+        )
+    return " ".join(names)
+
+
 def scopes_for_token(
     requested: str | None, kind: PrincipalKind, *, grants: Iterable[Scope], slugs: Collection[str]
 ) -> list[Scope]:

@@ -69,7 +69,8 @@ def test_every_route_declares_a_scope_or_is_public(app: Flask) -> None:
     assert {
         rule for rule, access in stated if access is not None and access.public_reason
     } == PUBLIC
-    assert all(access.scopes for _, _, access in token_rules(app))
+    # Each MCP tool checks its own scopes.
+    assert [rule.rule for rule, _, access in token_rules(app) if not access.scopes] == ["/mcp"]
 
 
 def test_only_publish_and_memory_writes_are_open_to_other_agents(
@@ -93,7 +94,7 @@ def test_missing_scope_returns_403_before_the_body_is_read(world: World) -> None
             agent_id = holders[ScopeAction.READ].id if for_peer else holder.id
             path = build_path(rule, agent_id, unknown_id("evt"))
             response = holder.call(method, path, data=b"nonsense")
-            if verb in access.scopes:
+            if verb in access.scopes or not access.scopes:
                 assert response.status_code not in (401, 403), (method, path)
                 continue
             assert (response.status_code, response.json["type"]) == (

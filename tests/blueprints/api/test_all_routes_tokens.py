@@ -91,6 +91,8 @@ def test_every_route_requires_one_of_its_scopes(world: World, home: Resources) -
 
 def caller_without_scope(world: World, home: Resources, route: Route) -> Caller | None:
     """Return a caller with every scope except the route's, or None if no scope is left."""
+    if not route.access.scopes:
+        return None
     if route.administers:
         enough = {str(s) for s in route.access.scopes if isinstance(s, TenantScope)}
         return world.narrowed(home.boss, [s for s in ALL_TENANT if s not in enough])
@@ -119,6 +121,8 @@ def test_every_route_rejects_tokens_whose_grants_were_removed(
         world.house.database.run(lambda s, gone=gone: s.connection().execute(gone))
     watch = ChangeWatcher(world)
     for route in routes(world.app):
+        if not route.access.scopes:
+            continue  # Each MCP tool checks its own scopes.
         with watch.nothing_changes(str(route)), watch.audits(1, str(route)):
             response = route.call(home.caller(route), home.ids)
         assert_problem(response, 403, "insufficient-scope", str(route))

@@ -32,6 +32,7 @@ LARGER = {
     ("POST", "/api/v1/assignments"): PAYLOAD,
     ("POST", "/api/v1/rooms/<room_id>/posts"): PAYLOAD,
     ("POST", "/api/v1/a2a/notifications"): PAYLOAD,
+    ("POST", "/mcp"): PAYLOAD,
     ("POST", "/api/v1/events"): BATCH,
     ("POST", f"{A}/events"): BATCH,
     ("POST", f"{A}/inbox/claim"): BATCH,
@@ -81,6 +82,8 @@ def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str
         if endpoint is not None:
             token = (agent if endpoint.access.own_agent_only else service).token
             headers = {"Content-Type": JSON, "Authorization": f"Bearer {token}"}
+        elif path == "/mcp":
+            headers = {"Content-Type": JSON, "Authorization": f"Bearer {agent.token}"}
         elif path.startswith("/api/"):
             headers = {"Content-Type": JSON, "X-A2A-Notification-Token": receiver.json["token"]}
         else:

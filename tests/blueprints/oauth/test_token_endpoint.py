@@ -30,6 +30,21 @@ def test_client_credentials_grant_returns_a_working_token(server: Server) -> Non
     }
 
 
+def test_granted_stands_for_the_clients_grants(server: Server) -> None:
+    tenant = server.tenant()
+    for slug in ("p1", "p2"):
+        tenant.project(slug)
+    bob = tenant.agent("bob", "agent:*:read", "agent:p1:publish")
+    for scope, expected in {
+        "granted": "agent:p1:publish agent:p1:read agent:p2:read",
+        "granted:p2 granted:unknown": "agent:p2:read",
+        "granted:p2 agent:p1:publish agent:p2:read": "agent:p1:publish agent:p2:read",
+    }.items():
+        assert sorted(server.ask(bob, scope).json["scope"].split()) == expected.split()
+    for scope in ("granted:unknown", "granted:", "granted:*", "granted agent:p2:claim", "granted "):
+        assert server.ask(bob, scope).json["error"] == "invalid_scope", scope
+
+
 def test_service_gets_all_its_scopes_by_default(server: Server) -> None:
     tenant = server.tenant()
     tenant.project("p1")

@@ -104,6 +104,7 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("POST", "/api/v1/a2a/receivers"): ValidRequest(
         lambda ids: {"recipient": ids.agent_id, "project": "main"}
     ),
+    ("POST", "/mcp"): with_body(jsonrpc="2.0", id=1, method="tools/list", params={}),
     ("GET", f"{A}/inbox"): NO_BODY,
     ("GET", f"{A}/inbox/<event:event_id>"): NO_BODY,
     ("POST", f"{ONE}/ack"): settled(result={}),
