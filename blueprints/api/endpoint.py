@@ -77,6 +77,7 @@ Result = TypeVar("Result")
 _BYTES_PER_EVENT = 4096
 """The size of request body that takes about as long to store as one more event."""
 _ENDPOINT_ATTRIBUTE = "restante_endpoint"
+_RUNNER_ATTRIBUTE = "restante_runner"
 LATENCY_START_KEY = "restante.began"
 """The WSGI environ key for the `perf_counter()` start time of a request whose latency is measured."""
 
@@ -192,6 +193,7 @@ class Endpoint:
         topics = () if self.method in SAFE_METHODS else changes
         view = requires(self.access)(_build_view(self, handler, topics))
         setattr(view, _ENDPOINT_ATTRIBUTE, self)
+        setattr(view, _RUNNER_ATTRIBUTE, partial(_run_internal, self, handler, topics))
         blueprint.add_url_rule(rule, name, view, methods=[self.method])
 
 
@@ -248,6 +250,28 @@ def _build_view(
         return response.to_flask()
 
     return view
+
+
+def run_view(view: Callable[..., Any], req: ApiRequest) -> ApiResponse:
+    """Run the endpoint of a Flask view for a caller that another request has authenticated.
+
+    The request is authorized, validated and confirmed as over HTTP. The other request has already
+    been checked for a signature and counted for the rate limit. This does not long-poll.
+    """
+    response: ApiResponse = getattr(view, _RUNNER_ATTRIBUTE)(req)
+    return response
+
+
+def _run_internal(
+    endpoint: Endpoint, handler: SessionlessHandler, topics: Sequence[Topic], req: ApiRequest
+) -> ApiResponse:
+    _authorize(endpoint, req)
+    req.query = read_query(req.http_request, endpoint.query)
+    _load_body(endpoint, req)
+    response = _run_confirmed(endpoint, req, handler)
+    if topics:
+        app_state().console_changes.record(req.principal.tenant_id, topics)
+    return response
 
 
 def _authorize(endpoint: Endpoint, req: ApiRequest) -> None:

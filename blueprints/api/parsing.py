@@ -245,8 +245,11 @@ def validate_object(value: dict[str, Any], model: type[BaseModel]) -> Any:
         raise ValidationFailed(errors=_convert_errors(error, "")) from None
 
 
-def read_query(request: Request, model: type[M]) -> M:
-    """Parse the query string as the model. Raises ValidationFailed, with parameter names as pointers."""
+def read_query(request: Request, model: type[M], *, repeatable: Container[str] = ()) -> M:
+    """Parse the query string as the model. Each parameter in `repeatable` becomes a list.
+
+    Raises ValidationFailed, with parameter names as pointers.
+    """
     text = request.environ.get("QUERY_STRING", "")
     values: dict[str, Any] = {}
     if text:
@@ -257,6 +260,9 @@ def read_query(request: Request, model: type[M]) -> M:
                 "", "The query string must be valid UTF-8 and have at most 100 parameters."
             ) from None
         for name, value in pairs:
+            if name in repeatable:
+                values.setdefault(name, []).append(value)
+                continue
             if name in values:
                 raise ValidationFailed.at(
                     name, "appears more than once in the query string. Send it once."

@@ -1,0 +1,135 @@
+"""What a tool knows about its call, and how it reaches the API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Annotated, Any, TypeVar
+
+from orjson import Fragment
+from pydantic import BeforeValidator, Field
+
+from blueprints.api.call import ApiRequest, ApiResponse
+from blueprints.api.fields import Consumer, QueryModel, Slug, parse_query_int
+from blueprints.api.internal import call_endpoint
+from blueprints.api.parsing import read_query
+from blueprints.api.raw_json import RawJson
+from blueprints.mcp.tools.errors import ToolFailure
+from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.scopes import ScopeAction
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.transaction import Session
+from restante_server.extensions import app_state
+
+T = TypeVar("T")
+
+
+class Options(QueryModel):
+    """The query string of `/mcp`, in which the stdio proxy passes its options.
+
+    Attributes:
+        project: Only events in these projects are counted and claimed. Empty means all projects.
+        lease_seconds: The default is long, because nothing renews the lease of a remote client.
+    """
+
+    project: Annotated[list[Slug], Field(max_length=50)] = []
+    consumer: Consumer | None = None
+    lease_seconds: Annotated[int, Field(ge=1, le=43_200), BeforeValidator(parse_query_int)] = 900
+    max_held: Annotated[int | None, Field(ge=1), BeforeValidator(parse_query_int)] = None
+
+
+class ToolContext:
+    """One tool call.
+
+    Attributes:
+        leases: For each lease that the call has touched, whether the caller still holds it.
+    """
+
+    def __init__(self, req: ApiRequest) -> None:
+        """Read the options. Raises ValidationFailed."""
+        self.req = req
+        self.options = read_query(req.http_request, Options, repeatable=("project",))
+        self.leases: dict[str, bool] = {}
+
+    @property
+    def principal(self) -> Principal:
+        return self.req.principal
+
+    @property
+    def consumer(self) -> str:
+        """The name under which leases are held. By default, each login has its own."""
+        login = encode_id(Prefix.KEY, self.req.claims.credential_id)
+        return self.options.consumer or f"mcp:{login}"
+
+    def call(
+        self,
+        endpoint: str,
+        path: Mapping[str, str] | None = None,
+        *,
+        query: Mapping[str, Any] | None = None,
+        body: Mapping[str, Any] | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> ApiResponse:
+        """Call an API endpoint by its Flask name. See `call_endpoint`.
+
+        An endpoint of the `agents` blueprint acts on the caller's own inbox. None values are left
+        out of the query and the body, and `RawJson` values are passed on byte for byte.
+        """
+        path = dict(path or {})
+        if endpoint.startswith("agents."):
+            self.require_inbox()
+            path["agent_id"] = self.principal.public_id
+        return call_endpoint(
+            self.req,
+            endpoint,
+            path=path,
+            query=_prepare(query or {}),
+            body=None if body is None else _prepare(body),
+            headers=headers or {},
+        )
+
+    def run(self, operation: Callable[[Session, Principal], T]) -> T:
+        """Run an engine operation that has no endpoint, with the caller's current permissions."""
+        state, claims = app_state(), self.req.claims
+        return state.database.run(
+            lambda session: operation(session, state.authenticator.load_principal(session, claims))
+        )
+
+    def require_inbox(self) -> None:
+        """Raise ToolFailure if the caller is a service."""
+        if self.principal.kind is not PrincipalKind.AGENT:
+            raise ToolFailure(
+                "You are connected as a service, which has no inbox and no memory.",
+                "Do not retry. A service can use agents, ask, publish and receipt.",
+            )
+
+    def list_projects(self, action: ScopeAction) -> Sequence[str]:
+        """Return the projects in which the caller may perform `action`, within the options."""
+        allowed = [project.slug for project in self.principal.allowed_projects(action)]
+        return [
+            slug for slug in allowed if slug in self.options.project or not self.options.project
+        ]
+
+    def choose_project(self, action: ScopeAction) -> str:
+        """Return the project for a call that names none.
+
+        Raises:
+            InsufficientScope: The caller may perform the action in no project.
+            ToolFailure: There is more than one choice.
+        """
+        choices = self.list_projects(action) or self.options.project
+        if not choices:
+            raise self.principal.build_action_error(action)
+        if len(choices) > 1:
+            raise ToolFailure(
+                f"The project argument is required, because you have several: {', '.join(choices)}.",
+                "Nothing was changed. Call the same tool again with the project argument.",
+            )
+        return choices[0]
+
+
+def _prepare(value: Any) -> Any:
+    if isinstance(value, RawJson):
+        return Fragment(value.text)
+    if isinstance(value, Mapping):
+        return {name: _prepare(item) for name, item in value.items() if item is not None}
+    return [_prepare(item) for item in value] if isinstance(value, list) else value

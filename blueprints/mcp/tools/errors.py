@@ -1,0 +1,109 @@
+"""Errors for the model: what happened, and what to do next."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+from restante import errors
+from restante.errors import RestanteError
+
+LEASE_LOST_STEP = (
+    "Stop working on this event, because you no longer hold it. Call claim for the next event."
+)
+FIX_ARGUMENTS_STEP = "Nothing was changed. Correct the arguments and call the same tool again."
+TURN_STEP = (
+    "Nothing was changed, and you still hold the lease. Correct the part that the error names and "
+    "call turn again, or call release."
+)
+VERSION_STEP = (
+    "Nothing was written, because the key has changed. Call memory_get, then write again with "
+    "if_version set to the version that it returns (0 if the key does not exist)."
+)
+_MAX_MESSAGE_LENGTH = 2_000
+_SETTLEMENT_POINTER = re.compile(r"^/(?:ack|release|reject)/0")
+
+_NEXT_STEPS: dict[type[RestanteError], str] = {
+    errors.StaleClaim: LEASE_LOST_STEP,
+    errors.RecipientRefused: "Nothing was published. Each recipient must be the name or ID "
+    "(agt_...) of an agent that has access to the project. Call agents to list them.",
+    errors.ValidationFailed: FIX_ARGUMENTS_STEP,
+    errors.PageTokenInvalid: FIX_ARGUMENTS_STEP,
+    errors.PayloadTooLarge: "Nothing was changed, and you still hold your leases. Call the same "
+    "tool with a smaller value, for example a summary and a link to the full data.",
+    errors.InboxFull: "Nothing was published, because a recipient's inbox is full. Publish later, "
+    "or release the lease with delay_seconds.",
+    errors.InsufficientScope: "Nothing was changed. Do not retry: only an operator can grant this "
+    "permission. Continue without the permission, or release the lease with an error that explains "
+    "what is missing.",
+    errors.NotFound: "Check the name or ID. The item does not exist, or you may not see it.",
+    errors.CursorGone: "That revision is too old. Call memory_list with after_revision=0.",
+    errors.TooManyKeys: "Nothing was changed. Call memory_delete for keys that you no longer need.",
+    errors.IdempotencyInFlight: "Repeat the same call, unchanged, in a few seconds.",
+    errors.Overloaded: "Repeat the same call, unchanged, in a few seconds.",
+    errors.OutcomeUnknown: "Repeat the same call, unchanged, in a few seconds. After a claim, "
+    "call held first.",
+}
+
+
+class ToolFailure(Exception):
+    """A failed tool call, with the step that the model should take next.
+
+    The message may repeat an argument. It is reduced to one bounded line of ASCII without Markdown
+    or XML delimiters, so that it cannot imitate an untrusted block.
+    """
+
+    def __init__(self, message: str, next_step: str) -> None:
+        text = message.encode("ascii", "backslashreplace").decode()[:_MAX_MESSAGE_LENGTH]
+        super().__init__("".join(c for c in text if c.isprintable() and c not in "`<>"))
+        self.next_step = next_step
+
+    def to_result(self) -> dict[str, str]:
+        """Return the tool's result."""
+        return {"error": str(self), "next": self.next_step}
+
+
+def to_tool_failure(error: RestanteError) -> ToolFailure | None:
+    """Explain an error to the model. Return None if the whole request must fail, as with a 401."""
+    step = next((_NEXT_STEPS[kind] for kind in type(error).__mro__ if kind in _NEXT_STEPS), None)
+    return None if step is None else ToolFailure(describe_error(error), step)
+
+
+def describe_error(error: RestanteError) -> str:
+    """Describe an API error in the terms of the tools."""
+    if isinstance(error, errors.StaleClaim):
+        return f"The lease has ended ({error.members['reason']})."
+    if isinstance(error, errors.RecipientRefused):
+        recipients = ", ".join(error.members.get("recipients", ()))
+        return f"These recipients do not exist or have no access to the project: {recipients}."
+    if isinstance(error, errors.ValidationFailed):
+        return describe_invalid_arguments(
+            [
+                (_SETTLEMENT_POINTER.sub("", item["pointer"]).lstrip("/"), item["detail"])
+                for item in error.members.get("errors", ())
+            ]
+        )
+    return error.detail
+
+
+def describe_invalid_arguments(problems: Sequence[tuple[str, str]]) -> str:
+    """Describe a list of (argument, what is wrong with it)."""
+    listed = "; ".join(f"{name}: {text}".removeprefix(": ").rstrip(".") for name, text in problems)
+    return f"Invalid arguments: {listed}."
+
+
+def describe_version_conflict(error: RestanteError, key: str, if_version: int | None) -> str:
+    """Describe a VersionConflict with the key, which the API's error does not name."""
+    version = error.members["current_version"]
+    state = "does not exist" if version is None else f"has version {version}"
+    return f"The key {key!r} {state}, but if_version is {if_version}."
+
+
+@contextmanager
+def explain_not_found(message: str) -> Iterator[None]:
+    """Replace a NotFound error, which names nothing, with this message."""
+    try:
+        yield
+    except errors.NotFound:
+        raise ToolFailure(message, _NEXT_STEPS[errors.NotFound]) from None

@@ -1,0 +1,172 @@
+"""The tools that wait for events, claim them and keep their leases."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from blueprints.api.auth import own_agent
+from blueprints.api.call import ApiResponse
+from blueprints.api.endpoint import LATENCY_START_KEY, long_poll
+from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, JsonObject, LeaseHandle, Seconds
+from blueprints.mcp.tools.context import ToolContext
+from blueprints.mcp.tools.errors import ToolFailure
+from blueprints.mcp.tools.leases import (
+    Event,
+    Lease,
+    choose_next_step,
+    describe_lease,
+    describe_leases,
+    get_position,
+    load_event,
+    parse_event,
+    using_lease,
+)
+from blueprints.mcp.tools.results import Result
+from restante.errors import StaleClaim
+from restante.permissions.scopes import ScopeAction
+
+MAX_LEASES = 10
+"""The number of leases in one result."""
+_NOTHING_CLAIMED = {
+    None: "There is nothing to claim. Call wait.",
+    "paused": "An operator has paused this agent. Stop and tell your user.",
+    "in_flight": "This agent holds its maximum number of events. Call held and end those leases.",
+    "throttled": "This agent has reached its limit of claims per hour. No event is lost. You can "
+    "claim again in about {minutes} minutes. Stop and tell your user.",
+}
+
+
+def wait(context: ToolContext, seconds: Seconds = DEFAULT_WAIT_SECONDS) -> Result:
+    """Wait until an event can be claimed. This claims nothing, so call claim afterwards."""
+
+    def attempt() -> ApiResponse:
+        claimable = count_claimable(context)
+        return ApiResponse(claimable, empty=not claimable)
+
+    context.req.http_request.environ.pop(LATENCY_START_KEY, None)
+    claimable = long_poll(context.req, attempt, seconds, access=own_agent(ScopeAction.READ)).content
+    return {
+        "claimable": claimable,
+        "next": "Call claim." if claimable else "Nothing has arrived. Call wait again, or stop.",
+    }
+
+
+def count_claimable(context: ToolContext) -> int:
+    """Return the number of claimable events. Unlike listing them, this marks none as read."""
+    query = {"projects": ",".join(context.options.project) or None}
+    claimable: int = context.call("agents.get_inbox_stats", query=query).content["claimable"]
+    return claimable
+
+
+def claim(
+    context: ToolContext,
+    limit: Annotated[int, Field(ge=1, le=MAX_LEASES, description="Maximum number of events.")] = 1,
+) -> Result:
+    """Take events from the inbox. Each has a lease, which you end with ack, release, reject or turn."""
+    options = context.options
+    if options.max_held is not None:
+        handles = [str(Lease.of(event)) for event in islice(_iter_held(context), options.max_held)]
+        if len(handles) == options.max_held:
+            raise ToolFailure(
+                f"You already hold {len(handles)} leases, which is the limit.",
+                f"End one of them with ack, release or reject: {', '.join(handles[:MAX_LEASES])}.",
+            )
+        limit = min(limit, options.max_held - len(handles))
+    body = {
+        "limit": limit,
+        "lease_seconds": options.lease_seconds,
+        "consumer": context.consumer,
+        "projects": options.project or None,
+    }
+    claimed = context.call("agents.claim_events", body=body).content
+    events = [parse_event(event) for event in claimed["events"]]
+    context.leases |= {str(Lease.of(event)): True for event in events}
+    reason, minutes = claimed.get("reason"), math.ceil(claimed["next_poll_ms"] / 60_000)
+    return {
+        "leases": describe_leases(events),
+        "claimable": claimed["claimable"],
+        **({"reason": reason} if reason else {}),
+        "next": choose_next_step(events)
+        if events
+        else _NOTHING_CLAIMED[reason].format(minutes=minutes),
+    }
+
+
+def held(context: ToolContext) -> Result:
+    """List the leases that you hold, with their events."""
+    return list_held(context, after=None)
+
+
+def list_held(context: ToolContext, *, after: tuple[int, int] | None) -> Result:
+    """List the caller's leases that follow a position in claim order."""
+    events = []
+    for listed in _iter_held(context):
+        if after is None or get_position(listed) > after:
+            # The list does not say whether the sender has cancelled an event.
+            with suppress(StaleClaim):
+                events.append(load_event(context, str(Lease.of(listed))))
+        if len(events) > MAX_LEASES:
+            break
+    return {
+        "leases": describe_leases(events[:MAX_LEASES], has_more=len(events) > MAX_LEASES),
+        "next": choose_next_step(events) if events else "You hold no leases. Call wait or claim.",
+    }
+
+
+def _iter_held(context: ToolContext) -> Iterator[Event]:
+    query: dict[str, Any] = {"consumer": context.consumer, "limit": MAX_LEASES + 1}
+    while True:
+        page = context.call("agents.list_claims", query=query).content
+        yield from map(parse_event, page["events"])
+        if page["next_page_token"] is None:
+            return
+        query |= {"page_token": page["next_page_token"], "limit": 100}
+
+
+def read_lease(context: ToolContext, handle: str) -> Result:
+    """Describe one lease again, for `read_more`."""
+    event = load_event(context, handle)
+    return describe_lease(event) | {"next": choose_next_step([event])}
+
+
+def renew(
+    context: ToolContext,
+    lease: LeaseHandle,
+    progress: Annotated[
+        JsonObject | None,
+        Field(
+            description="Your progress, as a JSON object of at most 4 KiB. The sender can read it, "
+            "and the next attempt receives it."
+        ),
+    ] = None,
+) -> Result:
+    """Extend a lease, report progress and learn whether the sender has cancelled the event.
+
+    During long work, call this at least every 10 minutes, or you may lose the lease.
+    """
+    with using_lease(context, lease) as (event_id, generation):
+        body = {
+            "claim_generation": generation,
+            "lease_seconds": context.options.lease_seconds,
+            "progress": progress,
+        }
+        renewed = context.call("agents.renew_event", {"event_id": event_id}, body=body).content
+    if renewed["cancel_requested"]:
+        step = "The sender has cancelled this event. Call release, or ack if the work is done."
+    elif renewed["deadline_passed"]:
+        step = "The event's deadline has passed. Finish now if the work is still useful."
+    else:
+        step = "Continue working."
+    return {
+        "lease": lease,
+        "event_id": event_id,
+        "cancel_requested": bool(renewed["cancel_requested"]),
+        "deadline_passed": renewed["deadline_passed"],
+        "next": step,
+    }

@@ -1,0 +1,162 @@
+"""The tool that publishes events, and what all tools that send a message share."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from blueprints.mcp.tools.arguments import (
+    Arguments,
+    Delay,
+    EventType,
+    IdempotencyKey,
+    Payload,
+    Priority,
+    Project,
+)
+from blueprints.mcp.tools.context import ToolContext
+from blueprints.mcp.tools.errors import ToolFailure
+from blueprints.mcp.tools.leases import Event, load_event
+from blueprints.mcp.tools.results import Result
+from restante.errors import IdempotencyKeyReused, OutcomeUnknown
+from restante.permissions.scopes import ScopeAction
+
+MAX_RECIPIENTS = 50
+"""The number of published events that fit into one result."""
+REPEATED = "This message was already published, and was not sent again. "
+LOOP_STOPPED = (
+    "The loop limit stopped your message, because agents have answered each other too many times in "
+    "a row. It is in quarantine, where an operator can review it. Do not send it again. Tell your "
+    "user. "
+)
+
+Recipients = Annotated[
+    list[str] | None,
+    Field(
+        max_length=MAX_RECIPIENTS,
+        description="Agent names or IDs. Default: the sender of the event that you reply to.",
+    ),
+]
+
+
+class Message(Arguments):
+    """A message to other agents."""
+
+    payload: Payload
+    type: EventType = None
+    recipients: Recipients = None
+    project: Project = None
+    delay_seconds: Delay = None
+    priority: Priority = None
+
+
+def publish(
+    context: ToolContext,
+    *,
+    payload: Payload,
+    type: EventType = None,
+    recipients: Recipients = None,
+    project: Project = None,
+    in_reply_to: Annotated[
+        str | None, Field(description="To reply to an event that you hold, pass its lease.")
+    ] = None,
+    delay_seconds: Delay = None,
+    priority: Priority = None,
+    idempotency_key: IdempotencyKey = None,
+) -> Result:
+    """Send a message to agents, by name or ID. If you need an answer, use ask instead."""
+    message = Message(
+        payload=payload,
+        type=type,
+        recipients=recipients,
+        project=project,
+        delay_seconds=delay_seconds,
+        priority=priority,
+    )
+    body = build_publication(context, message, load_cause(context, in_reply_to))
+    with sending_once(idempotency_key) as key:
+        body["idempotency_key"] = key
+        events = context.call("events.publish_events", body=body).content["events"]
+    repeated = REPEATED * all(event.get("existing", False) for event in events)
+    step = explain_loop(events) or "Call receipt with an event_id to get its status and result."
+    return {
+        "events": [
+            {name: event[name] for name in ("event_id", "recipient_id", "status")}
+            for event in events
+        ],
+        "next": (repeated + step).strip(),
+    }
+
+
+def load_cause(context: ToolContext, lease: str | None) -> Event | None:
+    """Return the event of the lease that a call names, or None if it names none."""
+    return None if lease is None else load_event(context, lease)
+
+
+def build_origin(context: ToolContext, project: str | None, cause: Event | None) -> dict[str, Any]:
+    """Return the `project` and `causation_id` of a message."""
+    if cause is None:
+        return {"project": project or context.choose_project(ScopeAction.PUBLISH)}
+    return {"project": project or cause["project"], "causation_id": cause["event_id"]}
+
+
+def build_publication(
+    context: ToolContext, message: Message, original: Event | None
+) -> dict[str, Any]:
+    """Build the API's publication for a message, which may be a reply to `original`."""
+    body = dict(message) | build_origin(context, message.project, original)
+    if original is not None:
+        body["correlation_id"] = original["correlation_id"] or original["event_id"]
+        body["recipients"] = message.recipients or [_find_reply_recipient(original)]
+    if not body["recipients"]:
+        raise ToolFailure(
+            "The message has no recipient.",
+            "Call the same tool with recipients (agent names or IDs).",
+        )
+    return body
+
+
+def _find_reply_recipient(event: Event) -> str:
+    producer = event["producer"]
+    recipient: str | None = event["reply_to"]
+    if recipient is None and producer["kind"] == "agent":
+        recipient = producer["id"]
+    if recipient is None:
+        sender = "a service, which" if producer["kind"] == "service" else "not an agent, so it"
+        raise ToolFailure(
+            f"The sender of {event['event_id']} is {sender} has no inbox to reply to. Nothing was "
+            "changed.",
+            "Return your reply as the result of ack or turn, which the sender can read from the "
+            "receipt. To send a message to an agent instead, set recipients to its name or ID.",
+        )
+    return recipient
+
+
+@contextmanager
+def sending_once(idempotency_key: str | None) -> Iterator[str]:
+    """Yield the model's idempotency key or a new one, so that a repeat can always be made safe."""
+    key = idempotency_key or f"mcp-{secrets.token_hex(12)}"
+    try:
+        yield key
+    except IdempotencyKeyReused:
+        raise ToolFailure(
+            f"The idempotency_key {key!r} was already used for a different message.",
+            "Nothing was sent. Call the same tool with a new idempotency_key.",
+        ) from None
+    except OutcomeUnknown:
+        given = "the same idempotency_key" if idempotency_key else f"idempotency_key={key}"
+        raise ToolFailure(
+            "The message may or may not have been sent.",
+            f"Repeat the call in a few seconds with {given}. It takes effect only once.",
+        ) from None
+
+
+def explain_loop(events: Sequence[dict[str, Any]]) -> str:
+    """Return `LOOP_STOPPED` if the loop limit has stopped a new event, or else an empty string."""
+    return LOOP_STOPPED * any(
+        event["status"] == "quarantined" and not event.get("existing") for event in events
+    )

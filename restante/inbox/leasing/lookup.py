@@ -1,0 +1,60 @@
+"""Look up one claim by its event and generation, for a consumer that keeps no state."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from sqlalchemy.orm import Session
+
+from restante.errors import NotFound, StaleClaim
+from restante.inbox import rows
+from restante.inbox.leasing.claim_id import serialize_claimed_event
+from restante.lifecycle import ClaimEnd, Lease, check_fence
+from restante.permissions.principal import Principal
+from restante.permissions.scopes import ScopeAction
+from restante.storage.clock import database_now
+
+
+class FoundClaim(NamedTuple):
+    """A claim, which may have ended.
+
+    Attributes:
+        event: The event as JSON, as a claim returns it. If the claim has ended, only its envelope.
+        stale: The error that a settlement would get now, or None if the lease is live.
+    """
+
+    event: bytes
+    stale: StaleClaim | None
+    cancel_requested: bool = False
+
+
+def find_claim(session: Session, agent: Principal, event_id: bytes, generation: int) -> FoundClaim:
+    """Return a claim without locking its event.
+
+    Raises:
+        InsufficientScope: The agent may not claim in any project.
+        NotFound: The event is not in the agent's inbox, in a project that it may claim in.
+    """
+    projects = {project.id for project in agent.require_any(ScopeAction.CLAIM)}
+    event = rows.find_event(session, event_id, without=("result",))
+    if (
+        event.table != "agent_inbox"
+        or event.recipient_id != agent.id
+        or event.project_id not in projects
+    ):
+        raise NotFound
+    row, now = event.row, database_now(session)
+    lease = Lease(
+        event.state, row.claim_generation, row.claim_expires_at, ClaimEnd(row.claim_ended_by)
+    )
+    if (reason := check_fence(lease, generation, now)) is not None:
+        return FoundClaim(row.envelope, StaleClaim(reason, row.claim_generation, generation))
+    text = serialize_claimed_event(
+        row,
+        row,
+        generation=generation,
+        attempts=row.attempts,
+        lease_end=row.claim_expires_at,
+        now=now,
+    )
+    return FoundClaim(text, None, row.cancel_requested)

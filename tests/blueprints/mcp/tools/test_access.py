@@ -1,0 +1,95 @@
+"""The tools apply the API's permissions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+
+LEASE = f"{unknown_id('evt')}:1"
+NOTE = {"payload": {"type": "t"}, "recipients": ["alice"]}
+
+
+def list_lease_calls(lease: str) -> list[tuple[str, dict[str, Any]]]:
+    return [
+        *((tool, {"lease": lease}) for tool in ("renew", "ack", "release", "turn")),
+        ("reject", {"lease": lease, "reason": "no"}),
+        ("turn", {"lease": lease, "publish": [NOTE]}),
+        ("publish", {**NOTE, "in_reply_to": lease}),
+        ("read_more", {"continuation": f"lease/{lease}/1/{'0' * 8}"}),
+    ]
+
+
+@pytest.fixture
+def stranger(world: World) -> Caller:
+    """An agent of another tenant, which has a project with the same slug."""
+    world.tenant("rival", "main")
+    return world.agent("rival", "mallory", verbs("main"))
+
+
+def test_lease_of_another_agent_is_like_an_unknown_one(
+    model: Model, alice: Caller, bob: Caller, stranger: Caller
+) -> None:
+    alice.publish(alice)
+    lease = model.claim()["lease"]
+    for thief in (Model(bob), Model(stranger)):
+        for handle in (lease, LEASE):
+            for tool, arguments in list_lease_calls(handle):
+                assert f"You hold no lease named {handle}." in thief.fails(tool, **arguments)
+    model.ok("ack", lease=lease)
+
+
+def test_forged_lease_changes_nothing(model: Model, alice: Caller) -> None:
+    event_id = alice.publish(alice)[0]["event_id"]
+    for suffix in (":1", ":0", ":01", ":-1", ":1\n", ":1/../ack", ":" + "9" * 30, ":\u0661"):
+        for tool, arguments in list_lease_calls(event_id + suffix):
+            model.fails(tool, **arguments)
+            assert not model.leases.get("held")
+    assert [event["status"] for event in alice.get("A/inbox").json["events"]] == ["pending"]
+    model.ok("ack", lease=model.claim()["lease"])
+
+
+def test_another_tenant_cannot_be_named(model: Model, alice: Caller, stranger: Caller) -> None:
+    event_id = alice.publish(alice)[0]["event_id"]
+    model.ok("ack", lease=model.claim()["lease"], result="x" * 20_000)
+    continuation = model.ok("receipt", event_id=event_id)["continuation"]
+    thief = Model(stranger)
+    assert f"an event with the ID '{event_id}'" in thief.fails("receipt", event_id=event_id)
+    assert "You did not publish" in thief.fails("read_more", continuation=continuation)
+    for recipient in ("alice", alice.id):
+        assert "do not exist" in thief.fails("publish", **NOTE | {"recipients": [recipient]})
+
+
+def test_missing_scope_is_explained_and_audited(world: World, alice: Caller) -> None:
+    calls: dict[str, list[tuple[str, dict[str, Any]]]] = {
+        "read": [("wait", {}), ("memory_get", {"key": "k"}), ("memory_list", {})],
+        "claim": [("claim", {}), ("held", {}), *list_lease_calls(LEASE)],
+        "publish": [("publish", NOTE)],
+        "memory": [("memory_put", {"key": "k", "value": 1}), ("memory_delete", {"key": "k"})],
+    }
+    for action, denied in calls.items():
+        model = Model(world.narrowed(alice, verbs("main", *calls.keys() - {action})))
+        for tool, arguments in denied:
+            error = model.fails(tool, **arguments)
+            assert f"agent:main:{action}" in error
+            assert "only an operator can grant" in error
+    auditor = world.service("acme", "auditor", ["tenant:audit:read"])
+    entries = auditor.get("admin/audit").json["entries"]
+    assert (alice.id, "POST /mcp") in [(entry["actor"]["id"], entry["target"]) for entry in entries]
+
+
+def test_project_outside_the_token_is_denied(model: Model, alice: Caller) -> None:
+    assert "agent:other:publish" in model.fails("publish", **NOTE, project="other")
+    assert "agent:other:read" in model.fails("memory_get", key="k", project="other")
+    assert "agent:other:claim" in Model(alice, "project=other").fails("claim")
+
+
+def test_service_can_publish_but_has_no_inbox(ci: Caller, alice: Caller) -> None:
+    model = Model(ci)
+    (event,) = model.ok("publish", **NOTE, project="main")["events"]
+    assert model.ok("receipt", event_id=event["event_id"])["status"] == "pending"
+    for tool, arguments in [("wait", {}), ("claim", {}), ("memory_get", {"key": "k"})]:
+        assert "service, which has no inbox" in model.fails(tool, **arguments)

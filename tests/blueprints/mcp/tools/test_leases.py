@@ -1,0 +1,176 @@
+"""Waiting, claiming, renewing and settling."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.blueprints.mcp.tools.conftest import WhileWaiting
+from tests.blueprints.support.mcp_model import HOSTILE, Model
+from tests.blueprints.support.world import Caller, World, verbs
+
+
+def test_wait_claim_and_ack(model: Model, alice: Caller, bob: Caller) -> None:
+    assert model.ok("wait", seconds=0)["claimable"] == 0
+    event_id = bob.publish(alice, payload={"text": HOSTILE})[0]["event_id"]
+    assert model.ok("wait")["claimable"] == 1
+    lease = model.claim()
+    assert (lease["lease"], lease["sender"]) == (f"{event_id}:1", bob.id)
+    assert model.leases == {"held": [lease["lease"]], "ended": []}
+    assert f"from agent {bob.id} (unsigned request)" in model.text
+    assert model.content(lease)["payload"] == {"text": HOSTILE}
+    acked = model.ok("ack", lease=lease["lease"], result={"n": 1})
+    assert (acked["event_id"], acked["status"]) == (event_id, "completed")
+    assert model.leases == {"held": [], "ended": [lease["lease"]]}
+    assert bob.get(f"events/{event_id}").json["result"] == {"n": 1}
+
+
+def test_wait_is_woken_by_a_publish_and_marks_nothing_as_read(
+    world: World, model: Model, alice: Caller, bob: Caller, while_waiting: WhileWaiting
+) -> None:
+    timeouts = while_waiting(lambda: bob.publish(alice))
+    assert model.ok("wait", seconds=55)["claimable"] == 1
+    assert len(timeouts) == 1
+    assert not world.house.read_marks.due(throttled=False)
+
+
+def test_project_option_limits_wait_and_claim(world: World, ci: Caller) -> None:
+    agent = world.agent("acme", "two", verbs("main") + verbs("other"))
+    ci.publish(agent)
+    elsewhere, both = Model(agent, "project=other"), Model(agent, "project=other&project=main")
+    assert elsewhere.ok("wait", seconds=0)["claimable"] == 0
+    assert elsewhere.ok("claim")["leases"] == []
+    assert both.ok("wait")["claimable"] == 1
+    assert both.claim()["project"] == "main"
+
+
+def test_release_and_reject(model: Model, alice: Caller) -> None:
+    ids = [alice.publish(alice)[0]["event_id"] for _ in range(3)]
+    failed, released, rejected = (item["lease"] for item in model.ok("claim", limit=3)["leases"])
+    model.ok("release", lease=failed, error="it was down", outcome="none", delay_seconds=3600)
+    assert model.ok("release", lease=released)["status"] == "pending"
+    assert model.ok("reject", lease=rejected, reason="never")["status"] == "quarantined"
+    again = model.claim()
+    assert (again["event_id"], again["attempt"]) == (ids[1], 1)
+    error = alice.get(f"A/inbox/{ids[0]}").json["last_error"]
+    assert (error["message"], error["outcome"]) == ("it was down", "none")
+
+
+@pytest.mark.parametrize(("query", "seconds"), [("", 900), ("lease_seconds=120", 120)])
+def test_lease_lasts_15_minutes_by_default_and_renew_extends_it(
+    world: World, alice: Caller, query: str, seconds: int
+) -> None:
+    model = Model(alice, query)
+    alice.publish(alice)
+    lease = model.claim()["lease"]
+    for _ in range(2):
+        world.pass_time(seconds - 30)
+        assert model.ok("renew", lease=lease)["cancel_requested"] is False
+        assert model.leases["held"] == [lease]
+    world.pass_time(seconds + 1)
+    assert "The lease has ended" in model.fails("renew", lease=lease)
+
+
+def test_held_lists_only_the_leases_of_this_login_or_consumer(model: Model, alice: Caller) -> None:
+    named = Model(alice, "consumer=laptop")
+    for _ in range(3):
+        alice.publish(alice)
+    alice.claim(limit=1)
+    for client in (model, named):
+        lease = client.claim()["lease"]
+        assert [item["lease"] for item in client.ok("held")["leases"]] == [lease]
+        assert client.leases["held"] == [lease]
+
+
+def test_max_held_limits_a_claim(alice: Caller) -> None:
+    model = Model(alice, "max_held=2")
+    for _ in range(3):
+        alice.publish(alice)
+    lease = model.claim()["lease"]
+    assert len(model.ok("claim", limit=10)["leases"]) == 1
+    assert lease in model.fails("claim")
+
+
+def test_cancellation_is_reported_by_renew_and_held(model: Model, alice: Caller) -> None:
+    event_id = alice.publish(alice)[0]["event_id"]
+    lease = model.claim()["lease"]
+    alice.post(f"events/{event_id}/cancel", {"reason": HOSTILE.splitlines()[0]})
+    assert model.ok("renew", lease=lease)["cancel_requested"] is True
+    assert model.ok("held")["leases"][0]["cancel_requested"] is True
+    assert model.ok("release", lease=lease)["status"] == "cancelled"
+
+
+def test_large_progress_gives_its_size_and_the_limit(model: Model, alice: Caller) -> None:
+    alice.publish(alice)
+    error = model.fails("renew", lease=model.claim()["lease"], progress={"p": "x" * 4096})
+    assert "progress: must be at most 4096 bytes of JSON, but is 410" in error
+
+
+@pytest.mark.parametrize("tool", ["ack", "release", "renew", "turn"])
+def test_lease_is_valid_for_one_claim(model: Model, alice: Caller, tool: str) -> None:
+    event_id = alice.publish(alice)[0]["event_id"]
+    first = model.claim()["lease"]
+    alice.post(f"A/inbox/{event_id}/release", {"claim_generation": 1})
+    second = model.claim()
+    assert "claimed before" in second["note"]
+    error = model.fails(tool, lease=first)
+    assert "The lease has ended (reclaimed)" in error
+    assert "Stop working" in error
+    assert model.leases == {"held": [], "ended": [first]}
+    assert "is an event ID, not a lease" in model.fails(tool, lease=event_id)
+    model.ok(tool, lease=second["lease"])
+
+
+@pytest.mark.parametrize(
+    ("tool", "arguments", "different"),
+    [
+        ("ack", {"result": {"n": 1}}, {"result": {"n": True}}),
+        ("release", {"delay_seconds": 3600}, {"delay_seconds": 3600, "error": "down"}),
+        ("reject", {"reason": "never"}, {"reason": "other"}),
+        (
+            "turn",
+            {"publish": [{"payload": {"type": "t"}}], "memory": [{"key": "k", "value": 1}]},
+            {},
+        ),
+    ],
+)
+def test_repeated_settlement_returns_the_same_result(
+    model: Model,
+    alice: Caller,
+    bob: Caller,
+    tool: str,
+    arguments: dict[str, Any],
+    different: dict[str, Any],
+) -> None:
+    bob.publish(alice)
+    lease = model.claim()["lease"]
+    first = model.ok(tool, lease=lease, **arguments)
+    assert model.ok(tool, lease=lease, **arguments) == first
+    assert f"You already ended {lease}" in model.fails(tool, lease=lease, **different)
+    assert len(bob.claim()) == len(arguments.get("publish", ()))
+
+
+def test_turn_is_atomic_and_names_the_failed_parts(
+    model: Model, alice: Caller, bob: Caller
+) -> None:
+    event_id = bob.publish(alice)[0]["event_id"]
+    lease, answer = model.claim()["lease"], {"payload": {"type": "answer", "n": 4}}
+    version = model.ok("memory_put", key="n", value=1)["version"]
+    writes = [{"key": key, "value": 2, "if_version": 70} for key in ("absent", "n")]
+    error = model.fails("turn", lease=lease, publish=[answer], memory=writes)
+    assert "memory[0]: The key 'absent' does not exist, but if_version is 70" in error
+    assert f"memory[1]: The key 'n' has version {version}, but if_version is 70" in error
+    assert "call turn again" in error
+    assert model.leases["held"] == [lease]
+    error = model.fails("turn", lease=lease, publish=[answer | {"recipients": ["nobody"]}])
+    assert "publish[0]: These recipients do not exist" in error
+    assert "nobody" in error
+    assert "only one of" in model.fails("turn", lease=lease, result=0, reject="no")
+    writes = [{"key": "new", "value": 4, "if_version": 0}, {"key": "n", "value": None}]
+    turned = model.ok("turn", lease=lease, result=4, publish=[answer], memory=writes)
+    (reply,) = bob.claim()
+    assert turned["published"] == [reply["event_id"]]
+    assert (reply["correlation_id"], reply["causation_id"]) == (event_id, event_id)
+    assert model.content(model.ok("memory_get", key="new"))[0]["value"] == 4
+    assert "no key 'n'" in model.fails("memory_get", key="n")
