@@ -24,8 +24,10 @@ from blueprints.api.fields import (
 )
 from blueprints.api.schemas import TimestampText
 from restante.accounts.agents import (
+    DESCRIPTION_PATTERN,
     MAX_CAPABILITIES,
     MAX_CLAIMS_PER_HOUR,
+    MAX_DESCRIPTION_LENGTH,
     MAX_IN_FLIGHT,
     add_agent,
     change_agent,
@@ -74,6 +76,7 @@ class Agent(ResponseModel):
 
     agent_id: str
     name: str
+    description: str | None = Field(description="What the agent does. The directory shows it.")
     status: Status
     paused: bool = Field(
         description="Whether the agent is paused. A paused agent cannot claim events."
@@ -105,6 +108,7 @@ class AgentDetail(Agent):
 AGENT_EXAMPLE: dict[str, Any] = {
     "agent_id": schemas.AGENT_ID,
     "name": "builder",
+    "description": "Builds and tests a branch.",
     "status": "active",
     "paused": False,
     "capabilities": ["build", "test:linux"],
@@ -127,6 +131,7 @@ def serialize_agent(agent: Client) -> dict[str, Any]:
     return {
         "agent_id": agent.public_id,
         "name": agent.name,
+        "description": agent.description,
         "status": agent.status,
         "paused": agent.paused,
         "capabilities": agent.capabilities,
@@ -197,13 +202,18 @@ def serialize_agent_detail(session: Session, agent: Client) -> dict[str, Any]:
 Capabilities = Annotated[
     list[Annotated[str, Field(max_length=128)]], Field(max_length=MAX_CAPABILITIES)
 ]
+Description = Annotated[str, Field(max_length=MAX_DESCRIPTION_LENGTH, pattern=DESCRIPTION_PATTERN)]
 
 
 class CreateAgentRequest(RequestModel):
-    """The name, capabilities and grants of a new agent."""
+    """The name, description, capabilities and grants of a new agent."""
 
     name: Name = Field(
-        description="A name that is unique among the tenant's agents, including removed ones."
+        description="A name that is unique among the tenant's agents, including removed ones. "
+        "It cannot be changed, and must not be `me` or look like an ID."
+    )
+    description: Description | None = Field(
+        default=None, description="What the agent does. The directory shows it to producers."
     )
     capabilities: Capabilities | None = Field(
         default=None, description="Labels that are used to route assignments."
@@ -217,6 +227,10 @@ class CreateAgentRequest(RequestModel):
 class UpdateAgentRequest(RequestModel):
     """Changes to an agent. Omitted fields are unchanged."""
 
+    description: Description | None = Field(
+        default=None,
+        description="What the agent does. The directory shows it to producers. Null removes it.",
+    )
     capabilities: Capabilities | None = Field(
         default=None,
         description="Labels that are used to route assignments. The list replaces the current one.",
@@ -277,6 +291,7 @@ class AgentList(ResponseModel):
         "basic": {"name": "builder"},
         "all fields": {
             "name": "builder",
+            "description": "Builds and tests a branch.",
             "capabilities": ["build", "test:linux"],
             "grants": ["agent:main:read", "agent:main:claim"],
         },
@@ -301,6 +316,7 @@ def create_agent(session: Session, call: ApiRequest) -> ApiResponse:
         name=body.name,
         grants=body.grants or (),
         capabilities=body.capabilities or (),
+        description=body.description,
     )
     return new_client_response(PrincipalKind.AGENT, agent)
 
@@ -341,8 +357,8 @@ def get_agent(session: Session, call: ApiRequest) -> ApiResponse:
     access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Update an agent",
-    description="Updates an agent's capabilities and limits. Changes take effect within one "
-    "second.",
+    description="Updates an agent's description, capabilities and limits. Changes take effect "
+    "within one second.",
     body=UpdateAgentRequest,
     examples={
         "capabilities": {"capabilities": ["build", "test:linux"]},
@@ -354,7 +370,7 @@ def get_agent(session: Session, call: ApiRequest) -> ApiResponse:
     response_examples={"updated": AGENT_DETAIL_EXAMPLE},
 ).route(admin, "/agents/<agent_id>", changes=Affects.AGENTS)
 def update_agent(session: Session, call: ApiRequest) -> ApiResponse:
-    """Update an agent's capabilities and limits."""
+    """Update an agent's description, capabilities and limits."""
     body: UpdateAgentRequest = call.body
     changes = {
         name: value

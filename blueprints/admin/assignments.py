@@ -10,26 +10,24 @@ from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, idempotent
-from blueprints.api.fields import IdText, Reason, RequestModel
+from blueprints.api.fields import AgentAddress, Reason, RequestModel
 from blueprints.producers.assignments import ASSIGNMENT_EXAMPLE, Assignment, render_assignment
+from restante.accounts.names import resolve_agent_id
 from restante.coordination.reassign import reassign
 from restante.errors import EventFinal, IdempotencyInFlight, IdempotencyKeyReused
 from restante.permissions.roles import Permission
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
-UNKNOWN_AGENT_ID = bytes(16)
-"""An ID that matches no agent. It replaces a malformed ID, which then fails like an unknown one."""
-
 
 class ReassignRequest(RequestModel):
     """The agent to move an assignment to, and the reason."""
 
-    agent_id: IdText | None = Field(
+    agent_id: AgentAddress | None = Field(
         None,
-        description="The ID of the new agent. It must be active, have the `claim` grant in the "
-        "project and have space in its inbox. By default, the assignment's policy chooses among "
-        "the agents that have not had it yet.",
+        description="The name or ID of the new agent. It must be active, have the `claim` grant "
+        "in the project and have space in its inbox. By default, the assignment's policy chooses "
+        "among the agents that have not had it yet.",
     )
     reason: Reason = Field(description="Why you are reassigning the assignment.")
     force: bool = Field(
@@ -83,8 +81,9 @@ def reassign_assignment(session: Session, call: ApiRequest) -> ApiResponse:
     """Route an assignment again, to the named agent or by its policy."""
     body: ReassignRequest = call.body
     assignment_id = decode_id(Prefix.ASSIGNMENT, call.path["assignment_id"])
-    public_id = body.agent_id
-    agent_id = None if public_id is None else decode_id(Prefix.AGENT, public_id) or UNKNOWN_AGENT_ID
+    agent_id = None
+    if body.agent_id is not None:
+        agent_id = resolve_agent_id(session, call.principal.tenant_id, body.agent_id)
     return idempotent(
         session,
         call,

@@ -13,11 +13,13 @@ from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
 from blueprints.api.fields import ListQuery, NextPageToken, ResponseModel, Timestamp
 from blueprints.api.schemas import TimestampText
+from restante.accounts.names import find_agent_id_by_name
 from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries
 from restante.errors import PageTokenInvalid
 from restante.inbox.envelope import format_timestamp
 from restante.permissions.roles import Permission
+from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
 _ACTIONS = [action.value for action in Action]
@@ -41,10 +43,11 @@ class AuditQuery(ListQuery):
         | None
     ) = Field(default=None, description="Filter by action.")
     actor: Annotated[str, Field(min_length=1, max_length=190)] | None = Field(
-        default=None, description="Filter by the ID of the actor."
+        default=None, description="Filter by the ID of the actor, or by an agent's name."
     )
     target: Annotated[str, Field(min_length=1, max_length=190)] | None = Field(
-        default=None, description="Filter by the ID of the affected resource."
+        default=None,
+        description="Filter by the ID of the affected resource, or by an agent's name.",
     )
     since: Timestamp | None = Field(
         default=None, description="Return entries from this time or later (RFC 3339)."
@@ -122,13 +125,19 @@ def list_audit_entries(session: Session, call: ApiRequest) -> ApiResponse:
         limit=query.limit,
         token=query.page_token,
         action=None if query.action is None else Action(query.action),
-        actor=query.actor,
-        target=query.target,
+        actor=_resolve_agent_name(session, caller.tenant_id, query.actor),
+        target=_resolve_agent_name(session, caller.tenant_id, query.target),
         since=query.since,
         until=query.until,
     )
     entries = [_serialize_entry(entry) for entry in page.entries]
     return ApiResponse({"entries": entries, "next_page_token": page.next_page_token})
+
+
+def _resolve_agent_name(session: Session, tenant_id: bytes, text: str | None) -> str | None:
+    """Return the public id of the agent with this name, or else the text unchanged."""
+    agent_id = None if text is None else find_agent_id_by_name(session, tenant_id, text)
+    return text if agent_id is None else encode_id(Prefix.AGENT, agent_id)
 
 
 def _serialize_entry(entry: StoredEntry) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
-    IdText,
+    AgentAddress,
     ListQuery,
     NextPageToken,
     RequestModel,
@@ -75,8 +75,9 @@ class UpdateProjectRequest(RequestModel):
         description="Escalate a pending event that is neither read nor claimed within this many "
         "seconds. Null turns escalation off.",
     )
-    unread_escalate_to: IdText = Field(
-        default=OPERATORS, description="The recipient of escalations: an agent ID, or `operators`."
+    unread_escalate_to: AgentAddress = Field(
+        default=OPERATORS,
+        description="The recipient of escalations: an agent's name or ID, or `operators`.",
     )
     max_hops: Annotated[int, Field(ge=1, le=MAX_HOPS), BeforeValidator(coerce_whole_float)] = Field(
         default=DEFAULT_MAX_HOPS, description=_MAX_HOPS_DESCRIPTION

@@ -25,6 +25,7 @@ from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
+    AgentAddress,
     IdText,
     ListQuery,
     NextPageToken,
@@ -38,6 +39,7 @@ from blueprints.api.fields import (
 )
 from blueprints.api.parsing import RAW_FIELDS
 from blueprints.api.schemas import Event, LastError, TimestampText
+from restante.accounts.names import resolve_agent_id
 from restante.errors import (
     IdempotencyInFlight,
     IdempotencyKeyReused,
@@ -61,7 +63,7 @@ from restante_server.extensions import app_state
 TAG = "Quarantine"
 MAX_EVENT_IDS = 10_000
 UNKNOWN_ID = bytes(16)
-"""An ID that matches no agent and no project."""
+"""An ID that matches no project."""
 
 
 class QuarantineFilterFields(BaseModel):
@@ -70,7 +72,9 @@ class QuarantineFilterFields(BaseModel):
     failure_signature: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = Field(
         default=None, description="Filter by the `failure_signature` of a failure group."
     )
-    recipient_id: IdText | None = Field(default=None, description="Filter by agent ID.")
+    recipient_id: AgentAddress | None = Field(
+        default=None, description="Filter by agent name or ID."
+    )
     project: Slug | None = Field(default=None, description="Filter by project slug.")
     code: Annotated[str, Field(min_length=1, max_length=128)] | None = Field(
         None, description="Filter by the `code` of the last error."
@@ -86,7 +90,7 @@ class QuarantineFilterFields(BaseModel):
         None, description="Select events that were quarantined before this time (RFC 3339)."
     )
 
-    def to_filter(self, principal: Principal) -> FailureFilter:
+    def to_filter(self, session: Session, principal: Principal) -> FailureFilter:
         """Convert the fields to a filter. An unknown project or recipient matches no events."""
         project_id = None
         if self.project is not None:
@@ -94,7 +98,7 @@ class QuarantineFilterFields(BaseModel):
             project_id = UNKNOWN_ID if project is None else project.id
         recipient_id = None
         if self.recipient_id is not None:
-            recipient_id = decode_id(Prefix.AGENT, self.recipient_id) or UNKNOWN_ID
+            recipient_id = resolve_agent_id(session, principal.tenant_id, self.recipient_id)
         return FailureFilter(
             failure_signature=self.failure_signature,
             recipient_id=recipient_id,
@@ -195,7 +199,7 @@ QUARANTINED_EXAMPLE: dict[str, Any] = {
 def list_quarantined_events(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of quarantined events, with the failure groups on the first page."""
     query: QuarantineQuery = call.query
-    caller, event_filter = current_admin(call), query.to_filter(call.principal)
+    caller, event_filter = current_admin(call), query.to_filter(session, call.principal)
     events, next_page_token = list_quarantined(
         session, caller, event_filter, limit=query.limit, token=query.page_token
     )
@@ -267,11 +271,11 @@ class TriageFields(RequestModel):
         return self
 
     def to_job_request(
-        self, action: TriageAction, principal: Principal, **options: Any
+        self, session: Session, action: TriageAction, principal: Principal, **options: Any
     ) -> TriageRequest:
         """Convert the body to a job request. `options` are the fields that only some actions take."""
         if self.filter is not None:
-            selection: Any = self.filter.to_filter(principal)
+            selection: Any = self.filter.to_filter(session, principal)
         else:
             selection = [decode_id(Prefix.EVENT, event_id) for event_id in self.event_ids or ()]
         return TriageRequest(
@@ -389,7 +393,7 @@ def redrive_events(session: Session, call: ApiRequest) -> ApiResponse:
                 f"has the field {name[:64]!r} twice in one object. Send each field once.",
             )
     return _start_or_preview_job(
-        session, call, body.to_job_request(action, call.principal, **options)
+        session, call, body.to_job_request(session, action, call.principal, **options)
     )
 
 
@@ -416,7 +420,7 @@ def redrive_events(session: Session, call: ApiRequest) -> ApiResponse:
 def discard_events(session: Session, call: ApiRequest) -> ApiResponse:
     """Start a job that cancels quarantined events."""
     return _start_or_preview_job(
-        session, call, call.body.to_job_request(TriageAction.DISCARD, call.principal)
+        session, call, call.body.to_job_request(session, TriageAction.DISCARD, call.principal)
     )
 
 

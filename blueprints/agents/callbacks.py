@@ -22,7 +22,7 @@ from blueprints.api.callback_schemas import (
     serialize_attempts,
     serialize_callback,
 )
-from blueprints.api.endpoint import REPLAY_HEADERS, Endpoint, reject_idempotency_key
+from blueprints.api.endpoint import REPLAY_HEADERS, Endpoint, hash_request, reject_idempotency_key
 from blueprints.api.fields import (
     ListQuery,
     NextPageToken,
@@ -44,7 +44,6 @@ from restante.errors import (
     ValidationFailed,
 )
 from restante.inbox.envelope import format_timestamp
-from restante.inbox.publishing.idempotency import request_hash
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Session
 from restante.webhooks import registration
@@ -185,7 +184,7 @@ def create_webhook(call: ApiRequest) -> ApiResponse:
     if header_value is not None:
         key = RegistrationKey(
             header_value,
-            request_hash(call.http_request.method, call.http_request.path, call.raw_body),
+            hash_request(call),
         )
     callback, replayed = challenger.register(
         call.principal,

@@ -25,6 +25,7 @@ from blueprints.api.fields import (
 )
 from blueprints.api.parsing import RAW_FIELDS, read_precondition
 from blueprints.api.schemas import TimestampText
+from restante.accounts.names import resolve_agent_id
 from restante.coordination.memory import (
     MAX_VALUE_BYTES,
     Delete,
@@ -44,7 +45,6 @@ from restante.errors import (
     CursorGone,
     InboxFull,
     InsufficientScope,
-    NotFound,
     PayloadTooLarge,
     RecipientRefused,
     TooManyKeys,
@@ -193,12 +193,10 @@ _WRITE_PROBLEMS = (VersionConflict, RecipientRefused, PayloadTooLarge, TooManyKe
 
 
 def _apply_change(session: Session, call: ApiRequest, change: Put | Merge | Delete) -> ApiResponse:
-    agent_id = decode_id(Prefix.AGENT, call.path["agent_id"])
+    agent_id = resolve_agent_id(session, call.principal.tenant_id, call.path["agent_id"])
     project = require_writable_project(call.principal, agent_id, call.path["project"])
     key = call.path["key"]
     check_key(key, "key")
-    if agent_id is None:
-        raise NotFound
     written = write_one(
         session,
         call.principal,

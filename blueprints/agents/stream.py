@@ -21,6 +21,7 @@ from orjson import dumps
 from pydantic import Field
 
 from blueprints.agents.blueprint import agents
+from blueprints.api.agent_path import resolve_own_agent
 from blueprints.api.auth import (
     authenticate_claims,
     check_signature,
@@ -35,6 +36,7 @@ from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, reject_idempotency_key
 from blueprints.api.fields import EmptyRequest, QueryCursor, QueryModel, ResponseModel
 from blueprints.api.parsing import read_content, read_query
+from restante.accounts.names import ME
 from restante.auth.authenticator import Caller
 from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket
 from restante.errors import AmbiguousCredentials, Overloaded, Unauthenticated
@@ -123,7 +125,7 @@ def _authenticate_subscriber(http_request: Request, agent_id: str) -> tuple[Call
             "The request has more than one credential. Send one access token or one stream ticket."
         )
     state = app_state()
-    recipient_id = decode_id(Prefix.AGENT, agent_id) or b""
+    recipient_id = None if agent_id == ME else decode_id(Prefix.AGENT, agent_id) or b""
     claims = state.database.run(lambda session: find_ticket(session, recipient_id, ticket))
     if claims is None:
         raise Unauthenticated("ticket", presented=True)
@@ -242,7 +244,9 @@ def subscribe(agent_id: str) -> Response:
         check_signature(http_request, caller, lambda: read_content(http_request, SMALL_BODY_BYTES))
     confirm_now(caller)
     claims, principal = caller.claims, caller.principal
-    ACCESS.authorize(principal, {"agent_id": agent_id})
+    path = {"agent_id": agent_id}
+    resolve_own_agent(principal, path)
+    ACCESS.authorize(principal, path)
     query = read_query(request, SubscribeQuery)
     if request.method == "HEAD":
         return Response(content_type=MEDIA_TYPE, headers=HEADERS)

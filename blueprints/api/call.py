@@ -49,9 +49,10 @@ class ApiRequest:
         caller: The sender, whose assumed state the request's transaction confirms.
         path: The variables of the URL rule.
         raw_body: The body as it was received.
+        may_wait: Whether the handler may return `ApiResponse.no_outcome` instead of a result.
     """
 
-    __slots__ = ("body", "caller", "http_request", "path", "query", "raw_body")
+    __slots__ = ("body", "caller", "http_request", "may_wait", "path", "query", "raw_body")
 
     # Instances of the endpoint's `body` and `query` models. Each handler knows their types.
     body: Any
@@ -62,6 +63,7 @@ class ApiRequest:
         self.caller = caller
         self.path = path
         self.raw_body = b""
+        self.may_wait = False
 
     @property
     def claims(self) -> Claims:
@@ -88,6 +90,7 @@ class ApiResponse:
     Attributes:
         content: A value for orjson to serialize, or bytes to send unchanged.
         empty: Whether there was nothing to return, so that a long poll keeps waiting.
+        recheck_seconds: When a request that waits for an outcome runs again at the latest.
     """
 
     content: Any
@@ -95,6 +98,12 @@ class ApiResponse:
     headers: Mapping[str, str] = field(default_factory=lambda: NO_STORE)
     empty: bool = False
     media_type: str = JSON
+    recheck_seconds: float | None = None
+
+    @classmethod
+    def no_outcome(cls, recheck_seconds: float | None) -> ApiResponse:
+        """Return the result that keeps a request waiting for an outcome. It is never sent."""
+        return cls(None, empty=True, recheck_seconds=recheck_seconds)
 
     def to_flask(self) -> Response:
         """Build the Flask response."""

@@ -99,7 +99,7 @@ class PublishCloudEventToAgentRequest(CloudEvent):
         default=None, description="Higher priorities are claimed first. Defaults to 0."
     )
     restantereplyto: Attribute | None = Field(
-        default=None, description="The ID of the agent that should receive replies."
+        default=None, description="The name or ID of the agent that should receive replies."
     )
     restantemaxattempts: Annotated[int, Field(ge=1, le=100)] | None = Field(
         default=None,
@@ -123,7 +123,7 @@ class PublishCloudEventRequest(PublishCloudEventToAgentRequest):
     """A CloudEvent to publish, with its recipients."""
 
     restanterecipients: Annotated[str, Field(min_length=1)] = Field(
-        description="A comma-separated list of agent IDs."
+        description="A comma-separated list of agent names or IDs."
     )
 
 

@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 from flask import Blueprint, Response, request
 from pydantic import BaseModel, ValidationError
 
+from blueprints.api.agent_path import resolve_own_agent
 from blueprints.api.auth import (
     SAFE_METHODS,
     Access,
@@ -50,6 +51,7 @@ from restante.auth.authenticator import Caller, CallerChanged
 from restante.coordination.memory import MAX_VALUE_BYTES
 from restante.errors import (
     InsufficientScope,
+    NotFound,
     OutcomeUnknown,
     Overloaded,
     RestanteError,
@@ -64,6 +66,7 @@ from restante.inbox.publishing.idempotency import (
 )
 from restante.inbox.publishing.publication import hash_key
 from restante.notifications.console_feed import Topic
+from restante.notifications.notify import OUTCOME
 from restante.permissions.principal import ActionNotAllowed
 from restante.permissions.scopes import ScopeAction
 from restante.storage.group_commit import Operation, Postponed
@@ -122,6 +125,8 @@ class Endpoint:
     problems: tuple[type[RestanteError], ...] = ()
     # Returns how long the request may long-poll for a response that is not empty.
     wait_seconds: Callable[[ApiRequest], int] | None = None
+    # Returns the id of the event or assignment that a long poll waits for, instead of the inbox.
+    awaited_id: Callable[[ApiRequest], bytes] | None = None
     # The handler reads the Idempotency-Key header.
     idempotent: bool = False
     # The handler reads the traceparent header.
@@ -240,7 +245,10 @@ def _build_view(
         if seconds:
             # The length of a long poll says nothing about latency.
             del http_request.environ[LATENCY_START_KEY]
-            response = long_poll(req, attempt, seconds, access=access)
+            if endpoint.awaited_id is None:
+                response = long_poll(req, attempt, seconds, access=access)
+            else:
+                response = wait_for_outcome(req, attempt, seconds, endpoint.awaited_id(req))
         else:
             response = attempt()
         if topics:
@@ -279,6 +287,7 @@ def _authorize(endpoint: Endpoint, req: ApiRequest) -> None:
     try:
         if not endpoint.signature_optional:
             check_unsigned(req.http_request, req.principal)
+        resolve_own_agent(req.principal, req.path)
         endpoint.access.authorize(req.principal, req.path)
     except RestanteError as error:
         if confirm_now(req.caller):
@@ -409,6 +418,41 @@ def long_poll(
                 raise Unauthenticated("withdrawn", presented=True) from None
 
 
+def wait_for_outcome(
+    req: ApiRequest, attempt: Callable[[], ApiResponse], seconds: float, subject_id: bytes
+) -> ApiResponse:
+    """Run `attempt` like `long_poll`, but wait for the end of one event or assignment.
+
+    When the time is up or the server drains, the last attempt runs with `req.may_wait` false, and
+    returns the current state.
+
+    Raises:
+        Unauthenticated: The credential or a grant that the request needs was withdrawn.
+    """
+    state = app_state()
+    hub, heartbeat_seconds = state.hub, state.settings.heartbeat_seconds
+    deadline = time.monotonic() + seconds
+    # Subscribe before the first attempt, so that no commit in between is missed.
+    with hub.subscribe(subject_id, [OUTCOME]) as subscription:
+        req.may_wait = not hub.draining
+        response = attempt()
+        scopes = req.principal.scopes
+        while response.empty:
+            pause = min(deadline - time.monotonic(), heartbeat_seconds)
+            if response.recheck_seconds is not None:
+                pause = min(pause, response.recheck_seconds)
+            subscription.wait(pause)
+            req.may_wait = time.monotonic() < deadline and not hub.draining
+            req.caller.confirmed = False
+            try:
+                response = attempt()
+            except (InsufficientScope, NotFound):
+                if scopes <= req.principal.scopes:
+                    raise
+                raise Unauthenticated("withdrawn", presented=True) from None
+        return response
+
+
 def _covered_project_ids(req: ApiRequest, access: Access) -> list[bytes]:
     actions = [scope for scope in access.scopes if isinstance(scope, ScopeAction)]
     return [project.id for action in actions for project in req.principal.allowed_projects(action)]
@@ -427,13 +471,19 @@ def reject_idempotency_key(req: ApiRequest) -> None:
         )
 
 
+def hash_request(req: ApiRequest) -> bytes:
+    """Return the hash that tells a retry from another request. `me` counts as the caller's id."""
+    path = req.http_request.path
+    if (agent_id := req.path.get("agent_id")) is not None:
+        as_sent = (req.http_request.view_args or {}).get("agent_id")
+        path = path.replace(f"/agents/{as_sent}/", f"/agents/{agent_id}/", 1)
+    return request_hash(req.http_request.method, path, req.raw_body)
+
+
 def get_request_key(req: ApiRequest) -> RequestKey | None:
     """Return the request's Idempotency-Key with a hash of the request, or None if it has none."""
-    key, http_request = idempotency_key(req.http_request), req.http_request
-    if key is None:
-        return None
-    digest = request_hash(http_request.method, http_request.path, req.raw_body)
-    return RequestKey(req.principal.id, hash_key(key), digest)
+    key = idempotency_key(req.http_request)
+    return None if key is None else RequestKey(req.principal.id, hash_key(key), hash_request(req))
 
 
 def idempotent(
@@ -459,8 +509,7 @@ def idempotent(
     key = idempotency_key(req.http_request)
     if key is None:
         return ApiResponse(render(create()), status)
-    digest = request_hash(req.http_request.method, req.http_request.path, req.raw_body)
-    result = replay_or_reserve(session, req.principal, key, digest)
+    result = replay_or_reserve(session, req.principal, key, hash_request(req))
     if result is not None:
         return ApiResponse(render(result), status, REPLAY_HEADERS)
     result = create()

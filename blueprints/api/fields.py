@@ -22,7 +22,7 @@ from pydantic import (
 from pydantic_core import PydanticCustomError, core_schema
 
 from blueprints.api.raw_json import RawJson
-from restante.accounts.names import NO_CONTROLS_PATTERN, REASON_PATTERN
+from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_PATTERN, REASON_PATTERN
 
 MAX_INT64 = 2**63 - 1
 MAX_DURATION_SECONDS = 100 * 366 * 86_400
@@ -219,6 +219,9 @@ ReasonText = Annotated[str, Field(pattern=REASON_PATTERN)]
 
 Reason = Annotated[ReasonText, Field(min_length=1, max_length=2000)]
 IdText = Annotated[str, Field(max_length=64)]
+AgentAddress = Annotated[PrintableText, Field(max_length=MAX_NAME_LENGTH)]
+"""The name or the id of an agent."""
+
 Key = Annotated[PrintableText, Field(min_length=1, max_length=128)]
 
 QueryCursor = Annotated[int, Field(ge=0, le=MAX_INT64), BeforeValidator(parse_query_int)]
@@ -259,6 +262,16 @@ class ListQuery(QueryModel):
 
     limit: ListLimit = 10
     page_token: PageToken | None = None
+
+
+class OutcomeQuery(QueryModel):
+    """How long to wait for an event or an assignment to end."""
+
+    wait_seconds: QueryWait = Field(
+        default=0,
+        description="How long to wait for the outcome if there is none yet, in seconds (long "
+        "polling).",
+    )
 
 
 class Backoff(RequestModel):

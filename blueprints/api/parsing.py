@@ -22,6 +22,7 @@ from blueprints.api.raw_json import (
     InvalidJsonObject,
     read_object,
 )
+from restante.accounts.agents import DESCRIPTION_MESSAGE, DESCRIPTION_PATTERN
 from restante.accounts.names import (
     NO_CONTROLS_MESSAGE,
     NO_CONTROLS_PATTERN,
@@ -46,6 +47,7 @@ _LENGTH_SUFFIX = re.compile(r" after validation, not (?:\d+|more)$")
 _MESSAGE_BY_PATTERN = {
     NO_CONTROLS_PATTERN: NO_CONTROLS_MESSAGE,
     REASON_PATTERN: REASON_MESSAGE,
+    DESCRIPTION_PATTERN: DESCRIPTION_MESSAGE,
     "^[A-Za-z0-9_-]{1,64}$": "must be 1 to 64 letters, digits, hyphens or underscores",
     "^evt_[0-9a-f]{32}$": "must be an event ID: evt_ followed by 32 lowercase hex digits",
     "^[0-9a-f]{32}$": "must be 32 lowercase hex digits",

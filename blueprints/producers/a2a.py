@@ -19,13 +19,13 @@ from blueprints.api.auth import any_of, authenticate_claims, public, requires
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse, build_audit_context
 from blueprints.api.endpoint import Endpoint, reject_idempotency_key
-from blueprints.api.fields import IdText, RequestModel, ResponseModel, Slug
+from blueprints.api.fields import AgentAddress, RequestModel, ResponseModel, Slug
 from blueprints.api.parsing import read_bytes
 from blueprints.api.problems import MalformedJson
 from blueprints.api.raw_json import InvalidJsonObject, RawJson, read_object
 from blueprints.api.schemas import TimestampText
 from blueprints.producers.schemas import check_size
-from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
+from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls, resolve_agent_id
 from restante.auth.signatures.errors import SignatureMissing
 from restante.bridges.a2a import TOKEN_HEADER, PushToken, PushTokenCodec, parse_notification
 from restante.bridges.push_credentials import MAX_LIVE, create_push_credential
@@ -40,9 +40,9 @@ from restante.inbox.envelope import format_timestamp
 from restante.inbox.provenance import check_type
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
-from restante.inbox.publishing.recipients import check_recipients
+from restante.inbox.publishing.recipients import check_recipients, report_addresses_as_given
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
@@ -59,7 +59,9 @@ class InvalidPushToken(Unauthenticated):
 class CreatePushTokenRequest(RequestModel):
     """The recipient, project and lifetime of a push token."""
 
-    recipient: IdText = Field(description="The ID of the agent that receives the notifications.")
+    recipient: AgentAddress = Field(
+        description="The name or ID of the agent that receives the notifications."
+    )
     project: Slug = Field(
         description="The project's slug. The recipient needs a grant in the project."
     )
@@ -118,11 +120,10 @@ def create_push_token(session: Session, req: ApiRequest) -> ApiResponse:
             "Agents cannot create push tokens, because this tenant requires signed requests. "
             "Create the token as a service instead.",
         )
-    recipient_id = decode_id(Prefix.AGENT, body.recipient)
-    if recipient_id is None:
-        raise RecipientRefused(recipients=[body.recipient])
     principal.require(ScopeAction.PUBLISH, body.project)
-    check_recipients(session, principal, [_empty_publication(recipient_id, body.project)])
+    recipient_id = resolve_agent_id(session, principal.tenant_id, body.recipient)
+    with report_addresses_as_given({body.recipient: recipient_id}):
+        check_recipients(session, principal, [_empty_publication(recipient_id, body.project)])
     receiver = create_push_credential(
         session,
         principal,

@@ -13,7 +13,8 @@ from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
-    IdText,
+    AgentAddress,
+    OutcomeQuery,
     Payload,
     PositiveSeconds,
     PrintableText,
@@ -26,7 +27,7 @@ from blueprints.api.fields import (
 )
 from blueprints.api.schemas import StoredResult, TimestampText
 from blueprints.producers.blueprint import coordination
-from blueprints.producers.rooms import WRITE_ACCESS, parse_agent_id
+from blueprints.producers.rooms import WRITE_ACCESS
 from blueprints.producers.schemas import CausationId
 from restante.coordination import assignments
 from restante.coordination.routing import MAX_CANDIDATES, RoutingPolicy, list_decisions
@@ -40,6 +41,7 @@ from restante.errors import (
     ValidationFailed,
 )
 from restante.inbox.envelope import format_timestamp
+from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -180,9 +182,10 @@ class CreateAssignmentRequest(RequestModel):
     capability: Annotated[PrintableText, Field(min_length=1, max_length=128)] | None = Field(
         default=None, description="A capability that the agent must have."
     )
-    candidates: Annotated[list[IdText], Field(max_length=MAX_CANDIDATES)] | None = Field(
+    candidates: Annotated[list[AgentAddress], Field(max_length=MAX_CANDIDATES)] | None = Field(
         default=None,
-        description="The IDs of the agents to choose from. Defaults to all agents that qualify.",
+        description="The names or IDs of the agents to choose from. Defaults to all agents that "
+        "qualify.",
     )
     policy: Literal["least_loaded", "sticky", "in_order"] = Field(
         default="least_loaded",
@@ -276,7 +279,9 @@ def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
     limit = app_state().settings.payload_limit_bytes
     if len(body.payload.text) > limit:
         raise PayloadTooLarge.for_payload(len(body.payload.text), limit, "/payload")
-    candidates = None if body.candidates is None else tuple(map(parse_agent_id, body.candidates))
+    addresses = body.candidates
+    agent_ids = resolve_addresses(session, request.principal.tenant_id, addresses or ())
+    candidates = None if addresses is None else tuple(agent_ids[text] for text in addresses)
     work = assignments.AssignmentRequest(
         project=body.project,
         payload=body.payload.text,
@@ -289,12 +294,15 @@ def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
         max_candidates=body.max_candidates,
         causation_id=body.causation_id,
     )
-    return idempotent(
-        session,
-        request,
-        lambda: assignments.assign(session, request.principal, work).hex(),
-        render=lambda hex_id: render_assignment(session, request.principal, bytes.fromhex(hex_id)),
-    )
+    with report_addresses_as_given(agent_ids):
+        return idempotent(
+            session,
+            request,
+            lambda: assignments.assign(session, request.principal, work).hex(),
+            render=lambda hex_id: render_assignment(
+                session, request.principal, bytes.fromhex(hex_id)
+            ),
+        )
 
 
 @Endpoint(
@@ -303,13 +311,23 @@ def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
     tag=TAG,
     summary="Get an assignment",
     description="Returns an assignment with its routing history and result. You must be its "
-    "creator or its current agent, or have the `tenant:events:read` scope.",
+    "creator or its current agent, or have the `tenant:events:read` scope.\n\n"
+    "With `wait_seconds`, the server responds as soon as the state is no longer `assigned`. "
+    "Otherwise it returns the assignment when the time is up, or when it shuts down.",
+    query=OutcomeQuery,
+    wait_seconds=lambda request: request.query.wait_seconds,
+    awaited_id=lambda request: _path_assignment_id(request) or b"",
     response=Assignment,
     response_examples={"basic": ASSIGNMENT_EXAMPLE},
 ).route(coordination, "/assignments/<assignment_id>")
 def get_assignment(session: Session, request: ApiRequest) -> ApiResponse:
-    """Return an assignment."""
-    return ApiResponse(render_assignment(session, request.principal, _path_assignment_id(request)))
+    """Return an assignment, or keep waiting while it is assigned."""
+    principal, assignment_id = request.principal, _path_assignment_id(request)
+    if request.may_wait and (
+        waiting := assignments.watch_assignment(session, principal, assignment_id)
+    ):
+        return ApiResponse.no_outcome(waiting.recheck_seconds)
+    return ApiResponse(render_assignment(session, principal, assignment_id))
 
 
 @Endpoint(

@@ -27,8 +27,9 @@ from blueprints.api.cloud_events import (
 )
 from blueprints.api.endpoint import REPLAY_HEADERS, Endpoint, get_request_key, grouped
 from blueprints.api.fields import (
-    IdText,
+    AgentAddress,
     NextPageToken,
+    OutcomeQuery,
     PageToken,
     QueryLimit,
     QueryModel,
@@ -55,6 +56,7 @@ from blueprints.producers.schemas import (
     build_publications,
     list_addresses,
 )
+from restante.accounts.names import resolve_agent_id
 from restante.errors import (
     EventFinal,
     IdempotencyInFlight,
@@ -69,9 +71,10 @@ from restante.inbox.cancel import CANCEL_REQUESTED, cancel
 from restante.inbox.publishing import requests
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.reachability import MAX_RECIPIENTS_WITH_REACHABILITY
-from restante.inbox.publishing.receipts import ReceiptQuery
+from restante.inbox.publishing.receipts import ReceiptQuery, watch_receipt
 from restante.inbox.publishing.receipts import get_receipt as load_receipt
 from restante.inbox.publishing.receipts import list_receipts as load_receipts
+from restante.inbox.waiting import NoOutcome
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
@@ -111,14 +114,19 @@ PUBLISHED_EXAMPLE: dict[str, Any] = {
 blueprint = Blueprint("events", __name__, url_prefix="/api/v1/events")
 
 
-class Reachability(ResponseModel):
-    """The recipient's current connection and backlog."""
+class Presence(ResponseModel):
+    """The recipient's current connection."""
 
     mode: Literal["stream", "poll", "callback", "away"] = Field(
         description="How the recipient gets events: from a notification stream (`stream`), by "
         "polling (`poll`) or by webhook (`callback`). `away` means that it is offline."
     )
     last_seen_at: TimestampText | None
+
+
+class Reachability(Presence):
+    """The recipient's current connection and backlog."""
+
     pending: int = Field(
         description="The number of pending events in the recipient's inbox, up to 10,000. It can "
         "be one second out of date."
@@ -291,9 +299,10 @@ class ReceiptsQuery(QueryModel):
         description="Return the events with this correlation ID. Provide either this or "
         "`recipient`.",
     )
-    recipient: IdText | None = Field(
+    recipient: AgentAddress | None = Field(
         default=None,
-        description="Return the events for this agent ID. Provide either this or `correlation_id`.",
+        description="Return the events for the agent with this name or ID. Provide either this or "
+        "`correlation_id`.",
     )
     limit: QueryLimit = Field(default=10, description="The maximum number of receipts to return.")
     page_token: PageToken | None = None
@@ -409,9 +418,7 @@ def list_receipts(session: Session, request: ApiRequest) -> ApiResponse:
     query: ReceiptsQuery = request.query
     recipient_id = None
     if query.recipient is not None:
-        recipient_id = decode_id(Prefix.AGENT, query.recipient)
-        if recipient_id is None:  # A malformed id matches no events.
-            return ApiResponse({"events": [], "next_page_token": None})
+        recipient_id = resolve_agent_id(session, request.principal.tenant_id, query.recipient)
     receipts, token = load_receipts(
         session,
         request.principal,
@@ -430,13 +437,23 @@ def list_receipts(session: Session, request: ApiRequest) -> ApiResponse:
     access=READ_ACCESS,
     tag="Receipts",
     summary="Get a receipt",
-    description="Returns the status and result of an event that you published.",
+    description="Returns the status and result of an event that you published.\n\n"
+    "With `wait_seconds`, the server responds as soon as the event is completed, quarantined, "
+    "cancelled or expired. Otherwise it returns the current receipt when the time is up, or when "
+    "it shuts down. Check `status`, and repeat the request to keep waiting.",
+    query=OutcomeQuery,
+    wait_seconds=lambda request: request.query.wait_seconds,
+    awaited_id=lambda request: decode_id(Prefix.EVENT, request.path["event_id"]) or b"",
     response=Receipt,
     response_examples={"completed": RECEIPT_EXAMPLE},
 ).route(blueprint, "/<event_id>")
 def get_receipt(session: Session, request: ApiRequest) -> ApiResponse:
-    """Return the receipt of one event."""
-    return ApiResponse(load_receipt(session, request.principal, request.event_id()))
+    """Return the receipt of one event, or keep waiting if the event has no outcome yet."""
+    load = watch_receipt if request.may_wait else load_receipt
+    receipt = load(session, request.principal, request.event_id())
+    if isinstance(receipt, NoOutcome):
+        return ApiResponse.no_outcome(receipt.recheck_seconds)
+    return ApiResponse(receipt)
 
 
 @Endpoint(

@@ -14,7 +14,7 @@ from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
-    IdText,
+    AgentAddress,
     ListQuery,
     NextPageToken,
     PrintableText,
@@ -31,6 +31,7 @@ from blueprints.api.raw_json import RawJson
 from blueprints.api.schemas import TimestampText
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import CausationId
+from restante.accounts.names import resolve_agent_id
 from restante.coordination import posts, rooms
 from restante.errors import (
     IdempotencyInFlight,
@@ -41,6 +42,7 @@ from restante.errors import (
     RecipientRefused,
 )
 from restante.inbox.envelope import format_timestamp
+from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
@@ -58,8 +60,8 @@ class CreateRoomRequest(RequestModel):
     name: Annotated[PrintableText, Field(min_length=1, max_length=190)] = Field(
         description="The room's name."
     )
-    members: Annotated[list[IdText], Field(max_length=rooms.MAX_MEMBERS)] = Field(
-        description="The IDs of the member agents. Each agent needs a grant in the project."
+    members: Annotated[list[AgentAddress], Field(max_length=rooms.MAX_MEMBERS)] = Field(
+        description="The names or IDs of the member agents. Each agent needs a grant in the project."
     )
 
 
@@ -145,13 +147,15 @@ def create_room(session: Session, request: ApiRequest) -> ApiResponse:
     body: CreateRoomRequest = request.body
 
     def create() -> str:
-        room_id = rooms.create_room(
-            session,
-            request.principal,
-            project=body.project,
-            name=body.name,
-            members=[parse_agent_id(member) for member in body.members],
-        )
+        agent_ids = resolve_addresses(session, request.principal.tenant_id, body.members)
+        with report_addresses_as_given(agent_ids):
+            room_id = rooms.create_room(
+                session,
+                request.principal,
+                project=body.project,
+                name=body.name,
+                members=list(agent_ids.values()),
+            )
         return room_id.hex()
 
     def render(hex_id: str) -> dict[str, Any]:
@@ -214,8 +218,10 @@ def add_room_member(session: Session, request: ApiRequest) -> ApiResponse:
     """Add an agent to a room."""
     # Find the room first, so that a caller without access to it learns nothing about agents.
     room = rooms.find_room(session, request.principal, _path_room_id(request), ScopeAction.PUBLISH)
-    agent_id = parse_agent_id(request.path["agent_id"])
-    updated = rooms.add_member(session, request.principal, room.id, agent_id)
+    address = request.path["agent_id"]
+    agent_id = resolve_agent_id(session, request.principal.tenant_id, address)
+    with report_addresses_as_given({address: agent_id}):
+        updated = rooms.add_member(session, request.principal, room.id, agent_id)
     return ApiResponse(serialize_room(session, updated))
 
 
@@ -231,7 +237,7 @@ def add_room_member(session: Session, request: ApiRequest) -> ApiResponse:
 ).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
 def remove_room_member(session: Session, request: ApiRequest) -> ApiResponse:
     """Remove an agent from a room."""
-    agent_id = decode_id(Prefix.AGENT, request.path["agent_id"]) or b""
+    agent_id = resolve_agent_id(session, request.principal.tenant_id, request.path["agent_id"])
     room = rooms.remove_member(session, request.principal, _path_room_id(request), agent_id)
     return ApiResponse(serialize_room(session, room))
 
@@ -239,14 +245,6 @@ def remove_room_member(session: Session, request: ApiRequest) -> ApiResponse:
 def _path_room_id(request: ApiRequest) -> bytes | None:
     """Return the room id from the path, or None if it is malformed."""
     return decode_id(Prefix.ROOM, request.path["room_id"])
-
-
-def parse_agent_id(text: str) -> bytes:
-    """Decode an agent id. Raises RecipientRefused if it is malformed, as for an unknown agent."""
-    raw = decode_id(Prefix.AGENT, text)
-    if raw is None:
-        raise RecipientRefused(recipients=[text])
-    return raw
 
 
 def serialize_room(session: Session, room: rooms.Room) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from pydantic import (
 from pydantic_core import PydanticCustomError
 
 from blueprints.api.fields import (
+    AgentAddress,
     Backoff,
     IdText,
     Key,
@@ -32,7 +33,7 @@ from blueprints.api.fields import (
     coerce_whole_float,
 )
 from blueprints.api.raw_json import RawJson
-from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_MESSAGE, has_no_controls
+from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.storage.ids import Prefix, decode_id
@@ -44,8 +45,6 @@ MAX_EVENTS = 1000
 MAX_TOTAL_BYTES = 32 * 1024 * 1024
 
 _NO_REPORT: frozenset[str] = frozenset()
-AgentAddress = Annotated[PrintableText, Field(max_length=MAX_NAME_LENGTH)]
-"""The name or the id of an agent."""
 ShortText = Annotated[PrintableText, Field(min_length=1, max_length=200)]
 CausationId = Annotated[
     ShortText | None,
@@ -180,11 +179,15 @@ class AgentPublication(RequestModel):
         "with the reason `superseded`. Only pending and scheduled events are cancelled.",
     )
     report: (
-        Annotated[list[Literal["quarantined", "expired", "cancelled"]], Field(max_length=3)] | None
+        Annotated[
+            list[Literal["completed", "quarantined", "expired", "cancelled"]], Field(max_length=4)
+        ]
+        | None
     ) = Field(
         None,
         description="The outcomes for which you want a `delivery_report` event in your own "
-        "inbox. Only agents can receive reports, because services have no inbox.",
+        "inbox. The report for `completed` contains the `result`. Only agents can receive "
+        "reports, because services have no inbox.",
     )
 
     @model_validator(mode="after")

@@ -527,7 +527,10 @@ def _examples(values: dict[str, Any]) -> dict[str, Any]:
 
 
 _PATH_PARAMETERS = {
-    "agent_id": ("The agent's ID.", "agt_0198c5a1f3de7c51a0b2c4d6e8f01234"),
+    "agent_id": (
+        "The agent's ID, or `me` for the calling agent.",
+        "agt_0198c5a1f3de7c51a0b2c4d6e8f01234",
+    ),
     "key_id": ("The signing key's ID.", KEY_ID),
     "event_id": ("The event's ID.", "evt_0198c5b27c3d7e408f1a2b3c4d5e6f70"),
     "project": ("The project's slug.", "main"),

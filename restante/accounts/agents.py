@@ -1,4 +1,4 @@
-"""Create agents and change their capabilities, limits and paused state.
+"""Create agents and change their description, capabilities, limits and paused state.
 
 An agent is a client that has exactly one inbox.
 """
@@ -18,6 +18,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.clients import Client, find_client, lock_live_client
 from restante.accounts.enrollment import EnrolledClient, enroll_client
 from restante.accounts.grants import check_grants
+from restante.accounts.names import ME
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import MAX_PENDING
@@ -34,6 +35,11 @@ from restante.storage.tables.inbox import inbox
 
 MAX_CAPABILITIES = 100
 _CAPABILITY = re.compile(r"[A-Za-z0-9._:/-]{1,128}")
+MAX_DESCRIPTION_LENGTH = 1_000
+DESCRIPTION_PATTERN = r"^[^\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]*$"
+"""The pattern for a description: no control characters except tabs and line breaks."""
+
+DESCRIPTION_MESSAGE = "must not contain control characters other than tabs and line breaks"
 
 
 def create_agent(
@@ -43,13 +49,19 @@ def create_agent(
     name: str,
     grants: Sequence[str] = (),
     capabilities: Sequence[str] = (),
+    description: str | None = None,
     audit: AuditContext = IN_PROCESS,
 ) -> EnrolledClient:
     """Create an agent with an empty inbox and a new epoch, without a permission check.
 
     Raises:
-        ValidationFailed: The name is taken, or a grant is not a scope or names an unknown project.
+        ValidationFailed: The name is taken or reserved, the description is invalid, or a grant is
+            not a scope or names an unknown project.
     """
+    if name == ME:
+        raise ValidationFailed.at(
+            "/name", f"must not be {ME!r}, which means the caller in a URL. Choose another name"
+        )
     slugs = load_projects(session, tenant_id)
     scopes = check_grants(grants, PrincipalKind.AGENT, slugs=slugs, pointer="/grants")
     agent = enroll_client(
@@ -59,7 +71,10 @@ def create_agent(
         name=name,
         grants=scopes,
         audit=audit,
-        columns={"capabilities": json.dumps(check_capabilities(capabilities))},
+        columns={
+            "capabilities": json.dumps(check_capabilities(capabilities)),
+            "description": _check_description(description),
+        },
     )
     session.connection().execute(
         insert(inbox).values(
@@ -88,6 +103,22 @@ def check_capabilities(capabilities: Sequence[str]) -> list[str]:
     return unique
 
 
+def _check_description(description: str | None) -> str | None:
+    if description is None:
+        return None
+    if len(description) > MAX_DESCRIPTION_LENGTH:
+        raise ValidationFailed.at(
+            "/description",
+            f"must have at most {MAX_DESCRIPTION_LENGTH} characters, but has {len(description)}",
+        )
+    # A command-line argument that is not valid UTF-8 contains surrogates.
+    if not re.fullmatch(DESCRIPTION_PATTERN, description) or re.search(
+        "[\ud800-\udfff]", description
+    ):
+        raise ValidationFailed.at("/description", DESCRIPTION_MESSAGE)
+    return description
+
+
 MAX_IN_FLIGHT = 1_000_000
 MAX_CLAIMS_PER_HOUR = 1_000_000_000
 _LIMIT_MAXIMUMS = {
@@ -104,6 +135,7 @@ def add_agent(
     name: str,
     grants: Sequence[str] = (),
     capabilities: Sequence[str] = (),
+    description: str | None = None,
 ) -> EnrolledClient:
     """Create an agent on behalf of an administrator, and return it with its secret.
 
@@ -119,6 +151,7 @@ def add_agent(
         name=name,
         grants=grants,
         capabilities=capabilities,
+        description=description,
         audit=admin.audit,
     )
 
@@ -132,8 +165,9 @@ def change_agent(
     nothing is audited.
 
     Args:
-        changes: Any of `capabilities`, `max_in_flight`, `max_pending` and `max_claims_per_hour`.
-            A limit of None selects the default, which for `max_claims_per_hour` is no limit.
+        changes: Any of `description`, `capabilities`, `max_in_flight`, `max_pending` and
+            `max_claims_per_hour`. A limit of None selects the default, which for
+            `max_claims_per_hour` is no limit.
 
     Raises:
         NotFound: The agent does not exist or is removed.
@@ -186,9 +220,11 @@ def pause_agent(
 def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
     if not changes:
         raise ValidationFailed.at(
-            "", f"must include at least one of capabilities, {', '.join(_LIMIT_MAXIMUMS)}"
+            "",
+            f"must include at least one of description, capabilities, {', '.join(_LIMIT_MAXIMUMS)}",
         )
     checked = dict(changes)
+    _check_description(checked.get("description"))
     if "capabilities" in checked:
         checked["capabilities"] = tuple(check_capabilities(checked["capabilities"]))
     for name, maximum in _LIMIT_MAXIMUMS.items():

@@ -46,6 +46,7 @@ class ClientRow(Protocol):
     created_at: datetime
     paused: bool
     capabilities: str | None
+    description: str | None
     max_in_flight: int | None
     max_pending: int | None
     max_claims_per_hour: int | None
@@ -77,6 +78,7 @@ class Client:
     created_at: datetime
     paused: bool
     capabilities: tuple[str, ...]
+    description: str | None
     max_in_flight: int | None
     max_pending: int | None
     throttle: Throttle
@@ -212,6 +214,7 @@ def select_clients() -> Select[Any]:
         principal.c.created_at,
         principal.c.paused,
         principal.c.capabilities,
+        principal.c.description,
         principal.c.max_in_flight,
         principal.c.max_pending,
         *THROTTLE_COLUMNS,
@@ -231,6 +234,7 @@ def client_from_row(row: ClientRow) -> Client:
         created_at=row.created_at,
         paused=bool(row.paused),
         capabilities=tuple(json.loads(row.capabilities or "[]")),
+        description=row.description,
         max_in_flight=row.max_in_flight,
         max_pending=row.max_pending,
         throttle=Throttle(row.max_claims_per_hour, row.claims_in_hour, row.claim_hour_ends_at),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Iterable
 
@@ -16,6 +17,9 @@ from restante.storage.tables.accounts import operator, principal, project
 from restante.storage.tables.webhooks import callback
 
 MAX_NAME_LENGTH = 190
+ME = "me"
+"""Stands for the calling agent in a URL, so no agent may have this name."""
+
 NO_CONTROLS_PATTERN = r"^[^\x00-\x1f\x7f-\x9f]*$"
 """The pattern for names and keys, which are displayed, logged and compared. JSON Schemas use it too."""
 
@@ -103,6 +107,24 @@ def display_names(
 def find_agent_id_by_name(session: Session, tenant_id: bytes, name: str) -> bytes | None:
     """Return the id of the tenant's agent with this name, even if it is removed, or None."""
     return _find_client_id(session, tenant_id, PrincipalKind.AGENT, name)
+
+
+def resolve_agent_id(session: Session, tenant_id: bytes, address: str) -> bytes:
+    """Return the id that an agent's name or public id stands for, without checking the agent.
+
+    Removed agents are found too. An unknown name gives an id that no agent has, so the caller
+    treats it exactly like an unknown id.
+    """
+    return (
+        decode_id(Prefix.AGENT, address)
+        or find_agent_id_by_name(session, tenant_id, address)
+        or derive_unknown_id(address)
+    )
+
+
+def derive_unknown_id(name: str) -> bytes:
+    """Return the id that stands for an unknown name. Each name has its own, and no agent has it."""
+    return hashlib.sha256(name.encode()).digest()[:16]
 
 
 def find_id_by_name(session: Session, tenant_id: bytes, name: str) -> str | None:

@@ -16,7 +16,7 @@ from sqlalchemy import Select, bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.accounts.names import check_slug
+from restante.accounts.names import check_slug, resolve_agent_id
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
@@ -256,18 +256,16 @@ def change_project(
         raise ValidationFailed.at("", f"must include at least one of {', '.join(_SETTING_NAMES)}")
     settings = _find_settings(session, admin, slug, _SELECT_SETTINGS.with_for_update())
     changed = {name: changes[name] for name in _SETTING_NAMES if name in changes}
+    address = changed.get("unread_escalate_to", OPERATORS)
+    if address != OPERATORS:
+        changed["unread_escalate_to"] = _resolve_escalation_agent(session, admin, settings, address)
     changed = {name: value for name, value in changed.items() if value != getattr(settings, name)}
     if not changed:
         return settings
     session.connection().execute(
         update(project)
         .where(project.c.project_id == settings.id)
-        .values(
-            {
-                name: _column_value(session, admin, settings, name, value)
-                for name, value in changed.items()
-            }
-        )
+        .values({name: _column_value(name, value) for name, value in changed.items()})
     )
     mark_projects_changed(session, admin.tenant_id)
     descriptions = (
@@ -283,9 +281,20 @@ def change_project(
     return replace(settings, **changed)
 
 
-def _column_value(
-    session: Session, admin: Administrator, settings: ProjectSettings, name: str, value: Any
-) -> Any:
+def _resolve_escalation_agent(
+    session: Session, admin: Administrator, settings: ProjectSettings, address: str
+) -> str:
+    """Return the public id for an agent's name or id. Only a new recipient is checked."""
+    agent_id = resolve_agent_id(session, admin.tenant_id, address)
+    public_id = encode_id(Prefix.AGENT, agent_id)
+    if public_id != settings.unread_escalate_to and not can_receive(
+        session, admin.tenant_id, agent_id, settings.slug
+    ):
+        raise RecipientRefused(recipients=[address])
+    return public_id
+
+
+def _column_value(name: str, value: Any) -> Any:
     """Validate a setting and return the value to store in its column."""
     if name == "unread_after_seconds":
         if value is not None and not 1 <= value <= MAX_UNREAD_SECONDS:
@@ -299,12 +308,7 @@ def _column_value(
         return value
     if name != "unread_escalate_to":
         return OnQuarantine(value).value
-    if value == OPERATORS:
-        return None
-    agent_id = decode_id(Prefix.AGENT, value)
-    if agent_id is None or not can_receive(session, admin.tenant_id, agent_id, settings.slug):
-        raise RecipientRefused(recipients=[value])
-    return agent_id
+    return None if value == OPERATORS else decode_id(Prefix.AGENT, value)
 
 
 _SETTING_NAMES = ("on_quarantine", "unread_after_seconds", "unread_escalate_to", "max_hops")

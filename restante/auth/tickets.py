@@ -44,20 +44,22 @@ def issue_ticket(session: Session, claims: Claims) -> str:
     return ticket
 
 
-def find_ticket(session: Session, recipient_id: bytes, ticket: str) -> Claims | None:
-    """Return the claims behind a ticket, or None if it is unknown, expired or another agent's."""
+def find_ticket(session: Session, recipient_id: bytes | None, ticket: str) -> Claims | None:
+    """Return the claims behind a ticket, or None if it is unknown, expired or another agent's.
+
+    If `recipient_id` is None, the ticket may belong to any agent.
+    """
     row = (
         session.connection()
         .execute(
             select(subscribe_ticket).where(
                 subscribe_ticket.c.ticket_hash == _hash_ticket(ticket),
-                subscribe_ticket.c.recipient_id == recipient_id,
                 subscribe_ticket.c.expires_at > database_now(session),
             )
         )
         .one_or_none()
     )
-    if row is None:
+    if row is None or recipient_id not in (None, row.recipient_id):
         return None
     scopes = (parse_scope(text) for text in row.scopes.split(" "))
     return Claims(

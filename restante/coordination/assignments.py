@@ -27,17 +27,22 @@ from restante.coordination.routing import (
     set_sticky_agent,
 )
 from restante.errors import EventFinal, NotFound
+from restante.inbox import waiting
 from restante.inbox.cancel import CANCEL_REQUESTED, withdraw
+from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.provenance import WORK_ASSIGNMENT, check_payload_type
 from restante.inbox.publishing.hops import LOOP_REASON, check_hops, find_parents
 from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
+from restante.inbox.rows import find_event
 from restante.lifecycle import State
+from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.mysql.statements import not_null
 from restante.storage.tables.coordination import assignment, assignment_event, assignment_routing
 from restante.storage.transaction import RetryTransaction
 
@@ -67,6 +72,7 @@ class AssignmentRow(Protocol):
     deadline_at: datetime | None
     ended_at: datetime | None
     due_at: datetime | None
+    awaited: bool
 
 
 class AssignmentState(StrEnum):
@@ -192,6 +198,33 @@ def find_assignment(
     return row
 
 
+def watch_assignment(
+    session: Session, caller: Principal, assignment_id: bytes | None
+) -> waiting.NoOutcome | None:
+    """Return None if an assignment has left the state `assigned`. Raises NotFound.
+
+    Otherwise, arrange that its end sends a notification with its id and `OUTCOME`. Subscribe to
+    that before the call, and commit before waiting.
+    """
+    row = find_assignment(session, caller, assignment_id)
+    if row.state != AssignmentState.ASSIGNED:
+        return None
+    event = find_event(session, not_null(row.event_id), without=CONTENT_COLUMNS)
+    now = database_now(session)
+    if recheck := waiting.run_timer_if_due(session, event, now):
+        return recheck
+    if not row.awaited:
+        # This waits for a transaction that is ending the assignment, and then matches no row.
+        marked = session.connection().execute(
+            update(assignment)
+            .where(assignment.c.assignment_id == assignment_id, assignment.c.state == row.state)
+            .values(awaited=True)
+        )
+        if not marked.rowcount:
+            return waiting.NoOutcome(0)
+    return waiting.recheck_at_timer(event, now)
+
+
 def may_read(caller: Principal, row: AssignmentRow) -> bool:
     """Return whether the caller created or holds the assignment, or has `tenant:events:read`."""
     if caller.has(TenantScope.EVENTS_READ):
@@ -242,6 +275,7 @@ def cancel_unchecked(session: Session, row: AssignmentRow, *, by: str, reason: s
     values: dict[str, Any] = {"reason": reason}
     if has_ended:
         values |= build_end_values(session, AssignmentState.CANCELLED)
+        notify_outcome(session, row.assignment_id)  # `row.awaited` was read without a lock.
     changed = session.connection().execute(
         update(assignment)
         .where(

@@ -41,6 +41,7 @@ from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.reports import append_before_commit
 from restante.inbox.transitions import FinishedEvent
 from restante.lifecycle import State
+from restante.notifications.notify import notify_outcome
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import project
@@ -252,6 +253,8 @@ def _end_assignment(
     session: Session, row: AssignmentRow, state: AssignmentState, **values: Any
 ) -> None:
     _update_assignment(session, row, **build_end_values(session, state), **values)
+    if row.awaited:
+        notify_outcome(session, row.assignment_id)
 
 
 def _update_assignment(session: Session, row: AssignmentRow, **values: Any) -> None:

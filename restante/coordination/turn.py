@@ -25,6 +25,7 @@ from restante.errors import (
     TurnConflict,
 )
 from restante.inbox.delays import delay_error
+from restante.inbox.leasing.report_locks import lock_inboxes_first
 from restante.inbox.leasing.settle import (
     Ack,
     Reject,
@@ -34,7 +35,6 @@ from restante.inbox.leasing.settle import (
     result_size_error,
     settle_many,
 )
-from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, Published, enumerate_publications
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients
@@ -106,7 +106,9 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
             raise too_long
     errors: TurnErrors = list(_recipient_errors(session, agent, turn.publish))
     if turn.publish and not errors:
-        lock_inboxes(session, {r for p in turn.publish for r in p.recipients})
+        recipient_ids = {r for p in turn.publish for r in p.recipients}
+        ack_ids = [ack.event_id for ack in turn.ack]
+        lock_inboxes_first(session, [agent.id], ack_ids, others=recipient_ids)
     settlements: list[Settlement] = [*turn.ack, *turn.release, *turn.reject]
     only_settles = not turn.memory and not turn.publish
     outcomes = (

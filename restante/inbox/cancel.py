@@ -97,6 +97,16 @@ def check_visible(
     )
     if tenant_id.scalar() != actor.tenant_id:
         raise NotFound
+    check_producer(actor, event, tenant_wide, verbs)
+
+
+def check_producer(
+    actor: Principal,
+    event: rows.LocatedEvent,
+    tenant_wide: TenantScope,
+    verbs: tuple[ScopeAction, ...],
+) -> None:
+    """Do the work of `check_visible` for an event that is known to be in the actor's tenant."""
     if actor.has(tenant_wide):
         return
     producer = orjson.loads(event.row.envelope)["producer"]

@@ -60,12 +60,15 @@ class EventOptions:
 
     `parent_id` is the event that a turn settled, if the hops come from it and not from the event
     that `causation_id` names.
+
+    Only `awaited` changes after publishing. It is set once a request has waited for the outcome.
     """
 
     backoff_base: timedelta = DEFAULT_BACKOFF_BASE
     backoff_max: timedelta = DEFAULT_BACKOFF_MAX
     report: frozenset[str] = frozenset()
     parent_id: bytes | None = None
+    awaited: bool = False
 
     def dump(self) -> bytes | None:
         """Serialise the options for storage, or return None if all are at their defaults."""
@@ -76,6 +79,7 @@ class EventOptions:
                 "backoff": [self.backoff_base.total_seconds(), self.backoff_max.total_seconds()],
                 "report": sorted(self.report),
                 **({} if self.parent_id is None else {"parent": self.parent_id.hex()}),
+                **({"awaited": True} if self.awaited else {}),
             }
         )
 
@@ -91,6 +95,7 @@ class EventOptions:
             timedelta(seconds=maximum),
             frozenset(data["report"]),
             bytes.fromhex(data["parent"]) if "parent" in data else None,
+            "awaited" in data,
         )
 
 

@@ -1,13 +1,18 @@
-"""Send delivery reports, which tell an agent that an event it published ended without an ack.
+"""Tell a producer that its event has ended: send a delivery report, and wake waiting requests.
+
+Every transaction that ends an event must call this module while it holds the lock of the event's
+options, which `waiting` changes.
 
 A report is a follow-up event. It is appended just before the commit of the transaction that ended
 the original event. That locks the recipient's inbox row later than the lock order allows. If this
-causes a deadlock, the transaction is retried.
+causes a deadlock, the transaction is retried. Acks are too frequent for that, so they lock the
+inbox beforehand (see `leasing.report_locks`).
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, Protocol
 
@@ -19,8 +24,9 @@ from restante.context import context
 from restante.inbox.envelope import EventOptions, format_timestamp
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
-from restante.inbox.rows import EndingEvent, load_envelope
+from restante.inbox.rows import EndingEvent, lock_contents
 from restante.lifecycle import STATUS_BY_STATE, State
+from restante.notifications.notify import notify_outcome
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.transaction import TransactionLocal, before_commit
@@ -85,8 +91,21 @@ def _write_follow_ups(session: Session) -> None:
 def send_report(
     session: Session, row: EndingEvent, state: State, now: datetime, *, reason: str | None
 ) -> None:
-    """Send a delivery report to an event's producer, if it asked for one for this state."""
-    send_report_with_content(session, row, load_envelope(session, row), state, now, reason=reason)
+    """Wake the requests that wait for an event, and send a report if its producer asked for one."""
+    send_reports(session, [row], state, now, reason=reason)
+
+
+def send_reports(
+    session: Session,
+    rows: Sequence[EndingEvent],
+    state: State,
+    now: datetime,
+    *,
+    reason: str | None,
+) -> None:
+    """Do the work of `send_report` for several events, with one round trip."""
+    for row, content in zip(rows, lock_contents(session, rows), strict=True):
+        send_report_with_content(session, row, content, state, now, reason=reason)
 
 
 def send_report_with_content(
@@ -97,10 +116,16 @@ def send_report_with_content(
     now: datetime,
     *,
     reason: str | None,
+    result: bytes | None = None,
 ) -> None:
-    """Send a delivery report like `send_report`, with the envelope and options already loaded."""
-    status = STATUS_BY_STATE[state]
-    if status not in EventOptions.load(content.options).report:
+    """Do the work of `send_report`, with the envelope and options already loaded and locked.
+
+    `result` is the JSON text of an ack's result. The report contains it byte for byte.
+    """
+    status, options = STATUS_BY_STATE[state], EventOptions.load(content.options)
+    if options.awaited:
+        notify_outcome(session, row.event_id)
+    if status not in options.report:
         return
     envelope = orjson.loads(content.envelope)
     producer_id = decode_id(Prefix.AGENT, envelope["producer"]["id"])
@@ -114,6 +139,7 @@ def send_report_with_content(
             "status": status,
             "reason": reason,
             "at": format_timestamp(now),
+            **({"result": orjson.Fragment(result or b"null")} if state is State.COMPLETED else {}),
         }
     )
     event = NewEvent(

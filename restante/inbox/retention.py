@@ -142,8 +142,8 @@ def archive(session: Session, recipient_id: bytes) -> int:
     now = database_now(session)
     unsettled = [row for row in rows if row.state in _PENDING_VALUES and not row.redriven]
     transitions.leave_ordering_keys(session, unsettled, keys)
+    reports.send_reports(session, unsettled, State.EXPIRED, now, reason=REASON)
     for row in unsettled:
-        reports.send_report(session, row, State.EXPIRED, now, reason=REASON)
         emit_finished(session, row, State.EXPIRED, reason=REASON)
     moved = [row.sequence_number for row in rows if row.state in _FINAL_VALUES or row in unsettled]
     if moved:

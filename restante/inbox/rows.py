@@ -9,6 +9,7 @@ recipient. It would then lock all rows of the inbox and wait for other transacti
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -33,6 +34,7 @@ from restante.storage.tables.inbox import (
 
 _BY_PK = "FORCE INDEX (PRIMARY)"
 _BY_EVENT_ID = "FORCE INDEX (uq_restante_agent_inbox_event_id)"
+_MAX_LISTED = 500  # MariaDB turns an IN list of 1,000 values into a join.
 
 
 class EnvelopeRow(NamedTuple):
@@ -41,6 +43,15 @@ class EnvelopeRow(NamedTuple):
     envelope: bytes
     options: bytes | None
     tenant_id: bytes
+
+
+class ContentRow(NamedTuple):
+    """The envelope and options of an event, with its position."""
+
+    recipient_id: bytes
+    sequence_number: int
+    envelope: bytes
+    options: bytes | None
 
 
 class EventPosition(Protocol):
@@ -127,6 +138,7 @@ class SettleRow(NamedTuple):
     cancel_requested: bool
     redriven: bool
     claim_only: bool
+    options: bytes | None
     now: datetime
 
 
@@ -193,6 +205,42 @@ def load_envelope(session: Session, row: EventPosition) -> EnvelopeRow:
     return content
 
 
+def lock_contents(session: Session, rows: Sequence[EventPosition]) -> list[ContentRow]:
+    """Lock and return the envelope and options of locked events, in the same order."""
+    numbers: dict[bytes, list[int]] = defaultdict(list)
+    for row in rows:
+        numbers[row.recipient_id].append(row.sequence_number)
+    chunks = [
+        {"recipient": recipient_id, "numbers": listed[start : start + _MAX_LISTED]}
+        for recipient_id, listed in numbers.items()
+        for start in range(0, len(listed), _MAX_LISTED)
+    ]
+    found = {
+        (content.recipient_id, content.sequence_number): content
+        for contents in _LOCK_CONTENTS.rows_for_each(session, chunks)
+        for content in contents
+    }
+    return [found[row.recipient_id, row.sequence_number] for row in rows]
+
+
+def join_content(query: Select[Any]) -> Select[Any]:
+    """Join each row of `agent_inbox` that a query finds with its row of `event_content`."""
+    # An outer join makes the database start from the events.
+    return query.with_hint(event_content, _BY_PK, "mysql").outerjoin_from(
+        agent_inbox, event_content, indexes.is_event_of(event_content)
+    )
+
+
+_LOCK_CONTENTS = CompiledStatement(
+    select(*(event_content.c[name] for name in ContentRow._fields))
+    .with_hint(event_content, _BY_PK, "mysql")
+    .where(
+        event_content.c.recipient_id == bindparam("recipient"),
+        event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
+    )
+    .with_for_update(),
+    ContentRow,
+)
 WHERE_PK = (
     agent_inbox.c.recipient_id == bindparam("recipient"),
     agent_inbox.c.sequence_number == bindparam("number"),

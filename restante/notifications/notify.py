@@ -1,4 +1,4 @@
-"""Signal that a transaction has made events claimable.
+"""Signal that a transaction has made events claimable, or has ended work that a request awaits.
 
 A notification is written with the transaction and delivered after the commit, so a rollback sends
 nothing. Its row informs other hosts (see `tailer`), and an after-commit hook informs this process.
@@ -19,6 +19,9 @@ _PENDING: TransactionLocal[dict[tuple[bytes, bytes], Notification]] = Transactio
 
 NO_PROJECT = bytes(16)
 """A project id that wakes nobody. Streams still learn the head, so the sweep stays quiet too."""
+
+OUTCOME = b"\xff" * 16
+"""The `project_id` of a notification whose `recipient_id` is an event or assignment that has ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +49,11 @@ def notify(
     existing = notifications.get((recipient_id, project_id))
     if existing is None or (head or 0) > (existing.head or 0):
         notifications[recipient_id, project_id] = Notification(recipient_id, project_id, head)
+
+
+def notify_outcome(session: Session, subject_id: bytes) -> None:
+    """Notify the requests that wait for this event or assignment when the transaction commits."""
+    notify(session, subject_id, OUTCOME)
 
 
 def _write_pending(session: Session) -> None:

@@ -147,6 +147,7 @@ def publish_correction(
             EventOptions.load(getattr(original, "options", None)),
             report=frozenset(),
             parent_id=None,
+            awaited=False,
         ).dump(),
         payload=payload,
     )

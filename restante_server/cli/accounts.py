@@ -236,6 +236,7 @@ def _serialize_operator(member: Member) -> dict[str, Any]:
 def _serialize_agent(client: Client) -> dict[str, Any]:
     return {
         **_serialize_client(client),
+        "description": client.description,
         "paused": client.paused,
         "capabilities": list(client.capabilities),
         "last_seen_at": format_timestamp(client.last_seen_at),

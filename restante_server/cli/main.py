@@ -174,10 +174,21 @@ agent.add_command(list_agents)
     help="A capability of the agent, such as translate. Assignments can require a capability. "
     "Repeat the option to add more.",
 )
+@click.option(
+    "--description",
+    metavar="TEXT",
+    help="What the agent does, in at most 1,000 characters. Other agents see it in the directory.",
+)
 @json_option
 @handle_errors
 def agent_create(
-    tenant: str, name: str, *, grants: tuple[str, ...], capabilities: tuple[str, ...], as_json: bool
+    tenant: str,
+    name: str,
+    *,
+    grants: tuple[str, ...],
+    capabilities: tuple[str, ...],
+    description: str | None,
+    as_json: bool,
 ) -> None:
     """Create an agent and print its credentials.
 
@@ -192,6 +203,7 @@ def agent_create(
             name=name,
             grants=grants,
             capabilities=capabilities,
+            description=description,
             audit=command_audit_context(),
         )
 

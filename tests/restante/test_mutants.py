@@ -92,6 +92,7 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     cancel._cancel_scheduled: (test_cancel, test_rechecks_under_lock),
     cancel._cancel_in_inbox: (test_cancel, test_rechecks_under_lock),
     cancel.check_visible: (test_cancel,),
+    cancel.check_producer: (test_cancel,),
     claim._fit_page: (test_claim,),
     commit.commit_through: (test_commit, test_rechecks_under_lock),
     redrive.redrive: (test_redrive,),

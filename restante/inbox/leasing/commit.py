@@ -13,12 +13,13 @@ from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
-from restante.inbox import indexes, ordering, transitions
+from restante.inbox import indexes, ordering, reports, transitions
+from restante.inbox.leasing.report_locks import lock_inboxes_first
 from restante.inbox.leasing.settle import COMPLETE, SAVE_RESULT
 from restante.inbox.rows import select_by_pk
 from restante.inbox.stats import iter_ranks
 from restante.inbox.summary import check_cursor, refresh_summary
-from restante.lifecycle import PENDING_STATES
+from restante.lifecycle import PENDING_STATES, State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
@@ -51,6 +52,7 @@ def commit_through(
         )
     found = _find_candidates(session, agent.id, projects, through_cursor)
     candidates, has_more = found[:MAX_EVENTS], len(found) > MAX_EVENTS
+    lock_inboxes_first(session, [agent.id], [row.event_id for row in candidates])
     key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}
     keys = ordering.lock_keys(session, key_ids) if key_ids else {}
     rows = session.connection().execute(
@@ -64,6 +66,7 @@ def commit_through(
         and row.claim_generation == 0
         and (row.expires_at is None or row.expires_at > now)
     ]
+    reports.send_reports(session, completed, State.COMPLETED, now, reason=None)
     if completed:
         values = {
             "recipient": agent.id,
@@ -98,6 +101,7 @@ _PENDING_ROWS = (
         queue_entry,
         agent_inbox.c.recipient_id,
         agent_inbox.c.sequence_number,
+        agent_inbox.c.event_id,
         agent_inbox.c.project_id,
         agent_inbox.c.key_hash,
     )

@@ -38,7 +38,7 @@ def settle_and_claim(
     """Apply all settlements, then serve all claims. The settlements stand even if a claim fails.
 
     A claim sees the effect of the settlements, such as the next event of an ordering key. A request
-    is postponed if a publisher has locked one of its ordering keys.
+    is postponed if a publisher has locked one of its ordering keys, or the inbox for a report.
     """
     settled = settle_batches(session, [(r.agent, r.settlements) for r in requests])
     pairs = list(zip(requests, settled, strict=True))

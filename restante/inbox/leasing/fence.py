@@ -18,14 +18,19 @@ from sqlalchemy.orm import Session
 from restante.errors import NotFound, RestanteError, StaleClaim
 from restante.inbox import ordering, transitions
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
-from restante.inbox.rows import SettleRow, select_by_event_id
+from restante.inbox.rows import SettleRow, join_content, select_by_event_id
 from restante.lifecycle import ClaimEnd, Lease, StaleReason, State, check_fence
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import clock_offset, database_now, utc_now
 from restante.storage.group_commit import RunSeparately
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    archived_event,
+    event_content,
+    scheduled_event,
+)
 from restante.storage.transaction import may_wait, retry_count
 
 
@@ -47,6 +52,7 @@ class AckRow(NamedTuple):
     available_at: datetime
     first_claimed_at: datetime | None
     claim_only: bool
+    options: bytes | None
     now: datetime
 
 
@@ -180,7 +186,9 @@ def _lock_keys(
 
 
 def _select_events(*columns: ColumnElement[Any]) -> Select[Any]:
-    return select_by_event_id(*columns).where(
+    # The content row is locked too, because a waiting request changes its options (see `waiting`).
+    query = select_by_event_id(*columns, event_content.c.options, utc_now().label("now"))
+    return join_content(query).where(
         agent_inbox.c.event_id.in_(bindparam("events", expanding=True)),
         agent_inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)),
     )
@@ -189,7 +197,7 @@ def _select_events(*columns: ColumnElement[Any]) -> Select[Any]:
 _ARCHIVED = without_columns(select(archived_event), CONTENT_COLUMNS).where(
     archived_event.c.event_id == bindparam("event")
 )
-_SELECT_FOR_SETTLE = _select_events(*transitions.TRANSITION_COLUMNS, utc_now().label("now"))
+_SELECT_FOR_SETTLE = _select_events(*transitions.TRANSITION_COLUMNS)
 _FIND = CompiledStatement(_SELECT_FOR_SETTLE, SettleRow)
 _LOCK_NOWAIT = CompiledStatement(_SELECT_FOR_SETTLE.with_for_update(nowait=True), SettleRow)
 _LOCK_FOR_ACK = CompiledStatement(
@@ -210,7 +218,6 @@ _LOCK_FOR_ACK = CompiledStatement(
         agent_inbox.c.available_at,
         agent_inbox.c.first_claimed_at,
         agent_inbox.c.claim_only,
-        utc_now().label("now"),
     ).with_for_update(nowait=True),
     AckRow,
 )

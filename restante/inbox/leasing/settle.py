@@ -8,7 +8,7 @@ for the individual operations expect a locked row that has passed the fence.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol, cast
@@ -18,9 +18,9 @@ from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.errors import PayloadTooLarge, RestanteError, StaleClaim
-from restante.inbox import failures, indexes, transitions
+from restante.inbox import failures, indexes, reports, transitions
 from restante.inbox.delays import delay_error
-from restante.inbox.envelope import format_timestamp
+from restante.inbox.envelope import EventOptions, format_timestamp
 from restante.inbox.failures import Failure, FailureOutcome, TimelineKind
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.inbox.leasing.fence import (
@@ -30,10 +30,16 @@ from restante.inbox.leasing.fence import (
     find_archived,
     lock_for_settle,
 )
+from restante.inbox.leasing.report_locks import (
+    CompletionReport,
+    lock_inboxes_first,
+    lock_inboxes_without_waiting,
+)
 from restante.inbox.rows import LockedEvent, SettleRow, update_by_pk, update_event
 from restante.inbox.transitions import TransitionResult, emit_finished
 from restante.instrumentation import EngineMetric, record_metric, record_metric_now
 from restante.lifecycle import STATUS_BY_STATE, ClaimEnd, State
+from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, encode_id
@@ -134,8 +140,8 @@ def settle_batches(
 ) -> list[list[SettleResult | RestanteError] | None]:
     """Do the work of `settle_many` for several agents. All acks share one set of statements.
 
-    A batch is skipped and gets None if it needs a locked ordering key and the transaction may not
-    wait.
+    A batch is skipped and gets None if it needs an ordering key or an inbox that is locked, and the
+    transaction may not wait.
 
     Raises:
         RunSeparately: Two batches name the same event.
@@ -143,11 +149,14 @@ def settle_batches(
     kinds = {type(settlement) for _, settlements in batches for settlement in settlements}
     if not kinds:
         return [[] for _ in batches]
+    ack_ids = [s.event_id for _, settlements in batches for s in settlements if type(s) is Ack]
+    lock_inboxes_first(session, [agent.id for agent, _ in batches], ack_ids)
     locked = lock_for_settle(
         session,
         [(agent, [s.event_id for s in settlements]) for agent, settlements in batches],
         ack_only=kinds == {Ack},
     )
+    locked, requested = lock_inboxes_without_waiting(session, locked, ack_ids)
     acked: list[tuple[Ack, FencedRow]] = []
     outcomes = [
         events and _apply(session, agent, events, settlements, acked, replay_acks=replay_acks)
@@ -155,6 +164,7 @@ def settle_batches(
     ]
     if shared := next(filter(None, locked), None):  # All batches have the same keys and time.
         _complete(session, acked, shared.keys, shared.now)
+        _report_completed(session, acked, requested, shared.now)
     return outcomes
 
 
@@ -273,6 +283,24 @@ def _complete(
     for recipient_id, rows in by_inbox.items():
         _record_completed(session, recipient_id, rows, now)
     transitions.leave_ordering_keys(session, [row for _, row in acked], keys)
+
+
+def _report_completed(
+    session: Session,
+    acked: Sequence[tuple[Ack, FencedRow]],
+    requested: Mapping[bytes, CompletionReport],
+    now: datetime,
+) -> None:
+    """Send the requested reports with their results, and wake the requests that wait."""
+    for settlement, row in acked:
+        if row.options is None:
+            continue
+        if report := requested.get(row.event_id):
+            reports.send_report_with_content(
+                session, row, report, State.COMPLETED, now, reason=None, result=settlement.result
+            )
+        if EventOptions.load(row.options).awaited:
+            notify_outcome(session, row.event_id)
 
 
 def _record_completed(

@@ -33,14 +33,20 @@ class LockedInboxRow(NamedTuple):
 
 
 def lock_inboxes(
-    session: Session, recipient_ids: Collection[bytes], *, skip_locked: bool = False
+    session: Session,
+    recipient_ids: Collection[bytes],
+    *,
+    skip_locked: bool = False,
+    nowait: bool = False,
 ) -> dict[bytes, LockedInboxRow]:
     """Lock inbox rows in ascending order and return them by recipient id.
 
     With `skip_locked`, an inbox that another transaction has locked is left out of the result.
-    Otherwise the call waits for it, or fails at once in a transaction that may not wait.
+    Otherwise the call waits for it, or fails at once with `nowait` or in a transaction that may
+    not wait.
     """
-    statement = _LOCK_OR_SKIP if skip_locked else _LOCK if may_wait(session) else _LOCK_NOWAIT
+    waits = may_wait(session) and not nowait
+    statement = _LOCK_OR_SKIP if skip_locked else _LOCK if waits else _LOCK_NOWAIT
     rows = statement.rows(session, {"recipients": sorted(recipient_ids)})
     return {row.recipient_id: row for row in rows}
 

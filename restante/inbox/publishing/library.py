@@ -31,7 +31,7 @@ from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import granted_scope, principal
 
 PAYLOAD_BYTES = 256 * 1024
-_REPORTABLE_STATUSES = frozenset({"quarantined", "expired", "cancelled"})
+_REPORTABLE_STATUSES = frozenset({"completed", "quarantined", "expired", "cancelled"})
 _REPEATED_RECIPIENT = "must not contain the same agent twice"
 _PREFIXES = {PrincipalKind.SERVICE: Prefix.SERVICE, PrincipalKind.AGENT: Prefix.AGENT}
 

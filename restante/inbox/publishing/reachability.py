@@ -44,11 +44,21 @@ class ReachabilityRow(NamedTuple):
     """The signs that an agent is online, and the length of its queue."""
 
     now: datetime
-    head: int
     last_seen_at: datetime | None
     stream_seen_at: datetime | None
     has_callback: bool
+    head: int
     pending: int
+
+
+class PresenceRow(NamedTuple):
+    """The signs that an agent is online."""
+
+    recipient_id: bytes
+    now: datetime
+    last_seen_at: datetime | None
+    stream_seen_at: datetime | None
+    has_callback: bool
 
 
 @dataclass(slots=True)
@@ -117,15 +127,25 @@ def get_reachabilities(
     }
 
 
-def _serialize(session: Session, row: ReachabilityRow, *, arrived: int = 0) -> dict[str, Any]:
-    now, pending = row.now + clock_offset(session), row.pending + arrived
-    result: dict[str, Any] = {
+def get_presences(session: Session, recipient_ids: list[bytes]) -> dict[bytes, dict[str, Any]]:
+    """Query only `mode` and `last_seen_at` of several recipients, by recipient id."""
+    rows = _SELECT_PRESENCES.rows(session, {"recipients": recipient_ids})
+    return {row.recipient_id: _serialize_presence(session, row) for row in rows}
+
+
+def _serialize_presence(session: Session, row: PresenceRow | ReachabilityRow) -> dict[str, Any]:
+    now = row.now + clock_offset(session)
+    return {
         "mode": _mode(
             now, row.stream_seen_at, row.last_seen_at, has_callback=bool(row.has_callback)
         ),
         "last_seen_at": format_timestamp(row.last_seen_at),
-        "pending": min(pending, COUNT_CAP),
     }
+
+
+def _serialize(session: Session, row: ReachabilityRow, *, arrived: int = 0) -> dict[str, Any]:
+    pending = row.pending + arrived
+    result = _serialize_presence(session, row) | {"pending": min(pending, COUNT_CAP)}
     return result | {"capped": True} if pending > COUNT_CAP else result
 
 
@@ -153,6 +173,29 @@ def has_active_callback(agent_id: Any) -> ColumnElement[bool]:
     )
 
 
+def _build_presence_columns(agent_id: Any) -> list[ColumnElement[Any]]:
+    return [
+        utc_now().label("now"),
+        select(presence.c.last_seen_at)
+        .where(presence.c.recipient_id == agent_id)
+        .scalar_subquery()
+        .label("last_seen_at"),
+        select(func.max(node.c.seen_at))
+        .select_from(open_stream)
+        .join(node, node.c.node_id == open_stream.c.node_id)
+        .where(open_stream.c.recipient_id == agent_id)
+        .scalar_subquery()
+        .label("stream_seen_at"),
+        has_active_callback(agent_id).label("has_callback"),
+    ]
+
+
+_SELECT_PRESENCES = CompiledStatement(
+    select(inbox.c.recipient_id, *_build_presence_columns(inbox.c.recipient_id)).where(
+        inbox.c.recipient_id.in_(bindparam("recipients", expanding=True))
+    ),
+    PresenceRow,
+)
 _PENDING = (
     select_in_states(*PENDING_STATES)
     .where(inbox.c.recipient_id == bindparam("recipient"))
@@ -161,22 +204,11 @@ _PENDING = (
 )
 _SELECT_REACHABILITY = CompiledStatement(
     select(
-        utc_now().label("now"),
+        *_build_presence_columns(bindparam("recipient")),
         select(func.coalesce(func.max(inbox.c.head), 0))
         .where(inbox.c.recipient_id == bindparam("recipient"))
         .scalar_subquery()
         .label("head"),
-        select(presence.c.last_seen_at)
-        .where(presence.c.recipient_id == bindparam("recipient"))
-        .scalar_subquery()
-        .label("last_seen_at"),
-        select(func.max(node.c.seen_at))
-        .select_from(open_stream)
-        .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(open_stream.c.recipient_id == bindparam("recipient"))
-        .scalar_subquery()
-        .label("stream_seen_at"),
-        has_active_callback(bindparam("recipient")).label("has_callback"),
         select(func.count()).select_from(_PENDING).scalar_subquery().label("pending"),
     ),
     ReachabilityRow,

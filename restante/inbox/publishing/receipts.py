@@ -10,34 +10,38 @@ import heapq
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import select
+from sqlalchemy import bindparam, exists, select
 from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
-from restante.inbox import failures, rows
-from restante.inbox.cancel import check_visible
+from restante.inbox import failures, rows, waiting
+from restante.inbox.cancel import check_producer, check_visible
 from restante.inbox.envelope import format_timestamp
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.read import effective_row_state, expiry_reason
 from restante.inbox.read_marks import read_times
+from restante.inbox.waiting import NoOutcome
 from restante.lifecycle import STATUS_BY_STATE, State
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage import pagination
-from restante.storage.clock import database_now
+from restante.storage.clock import clock_offset, database_now, utc_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
+    event_content,
     event_correlation,
     inbox,
     scheduled_event,
 )
+from restante.storage.tables.quarantine import event_failure
 
 SCAN_BATCH_SIZE = 500
 """Events fetched per query after the first, while a page is not full."""
@@ -47,6 +51,28 @@ Receipt = dict[str, Any]
 
 # The `read` scope covers receipts. So does `publish`, so that a producer can follow its own events.
 RECEIPT_ACTIONS = (ScopeAction.READ, ScopeAction.PUBLISH)
+
+
+class ReceiptRow(NamedTuple):
+    """An event in an inbox with the columns that its receipt needs, and the database's time."""
+
+    recipient_id: bytes
+    sequence_number: int
+    project_id: bytes
+    state: int
+    attempts: int
+    available_at: datetime
+    first_claimed_at: datetime | None
+    claim_expires_at: datetime | None
+    expires_at: datetime | None
+    due_at: datetime | None
+    finished_at: datetime | None
+    envelope: bytes
+    options: bytes | None
+    result: bytes | None
+    progress: bytes | None
+    has_failed: bool
+    now: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,9 +107,47 @@ def get_receipt(session: Session, producer: Principal, event_id: bytes) -> Recei
         NotFound: The event does not exist, or the producer may not see it.
     """
     _require_scope(producer)
-    event = rows.find_event(session, event_id, without=("payload",))
-    check_visible(session, producer, event, TenantScope.EVENTS_READ, verbs=RECEIPT_ACTIONS)
-    return _build_receipt(session, event, database_now(session))
+    return _build_receipt(session, *_find_visible(session, producer, event_id))
+
+
+def watch_receipt(session: Session, producer: Principal, event_id: bytes) -> Receipt | NoOutcome:
+    """Return the receipt like `get_receipt` if the event is quarantined or final.
+
+    Otherwise, arrange that its end sends a notification with the event's id and `OUTCOME`.
+    Subscribe to that before the call, and commit before waiting.
+    """
+    _require_scope(producer)
+    event, now = _find_visible(session, producer, event_id)
+    while event.state < State.QUARANTINED:
+        if recheck := waiting.run_timer_if_due(session, event, now):
+            return recheck
+        if waiting.is_awaited(event):
+            return waiting.recheck_at_timer(event, now)
+        waiting.mark_awaited(session, event)
+        event, now = _find_visible(session, producer, event_id)
+    return _build_receipt(session, event, now)
+
+
+def _find_visible(
+    session: Session, producer: Principal, event_id: bytes
+) -> tuple[rows.LocatedEvent, datetime]:
+    """Return an event and the database's time, with one statement if the event is in an inbox."""
+    row = _IN_INBOX.first(session, {"event": event_id, "tenant": producer.tenant_id})
+    if row is None:
+        event = rows.find_event(session, event_id, without=("payload",))
+        check_visible(session, producer, event, TenantScope.EVENTS_READ, verbs=RECEIPT_ACTIONS)
+        return event, database_now(session)
+    event = rows.LocatedEvent(
+        event_id,
+        row.recipient_id,
+        row.project_id,
+        row.sequence_number,
+        State(row.state),
+        "agent_inbox",
+        row,
+    )
+    check_producer(producer, event, TenantScope.EVENTS_READ, RECEIPT_ACTIONS)
+    return event, row.now + clock_offset(session)
 
 
 def list_receipts(
@@ -102,16 +166,13 @@ def list_receipts(
     page, position = _scan_page(
         session, producer, source, verbs=RECEIPT_ACTIONS, after=after, limit=query.limit
     )
-    now = database_now(session)
     receipts: list[Receipt] = []
     size = 0
     for index, entry in enumerate(page):
         try:
-            event = rows.find_event(session, entry.event_id, without=("payload",))
-            check_visible(session, producer, event, TenantScope.EVENTS_READ, verbs=RECEIPT_ACTIONS)
+            item = get_receipt(session, producer, entry.event_id)
         except NotFound:
             continue
-        item = _build_receipt(session, event, now)
         size += len(orjson.dumps(item)) + 1
         if receipts and size > PAGE_BYTES - ITEM_OVERHEAD_BYTES:
             position = page[index - 1].position
@@ -264,7 +325,9 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
     read_at = _read_at(session, event)
     claimed_at = getattr(row, "first_claimed_at", None)
     finished_at = row.finished_at
-    error = failures.load_last_failure(session, event.event_id).error
+    error = None
+    if getattr(row, "has_failed", True):
+        error = failures.load_last_failure(session, event.event_id).error
     return {
         "event_id": encode_id(Prefix.EVENT, event.event_id),
         "recipient_id": encode_id(Prefix.AGENT, event.recipient_id),
@@ -307,3 +370,31 @@ def _read_at(session: Session, event: rows.LocatedEvent) -> datetime | None:
     if event.table == "agent_inbox":
         return read_times(session, [event.row]).get(event.row.sequence_number)
     return getattr(event.row, "read_at", None)
+
+
+_IN_INBOX = CompiledStatement(
+    rows.join_content(
+        rows.select_by_event_id(
+            agent_inbox.c.recipient_id,
+            agent_inbox.c.sequence_number,
+            agent_inbox.c.project_id,
+            agent_inbox.c.state,
+            agent_inbox.c.attempts,
+            agent_inbox.c.available_at,
+            agent_inbox.c.first_claimed_at,
+            agent_inbox.c.claim_expires_at,
+            agent_inbox.c.expires_at,
+            agent_inbox.c.due_at,
+            agent_inbox.c.finished_at,
+            event_content.c.envelope,
+            event_content.c.options,
+            event_content.c.result,
+            event_content.c.progress,
+            exists().where(event_failure.c.event_id == agent_inbox.c.event_id).label("has_failed"),
+            utc_now().label("now"),
+        )
+    )
+    .join(inbox, inbox.c.recipient_id == agent_inbox.c.recipient_id)
+    .where(agent_inbox.c.event_id == bindparam("event"), inbox.c.tenant_id == bindparam("tenant")),
+    ReceiptRow,
+)

@@ -6,7 +6,6 @@ the project. Requests address an agent by its name or its public id.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -16,6 +15,7 @@ from typing import NamedTuple
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
+from restante.accounts.names import derive_unknown_id
 from restante.context import context
 from restante.errors import RecipientRefused, TurnConflict, ValidationFailed
 from restante.inbox.publishing.publication import Publication
@@ -63,9 +63,7 @@ class Recipients:
         agent that the producer may not reach, so the response does not reveal which names exist.
         """
         return {
-            text: decode_id(Prefix.AGENT, text)
-            or self.ids.get(text)
-            or hashlib.sha256(text.encode()).digest()[:16]
+            text: decode_id(Prefix.AGENT, text) or self.ids.get(text) or derive_unknown_id(text)
             for text in addresses
         }
 
@@ -83,6 +81,11 @@ class Recipients:
             raise RecipientRefused(recipients=sorted(encode_id(Prefix.AGENT, r) for r in invalid))
 
 
+def list_receiving_scopes(slugs: Iterable[str]) -> list[str]:
+    """Return the grants that each let an agent receive events in one of these projects."""
+    return [f"agent:{s}:{v}" for s in (*slugs, "*") for v in (ScopeAction.READ, ScopeAction.CLAIM)]
+
+
 def load_recipients(
     session: Session, tenant_id: bytes, addresses: Iterable[str | bytes], slugs: Collection[str]
 ) -> Recipients:
@@ -95,9 +98,7 @@ def load_recipients(
         slugs: The projects to check each agent's access to.
     """
     wanted = {a if isinstance(a, bytes) else decode_id(Prefix.AGENT, a) or a for a in addresses}
-    scopes = [
-        f"agent:{s}:{v}" for s in (*slugs, "*") for v in (ScopeAction.READ, ScopeAction.CLAIM)
-    ]
+    scopes = list_receiving_scopes(slugs)
     rows: list[RecipientRow] = []
     for statement, kind in ((_BY_ID, bytes), (_BY_NAME, str)):
         if keys := [address for address in wanted if isinstance(address, kind)]:

@@ -29,7 +29,7 @@ from restante.inbox.transitions import emit_finished
 from restante.lifecycle import FINAL_STATES, State
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event, supersede_key
+from restante.storage.tables.inbox import agent_inbox, scheduled_event, supersede_key
 from restante.storage.tables.quarantine import event_history
 
 REASON = "superseded"
@@ -234,19 +234,7 @@ def _cancel_in_inbox(
     transitions.leave_ordering_keys(session, rows, keys)
     for row in rows:
         emit_finished(session, row, State.CANCELLED, reason=REASON)
-    by_id = {row.event_id: row for row in rows}
-    contents = connection.execute(
-        select(agent_inbox.c.event_id, event_content.c.envelope, event_content.c.options)
-        .join(
-            event_content,
-            (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-            & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
-        )
-        .where(agent_inbox.c.event_id.in_(ids), event_content.c.options.is_not(None))
-    ).all()
-    for content in contents:
-        row = by_id[content.event_id]
-        reports.send_report_with_content(session, row, content, State.CANCELLED, now, reason=REASON)
+    reports.send_reports(session, rows, State.CANCELLED, now, reason=REASON)
 
 
 def _cancel_scheduled(

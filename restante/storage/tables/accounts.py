@@ -71,6 +71,7 @@ principal = Table(
     Column("created_at", Instant, nullable=False),
     # This column and the following ones apply only to agents.
     Column("capabilities", Text, nullable=True),
+    Column("description", Text, nullable=True),
     Column("paused", Boolean, nullable=False, server_default="0"),
     Column("max_in_flight", Integer, nullable=True),
     Column("max_pending", Integer, nullable=True),

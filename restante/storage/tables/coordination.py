@@ -6,7 +6,7 @@ store for each agent. A room has members and posts.
 
 from __future__ import annotations
 
-from sqlalchemy import CheckConstraint, Column, Index, Integer, String, Table, Text
+from sqlalchemy import Boolean, CheckConstraint, Column, Index, Integer, String, Table, Text
 
 from restante.storage.types import (
     TABLE_OPTIONS,
@@ -54,6 +54,8 @@ assignment = Table(
     # When the current event will have been unread for too long. The event's expiry enforces the
     # deadline.
     Column("due_at", Instant, nullable=True),
+    # Set once a request has waited for the assignment. Its end then writes a notification.
+    Column("awaited", Boolean, nullable=False, server_default="0"),
     CheckConstraint("state = 'assigned' OR due_at IS NULL", name="ended_has_no_timer"),
     # Finds assignments to reroute.
     Index(None, "due_at"),

@@ -16,6 +16,7 @@ from restante.storage.types import (
 )
 
 # A signal that an inbox has claimable events, written by the transaction that made them claimable.
+# It can also signal the end of an event or assignment (see OUTCOME in notifications/notify.py).
 # Ids are not in commit order, so readers re-read recent gaps. Rows are pruned by id, so a writer
 # does not have to read the clock.
 notification = Table(

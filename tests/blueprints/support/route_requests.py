@@ -105,6 +105,7 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
         lambda ids: {"recipient": ids.agent_id, "project": "main"}
     ),
     ("POST", "/mcp"): with_body(jsonrpc="2.0", id=1, method="tools/list", params={}),
+    ("GET", "/api/v1/agents"): NO_BODY,
     ("GET", f"{A}/inbox"): NO_BODY,
     ("GET", f"{A}/inbox/<event:event_id>"): NO_BODY,
     ("POST", f"{ONE}/ack"): settled(result={}),

@@ -1,0 +1,87 @@
+"""The endpoint with which a producer finds the agents that it may publish to."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import Field
+
+from blueprints.api import schemas
+from blueprints.api.auth import any_of
+from blueprints.api.call import ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint
+from blueprints.api.fields import ListQuery, NextPageToken, PrintableText, ResponseModel, Slug
+from blueprints.producers.blueprint import coordination
+from blueprints.producers.publish import Presence
+from restante.context import PAGE_EXAMINED
+from restante.errors import PageTokenInvalid
+from restante.inbox.publishing import directory
+from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.storage.transaction import Session
+
+
+class DirectoryQuery(ListQuery):
+    """The filters and page of the directory."""
+
+    project: Slug | None = Field(
+        default=None, description="Return only agents that receive events in this project."
+    )
+    capability: Annotated[PrintableText, Field(min_length=1, max_length=128)] | None = Field(
+        default=None, description="Return only agents that have this capability."
+    )
+
+
+class DirectoryEntry(ResponseModel):
+    """An agent that you may publish to."""
+
+    agent_id: str
+    name: str = Field(description="The agent's name, which you can use instead of its ID.")
+    description: str | None = Field(description="What the agent does, set by an administrator.")
+    capabilities: list[str] = Field(description="Labels that are used to route assignments.")
+    projects: list[str] = Field(
+        description="The projects in which you may publish to the agent, in alphabetical order."
+    )
+    reachability: Presence
+
+
+class Directory(ResponseModel):
+    """A page of agents, sorted by name."""
+
+    agents: list[DirectoryEntry]
+    next_page_token: NextPageToken
+
+
+@Endpoint(
+    method="GET",
+    access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
+    tag="Publishing",
+    summary="List the agents that you may publish to",
+    description="Returns the directory: the agents that may read or claim in a project in which "
+    "your token may publish. It includes offline, paused and disabled agents, because their "
+    "inboxes accept events.\n\n"
+    f"One request examines at most {PAGE_EXAMINED:,} agents, so a page can be short or empty. "
+    "Continue until `next_page_token` is null.",
+    query=DirectoryQuery,
+    response=Directory,
+    response_examples={
+        "basic": {
+            "agents": [
+                {
+                    "agent_id": schemas.AGENT_ID,
+                    "name": "reviewer",
+                    "description": "Reviews pull requests.",
+                    "capabilities": ["review"],
+                    "projects": ["main"],
+                    "reachability": {"mode": "stream", "last_seen_at": schemas.LATER},
+                }
+            ],
+            "next_page_token": None,
+        }
+    },
+    problems=(PageTokenInvalid,),
+).route(coordination, "/agents")
+def list_directory(session: Session, request: ApiRequest) -> ApiResponse:
+    """Return a page of the agents that the caller may publish to."""
+    query = directory.DirectoryQuery(**request.query.model_dump())
+    agents, token = directory.list_directory(session, request.principal, query)
+    return ApiResponse({"agents": agents, "next_page_token": token})
