@@ -131,6 +131,7 @@ class AppState:
         read_marks: Read marks that have not been written yet.
         counters: Event counts that have not been added to the tenants' history yet.
         oidc_flow: Sign-in through the identity provider, or None if none is configured.
+        egress: The client for outbound HTTP requests.
         challenger: Sends verification challenges to callback URLs.
         tracer_provider: The OpenTelemetry provider, or None if tracing is off.
     """
@@ -155,6 +156,7 @@ class AppState:
     counters: CounterBuffer
     group_committer: GroupCommitter
     oidc_flow: OidcFlow | None
+    egress: Egress
     challenger: Challenger
     tracer_provider: TracerProvider | None
 
@@ -210,6 +212,7 @@ def install(app: Flask, settings: Settings) -> AppState:
         counters=counters,
         group_committer=GroupCommitter(database, _yield_until_idle),
         oidc_flow=_make_oidc_flow(settings, database, egress),
+        egress=egress,
         challenger=Challenger(database, egress, CallbackSecrets(settings.secret_keys)),
         tracer_provider=make_tracer_provider(os.environ),
     )

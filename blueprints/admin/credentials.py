@@ -59,11 +59,15 @@ class ClientCredential(ResponseModel):
     expires_at: TimestampText | None = Field(
         description="When a device login or an A2A push token expires. Null for other types."
     )
-    host: str | None = Field(description="The host name that a device reported when it signed in.")
+    host: str | None = Field(
+        description="The host name that a device reported when it signed in, or the host that a "
+        "browser login redirected to."
+    )
     public_jwk: dict[str, str] | None
     description: str | None = Field(
         default=None,
-        description="The inbox and project that an A2A push token publishes to.",
+        description="The inbox and project that an A2A push token publishes to, or the MCP client "
+        "of a browser login. A browser login has the type `device`.",
     )
 
 

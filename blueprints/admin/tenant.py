@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field
 
@@ -33,6 +33,7 @@ _RedactedPath = Annotated[
         description="A JSON Pointer, in which `*` matches any field or array element.",
     ),
 ]
+_Protocol = Literal["mcp", "a2a"]
 _MaxPending = Annotated[int, Field(ge=1, le=MAX_PENDING), BeforeValidator(coerce_whole_float)]
 
 
@@ -57,6 +58,11 @@ class UpdateTenantRequest(RequestModel):
         description="The payload fields that the console hides from operators other than "
         "administrators. API responses are never redacted.",
     )
+    protocols: Annotated[list[_Protocol], Field(max_length=10)] | None = Field(
+        default=None,
+        description="The agent protocols to turn on. Without `mcp`, the tenant's requests to "
+        "`/mcp` get 403. A2A push tokens are not affected.",
+    )
 
 
 class Tenant(ResponseModel):
@@ -79,6 +85,7 @@ class Tenant(ResponseModel):
         description="JSON Pointers to the payload fields that the console hides from operators "
         "other than administrators."
     )
+    protocols: list[_Protocol] = Field(description="The agent protocols that are turned on.")
 
 
 TENANT_EXAMPLE: dict[str, Any] = {
@@ -88,6 +95,7 @@ TENANT_EXAMPLE: dict[str, Any] = {
     "allowed_origins": ["https://app.example.com"],
     "max_pending": None,
     "redacted_paths": ["/customer/iban", "/lines/*/price"],
+    "protocols": ["mcp", "a2a"],
 }
 
 
@@ -117,6 +125,7 @@ def get_tenant(session: Session, call: ApiRequest) -> ApiResponse:
             "allowed_origins": ["https://app.example.com", "http://localhost:3000"]
         },
         "limit and signatures": {"max_pending": 500000, "require_signatures": True},
+        "turn MCP off": {"protocols": ["a2a"]},
         "no limit": {"max_pending": None},
         "redaction": {"redacted_paths": ["/customer/iban", "/lines/*/price"]},
     },

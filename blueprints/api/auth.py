@@ -21,6 +21,7 @@ from flask import Request
 from blueprints.api.call import build_audit_context, read_form, request_id
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import EXPIRED, Claims
+from restante.auth.audiences import Audience
 from restante.auth.authenticator import Caller
 from restante.auth.denials import DeniedRequest
 from restante.auth.signatures.base import RawRequest
@@ -52,6 +53,8 @@ REALM = "restante"
 _TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
 _SCOPE_TOKEN = re.compile(r"[!#-\[\]-~]+")  # RFC 6749, section 3.3
 _CALLER_KEY = "restante.caller"
+_AUDIENCE_KEY = "restante.audience"
+RESOURCE_METADATA_PATH = "/.well-known/oauth-protected-resource"
 _FORM = "application/x-www-form-urlencoded"
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -150,14 +153,17 @@ def get_access(view: Callable[..., Any]) -> Access | None:
     return access
 
 
-def identify(request: Request) -> Caller:
+def identify(request: Request, audience: Audience = Audience.API) -> Caller:
     """Return the caller that the request's token names, which may still be unconfirmed.
+
+    The token must be an API token, or a token for `audience`.
 
     Raises:
         Unauthenticated: The token is missing or invalid.
         AmbiguousCredentials: The request has more than one token.
     """
-    caller = app_state().authenticator.identify(read_bearer_token(request))
+    request.environ[_AUDIENCE_KEY] = audience
+    caller = app_state().authenticator.identify(read_bearer_token(request), audience)
     request.environ[_CALLER_KEY] = caller
     return caller
 
@@ -213,9 +219,16 @@ def _has_token_in_query_or_form(request: Request) -> bool:
     return request.mimetype == _FORM and "access_token" in read_form(request)
 
 
-def build_bearer_challenge(error: RestanteError) -> str:
-    """Return the WWW-Authenticate header for an error (RFC 6750, section 3)."""
+def build_bearer_challenge(error: RestanteError, request: Request) -> str:
+    """Return the WWW-Authenticate header for an error (RFC 6750, section 3).
+
+    An endpoint with its own audience tells the client how to log in (RFC 9728, section 5.1).
+    """
     text = f'Bearer realm="{REALM}"'
+    audience = request.environ.get(_AUDIENCE_KEY, Audience.API)
+    if audience is not Audience.API:
+        metadata_url = audience.build_url(app_state().settings.public_url + RESOURCE_METADATA_PATH)
+        text = f'Bearer resource_metadata="{metadata_url}"'
     if isinstance(error, InsufficientScope):
         # A scope can contain a project name from the caller, which could corrupt the header.
         scopes = " ".join(filter(_SCOPE_TOKEN.fullmatch, map(str, error.scopes)))

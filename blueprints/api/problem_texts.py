@@ -97,6 +97,11 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "changed.",
         "Ask a tenant administrator for a role that has the permission.",
     ),
+    "protocol-disabled": ProblemText(
+        "The tenant has turned off the protocol that this endpoint serves. Nothing was changed.",
+        "Ask a tenant administrator to add the protocol to the tenant setting `protocols`, or use "
+        "the HTTP API.",
+    ),
     "token-too-old": ProblemText(
         "The access token is too old to create a signing key or an A2A push token. These requests "
         "need a token that was issued in the last 60 seconds.",

@@ -29,6 +29,7 @@ from restante.auth.signatures import errors as signature_errors
 from restante.auth.signatures.errors import SignatureError
 from restante.auth.signatures.verify import accept_signature
 from restante.errors import RestanteError
+from restante.permissions.protocols import ProtocolDisabled
 from restante.permissions.roles import PermissionDenied
 
 # The pages about signature and digest problems are generated from the errors' docstrings.
@@ -162,6 +163,7 @@ PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
     errors.InsufficientScope: ProblemType("insufficient-scope", 403, "Insufficient scope"),
     errors.NotFound: ProblemType("not-found", 404, "Not found"),
     PermissionDenied: ProblemType("right-missing", 403, "Permission denied"),
+    ProtocolDisabled: ProblemType("protocol-disabled", 403, "Protocol turned off"),
     UnsupportedMethod: ProblemType("method-not-allowed", 405, "Method not allowed"),
     errors.TokenTooOld: ProblemType("token-too-old", 403, "Access token too old"),
     errors.TooManyKeys: ProblemType("too-many-keys", 409, "Too many keys"),
@@ -257,9 +259,12 @@ def _build_headers(
 ) -> dict[str, str]:
     if isinstance(error, SignatureError):
         required = accept_signature(has_query=has_query(http_request.environ))
-        return {"WWW-Authenticate": build_bearer_challenge(error), "Accept-Signature": required}
+        return {
+            "WWW-Authenticate": build_bearer_challenge(error, http_request),
+            "Accept-Signature": required,
+        }
     if problem_type.status in (401, 403):
-        return {"WWW-Authenticate": build_bearer_challenge(error)}
+        return {"WWW-Authenticate": build_bearer_challenge(error, http_request)}
     if isinstance(error, errors.RateLimited):
         return {"Retry-After": str(error.retry_after_seconds + random.randint(0, 2))}  # noqa: S311 - Jitter.
     if problem_type.status in (429, 503) or isinstance(error, errors.IdempotencyInFlight):

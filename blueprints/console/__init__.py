@@ -13,7 +13,7 @@ from blueprints.console.access import callbacks, members, scopes, services, temp
 from blueprints.console.access.callback_status import callback_status_label
 from blueprints.console.inboxes import agent, assignments, credentials, events, rooms
 from blueprints.console.inboxes import listing as inboxes
-from blueprints.console.login import account, device, oidc, sign_in, sudo
+from blueprints.console.login import account, consent, device, oidc, sign_in, sudo
 from blueprints.console.quarantine import amend, jobs, redrive
 from blueprints.console.quarantine import listing as quarantine
 from blueprints.console.tenant import audit, platform, projects, settings
@@ -25,7 +25,7 @@ blueprint = Blueprint("console", __name__)
 errors.register_error_pages(blueprint)
 for _module in (
     *(overview, search, live, layout),
-    *(sign_in, oidc, sudo, account, device),
+    *(sign_in, oidc, sudo, account, device, consent),
     *(inboxes, agent, credentials, events, assignments, rooms),
     *(quarantine, redrive, amend, jobs),
     *(scopes, templates, members, services, callbacks),

@@ -18,15 +18,16 @@ from restante_server.extensions import app_state
 SESSION_COOKIE = "restante-session"
 VISITOR_COOKIE = "restante-visitor"
 NEXT_COOKIE = "restante-next"
+AUTHORIZATION_COOKIE = "restante-authorization"
 THEME_COOKIE = "restante-theme"
 THEMES = ("light", "dark")
 _MAX_COOKIE_LENGTH = 200
 
 
-def read_cookie(request: Request, name: str) -> str | None:
+def read_cookie(request: Request, name: str, *, max_length: int = _MAX_COOKIE_LENGTH) -> str | None:
     """Return the cookie's value, or None if it is missing, empty or too long to be ours."""
     value = request.cookies.get(_cookie_name(name), "")
-    return value if value and len(value) <= _MAX_COOKIE_LENGTH else None
+    return value if value and len(value) <= max_length else None
 
 
 def set_cookie(

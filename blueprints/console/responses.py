@@ -95,6 +95,20 @@ def add_security_headers(response: Response) -> Response:
     return add_hsts(response)
 
 
+def allow_form_redirect(response: Response, scheme: str) -> Response:
+    """Let the page's forms redirect to other sites with this scheme, and return the response.
+
+    Browsers apply `form-action` to every redirect that follows a form. One host would not be
+    enough, because the other site may redirect again, and CSP cannot name an IPv6 address. The
+    source `http:` also allows https.
+    """
+    policy = response.headers["Content-Security-Policy"]
+    response.headers["Content-Security-Policy"] = policy.replace(
+        "form-action 'self'", f"form-action 'self' {scheme}:"
+    )
+    return response
+
+
 def add_hsts(response: Response) -> Response:
     """Add `Strict-Transport-Security` if the public URL uses HTTPS, and return the response."""
     if is_https():

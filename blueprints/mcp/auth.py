@@ -15,6 +15,8 @@ from blueprints.api.auth import (
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest
 from blueprints.api.parsing import read_content
+from restante.auth.audiences import Audience
+from restante.permissions.protocols import AgentProtocol, ProtocolDisabled
 from restante_server.extensions import app_state
 
 ACCESS = Access()
@@ -24,16 +26,19 @@ ACCESS = Access()
 def authenticate(http_request: Request) -> ApiRequest:
     """Return the request with its caller, which has been confirmed against the database.
 
-    The token and the signature follow the rules of `/api/v1`.
+    A token for `/mcp` needs no signature. An API token must be signed as under `/api/v1`.
 
     Raises:
         Unauthenticated: The token is missing or invalid.
         SignatureError: The signature is invalid, or is missing although the tenant requires one.
+        ProtocolDisabled: The tenant has turned MCP off.
     """
-    caller = identify(http_request)
+    caller = identify(http_request, Audience.MCP)
     if is_signed(http_request.environ):
         limit = BodyLimit.PAYLOAD.size(app_state().settings)
         check_signature(http_request, caller, lambda: read_content(http_request, limit))
     confirm_now(caller)
+    if AgentProtocol.MCP not in caller.principal.protocols:
+        raise ProtocolDisabled
     check_unsigned(http_request, caller.principal)
     return ApiRequest(http_request, caller, {})

@@ -1,7 +1,7 @@
 """The OAuth 2.0 endpoints, built on authlib.
 
-Start with `server`, which connects authlib to Restante's transactions and errors. `token`
-implements the grants, and `clients` authenticates the callers.
+Start with `server`, which connects authlib to Restante's transactions and errors. `token` and
+`authorization_code` implement the grants, and `clients` authenticates the callers.
 """
 
 from __future__ import annotations

@@ -25,7 +25,9 @@ from restante.accounts.enrollment import AuthenticatedClient, authenticate_clien
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.denials import OAuthAttempt
 from restante.auth.oauth.assertions import ASSERTION_TYPE, authenticate_by_assertion, peek_client_id
+from restante.auth.oauth.client_documents import get_document_host
 from restante.auth.oauth.device_flow import is_public_client
+from restante.auth.oauth.public_clients import PublicClient, find_registered_client
 from restante.errors import Overloaded, RateLimited, RestanteError
 from restante.permissions.principal import PrincipalKind
 from restante.storage.ids import Prefix, encode_id
@@ -173,8 +175,12 @@ def _find_credentials_error(http_request: Request) -> str | None:
     if (
         credentials.form_client_id is not None
         and len(credentials.form_client_id) > MAX_CLIENT_ID_LENGTH
+        and get_document_host(credentials.form_client_id) is None
     ):
-        return f"The client_id parameter must be at most {MAX_CLIENT_ID_LENGTH} characters long."
+        return (
+            f"The client_id parameter must be at most {MAX_CLIENT_ID_LENGTH} characters long, or "
+            "be the URL of a client ID metadata document."
+        )
     if (
         credentials.form_client_id
         and not credentials.is_public
@@ -250,6 +256,23 @@ class OAuthClient(ClientMixin):
         return True
 
 
+class BrowserClient(OAuthClient):
+    """A client at the authorization endpoint, where its redirect URIs are known."""
+
+    def __init__(self, client: PublicClient) -> None:
+        super().__init__(client.client_id, ClientAuthMethod.NONE, None)
+        self._client = client
+
+    def check_redirect_uri(self, redirect_uri: str) -> bool:
+        return self._client.allows_redirect(redirect_uri)
+
+    def get_default_redirect_uri(self) -> None:
+        """Return no default, because every request must name its redirect URI."""
+
+    def check_response_type(self, response_type: str) -> bool:
+        return response_type == "code"
+
+
 def verify_credentials(
     session: Session,
     credentials: ClientCredentials,
@@ -274,10 +297,19 @@ def verify_credentials(
         return None
     if method is ClientAuthMethod.NONE:
         client_id = credentials.form_client_id
-        if client_id is None or not is_public_client(client_id):
+        if client_id is None or not _may_skip_authentication(session, client_id):
             return None
         return OAuthClient(client_id, method, None)
     if authenticated is None:
         return None
     prefix = Prefix.AGENT if authenticated.kind is PrincipalKind.AGENT else Prefix.SERVICE
     return OAuthClient(encode_id(prefix, authenticated.principal_id), method, authenticated)
+
+
+def _may_skip_authentication(session: Session, client_id: str) -> bool:
+    # A metadata document is not fetched here. Its URL only has to match the code or refresh token.
+    return (
+        is_public_client(client_id)
+        or get_document_host(client_id) is not None
+        or find_registered_client(session, client_id) is not None
+    )

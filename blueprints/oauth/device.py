@@ -17,7 +17,14 @@ from blueprints.oauth.clients import (
     build_attempt,
     install_error_handlers,
 )
-from blueprints.oauth.server import AuthlibRequest, current_session, handle_oauth_request, server
+from blueprints.oauth.server import (
+    AuthlibRequest,
+    current_session,
+    handle_oauth_request,
+    read_resource,
+    server,
+)
+from restante.auth.audiences import Audience, check_login_audience
 from restante.auth.denials import count_device_login
 from restante.auth.oauth.device_flow import start_device_login
 from restante.permissions.token_scopes import InvalidScope
@@ -40,6 +47,7 @@ class _DeviceAuthorization(DeviceAuthorizationEndpoint[OAuthClient, Any]):
 def _start_login(client: str) -> dict[str, Any]:
     session, attempt = current_session(), build_attempt(request)
     count_device_login(session, attempt)
+    check_login_audience(read_resource(), Audience.API)
     try:
         login = start_device_login(
             session,

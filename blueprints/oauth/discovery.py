@@ -1,4 +1,7 @@
-"""The authorization server's metadata (RFC 8414) and public keys. URLs come from the settings."""
+"""The metadata of the authorization server (RFC 8414) and of /mcp (RFC 9728), and the public keys.
+
+All URLs come from the settings.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +10,15 @@ from typing import Any
 import orjson
 from flask import Blueprint, Response
 
-from blueprints.api.auth import public, requires
-from blueprints.oauth import device, revocation
+from blueprints.api.auth import RESOURCE_METADATA_PATH, public, requires
+from blueprints.oauth import authorization_code, device, revocation
 from blueprints.oauth.clients import (
     ALL_AUTH_METHODS,
     CONFIDENTIAL_AUTH_METHODS,
     install_error_handlers,
 )
-from blueprints.oauth.server import TOKEN_PATH
-from blueprints.oauth.token import GRANT_TYPES
+from blueprints.oauth.server import TOKEN_PATH, server
+from restante.auth.audiences import Audience
 from restante.auth.oauth.assertions import ALGORITHMS
 from restante_server.extensions import app_state
 
@@ -34,13 +37,18 @@ def metadata() -> Response:
     return _cacheable_json(
         {
             "issuer": issuer,
+            "authorization_endpoint": issuer + authorization_code.PATH,
             "token_endpoint": issuer + TOKEN_PATH,
             "device_authorization_endpoint": issuer + device.PATH,
             "revocation_endpoint": issuer + revocation.REVOCATION_PATH,
             "introspection_endpoint": issuer + revocation.INTROSPECTION_PATH,
             "jwks_uri": f"{issuer}/oauth/jwks.json",
-            "grant_types_supported": list(GRANT_TYPES),
-            "response_types_supported": [],
+            "grant_types_supported": server.grant_types,
+            "response_types_supported": ["code"],
+            "response_modes_supported": ["query"],
+            "code_challenge_methods_supported": [authorization_code.CHALLENGE_METHOD],
+            "authorization_response_iss_parameter_supported": True,
+            "client_id_metadata_document_supported": True,
             "token_endpoint_auth_methods_supported": list(ALL_AUTH_METHODS),
             "token_endpoint_auth_signing_alg_values_supported": algorithms,
             "revocation_endpoint_auth_methods_supported": list(ALL_AUTH_METHODS),
@@ -48,6 +56,22 @@ def metadata() -> Response:
             "introspection_endpoint_auth_methods_supported": list(CONFIDENTIAL_AUTH_METHODS),
             "introspection_endpoint_auth_signing_alg_values_supported": algorithms,
             "service_documentation": f"{issuer}/api/docs",
+        }
+    )
+
+
+@blueprint.get(f"{RESOURCE_METADATA_PATH}/mcp")
+@requires(public("MCP clients find the authorization server here"))
+def mcp_metadata() -> Response:
+    """Return the MCP endpoint's resource URL and its authorization server."""
+    issuer = app_state().settings.public_url
+    # Scopes contain a tenant's project names, so there is no `scopes_supported`.
+    return _cacheable_json(
+        {
+            "resource": Audience.MCP.build_url(issuer),
+            "authorization_servers": [issuer],
+            "bearer_methods_supported": ["header"],
+            "resource_name": "Restante",
         }
     )
 

@@ -62,9 +62,13 @@ class _Introspection(IntrospectionEndpoint[OAuthClient, Any, Any]):
             "iat": token.issued_at,
             "exp": token.expires_at,
         }
-        if token.token_id is None:
+        if token.audience is None:
             return fields
-        return fields | {"aud": issuer, "jti": token.token_id, "token_type": "Bearer"}
+        return fields | {
+            "aud": token.audience.build_url(issuer),
+            "jti": token.token_id,
+            "token_type": "Bearer",
+        }
 
 
 server.register_endpoint(_Introspection)

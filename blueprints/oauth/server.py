@@ -17,8 +17,9 @@ from authlib.oauth2.rfc6749 import (
     OAuth2Request,
     UnsupportedGrantTypeError,
 )
-from authlib.oauth2.rfc6749.requests import BasicOAuth2Payload
+from authlib.oauth2.rfc6749.requests import BasicOAuth2Payload, OAuth2Payload
 from flask import Response, g, request
+from werkzeug.datastructures import MultiDict
 
 from blueprints.oauth.clients import (
     BASIC_CHALLENGE,
@@ -29,6 +30,7 @@ from blueprints.oauth.clients import (
     reject_invalid_form,
     verify_credentials,
 )
+from restante.auth.audiences import Audience, InvalidTarget, parse_resource
 from restante.auth.denials import (
     check_oauth_limits,
     count_invalid_grant,
@@ -60,9 +62,46 @@ class _Request(AuthlibRequest):
         return request.form
 
 
+class _QueryPayload(OAuth2Payload):
+    def __init__(self, parameters: MultiDict[str, str]) -> None:
+        self._parameters = parameters
+
+    @property
+    def data(self) -> dict[str, str]:
+        return self._parameters.to_dict()
+
+    @property
+    def datalist(self) -> dict[str, list[str]]:
+        return self._parameters.to_dict(flat=False)
+
+
+class AuthorizationRequest(AuthlibRequest):
+    """An authorization request, whose parameters may have come with an earlier HTTP request."""
+
+    def __init__(self, parameters: MultiDict[str, str]) -> None:
+        super().__init__("GET", app_state().settings.public_url + request.path)
+        self.payload = _QueryPayload(parameters)
+
+
+class InvalidTargetError(OAuth2Error):
+    """The `resource` parameter is invalid (RFC 8707, section 2)."""
+
+    error = "invalid_target"
+
+
 class _Server(AuthorizationServer[OAuthClient, Any]):
+    @property
+    def grant_types(self) -> list[str]:
+        """The grant types that the token endpoint supports."""
+        return [grant.GRANT_TYPE for grant, _ in self._token_grants]
+
     def create_oauth2_request(self, oauth_request: object) -> Any:
-        return _Request()
+        return oauth_request or _Request()
+
+    def query_client(self, client_id: str) -> OAuthClient | None:
+        """Return the client of the current authorization request, which is loaded in advance."""
+        client: OAuthClient = g.browser_client
+        return client if client.name == client_id else None
 
     def authenticate_client(
         self, oauth_request: AuthlibRequest, methods: Sequence[str], endpoint: str = "token"
@@ -84,7 +123,7 @@ class _Server(AuthorizationServer[OAuthClient, Any]):
         return client
 
     def get_token_grant(self, oauth_request: AuthlibRequest) -> Any:
-        supported = [grant.GRANT_TYPE for grant, _ in self._token_grants]
+        supported = self.grant_types
         if oauth_request.payload.grant_type not in supported:
             error = UnsupportedGrantTypeError(oauth_request.payload.grant_type)
             error.description = (
@@ -94,6 +133,8 @@ class _Server(AuthorizationServer[OAuthClient, Any]):
         return super().get_token_grant(oauth_request)
 
     def handle_error_response(self, oauth_request: AuthlibRequest, error: OAuth2Error) -> Response:
+        if error.redirect_uri:
+            return super().handle_error_response(oauth_request, error)
         return _handle_oauth_error(error)
 
 
@@ -101,6 +142,11 @@ def current_session() -> Session:
     """Return the session of the current request's transaction."""
     session: Session = g.session
     return session
+
+
+def read_resource() -> Audience | None:
+    """Return the audience that the form's `resource` names, or None. Raises InvalidTarget."""
+    return parse_resource(request.form.get("resource"), issuer=app_state().settings.public_url)
 
 
 def handle_oauth_request(work: Callable[[], Response], *required: str) -> Response:
@@ -113,7 +159,10 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
     def run(session: Session) -> Response:
         check_oauth_limits(session, attempt)
         g.session = session
-        return work()
+        try:
+            return work()
+        except InvalidTarget as error:
+            return _handle_oauth_error(InvalidTargetError(error.detail))
 
     return app_state().database.run(run)
 
@@ -127,7 +176,7 @@ def _handle_oauth_error(error: OAuth2Error) -> Response:
         return oauth_error(error.error, text, 401, WWW_Authenticate=BASIC_CHALLENGE)
     if error.error == "invalid_grant":
         count_invalid_grant(session, attempt)
-    elif error.error in ("invalid_scope", "unauthorized_client"):
+    elif error.error in ("invalid_scope", "invalid_target", "unauthorized_client"):
         record_token_denial(session, attempt.client, error.error, audit=attempt.audit)
     return oauth_error(error.error or "invalid_request", text, error.status_code)
 

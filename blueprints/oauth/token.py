@@ -1,7 +1,7 @@
 """POST /oauth/token and its grants (RFC 6749, section 3.2).
 
 The grants are client credentials, refresh token and device code. They subclass authlib's grants,
-and leave the checks and writes to `restante.auth`.
+and leave the checks and writes to `restante.auth`. `authorization_code` adds the fourth grant.
 """
 
 from __future__ import annotations
@@ -30,10 +30,18 @@ from blueprints.oauth.clients import (
     build_attempt,
     install_error_handlers,
 )
-from blueprints.oauth.server import TOKEN_PATH, current_session, handle_oauth_request, server
+from blueprints.oauth.server import (
+    TOKEN_PATH,
+    current_session,
+    handle_oauth_request,
+    read_resource,
+    server,
+)
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
+from restante.accounts.tenants import requires_signatures
+from restante.auth.audiences import Audience, InvalidTarget, check_login_audience
 from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant, poll_device_login
 from restante.auth.oauth.refresh_tokens import RefreshResult, rotate_refresh_token
 from restante.permissions.principal import PrincipalKind
@@ -75,6 +83,7 @@ class _TokenGrant:
     client: AuthenticatedClient
     scopes: Iterable[Scope]
     name: str
+    audience: Audience
     refresh_token: str | None = field(default=None, repr=False)
 
     def check_client(self, client: OAuthClient) -> bool:
@@ -88,7 +97,7 @@ class _TokenGrant:
         return " ".join(sorted(map(str, self.scopes)))
 
 
-class _IssueTokenMixin:
+class IssueTokenMixin:
     """A mixin for grants that issues an access token from `self.granted`."""
 
     granted: _TokenGrant
@@ -97,7 +106,9 @@ class _IssueTokenMixin:
     def generate_token(self, *_args: Any, **_kwargs: Any) -> dict[str, Any]:
         """Return the fields of the token response (RFC 6749, section 5.1)."""
         granted = self.granted
-        issued = app_state().token_keys.issue(current_session(), granted.client, granted.scopes)
+        issued = app_state().token_keys.issue(
+            current_session(), granted.client, granted.scopes, granted.audience
+        )
         fields = {
             "access_token": issued.access_token,
             "token_type": "Bearer",
@@ -110,17 +121,19 @@ class _IssueTokenMixin:
             else fields | {"refresh_token": granted.refresh_token}
         )
 
-    def grant_login(self, result: DeviceTokenGrant | RefreshResult) -> _TokenGrant:
+    def grant_login(
+        self, result: DeviceTokenGrant | RefreshResult, audience: Audience
+    ) -> _TokenGrant:
         """Grant a token for a login. Revoking the login's token family invalidates it."""
         client = AuthenticatedClient(
             result.principal_id, result.tenant_id, PrincipalKind.AGENT, result.family_id
         )
         name = self.request.client.name
-        self.granted = _TokenGrant(client, result.scopes, name, result.refresh_token)
+        self.granted = _TokenGrant(client, result.scopes, name, audience, result.refresh_token)
         return self.granted
 
 
-class _ClientCredentialsGrant(_IssueTokenMixin, ClientCredentialsGrant[OAuthClient, _TokenGrant]):
+class _ClientCredentialsGrant(IssueTokenMixin, ClientCredentialsGrant[OAuthClient, _TokenGrant]):
     TOKEN_ENDPOINT_AUTH_METHODS = CONFIDENTIAL_AUTH_METHODS
 
     def validate_requested_scope(self) -> None:
@@ -129,19 +142,31 @@ class _ClientCredentialsGrant(_IssueTokenMixin, ClientCredentialsGrant[OAuthClie
         client: AuthenticatedClient = self.request.client.confidential
         grants = get_grants(session, client.principal_id)
         slugs = load_projects(session, client.tenant_id)
+
+        audience = read_resource() or Audience.API
+        if (
+            audience is not Audience.API
+            and client.kind is PrincipalKind.AGENT
+            and requires_signatures(session, client.tenant_id)
+        ):
+            # Otherwise the agent's secret alone would be enough to avoid signing.
+            raise InvalidTarget(
+                "This tenant requires agents to sign requests. Omit the resource parameter and "
+                "sign your requests, or log in through /oauth/authorize."
+            )
         try:
             requested = replace_granted(self.request.payload.scope, grants=grants, slugs=slugs)
             scopes = scopes_for_token(requested, client.kind, grants=grants, slugs=slugs)
         except InvalidScope as error:
             raise InvalidScopeError(error.detail) from None
-        self.granted = _TokenGrant(client, scopes, self.request.client.name)
+        self.granted = _TokenGrant(client, scopes, self.request.client.name, audience)
 
     def resolve_scope(self, scope: str | None) -> str:
         """Return the scopes that `validate_requested_scope` chose from the client's grants."""
         return self.granted.get_scope()
 
 
-class _RefreshGrant(_IssueTokenMixin, RefreshTokenGrant[OAuthClient, _TokenGrant, Any]):
+class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[OAuthClient, _TokenGrant, Any]):
     TOKEN_ENDPOINT_AUTH_METHODS = ALL_AUTH_METHODS
     INCLUDE_NEW_REFRESH_TOKEN = True
 
@@ -152,6 +177,7 @@ class _RefreshGrant(_IssueTokenMixin, RefreshTokenGrant[OAuthClient, _TokenGrant
                 refresh_token,
                 client=self.request.client.name,
                 requested_scope=self.request.payload.scope,
+                requested_audience=read_resource(),
                 tokens=app_state().refresh_tokens,
                 audit=self.request.client.audit_context(build_attempt(request)),
             )
@@ -159,7 +185,7 @@ class _RefreshGrant(_IssueTokenMixin, RefreshTokenGrant[OAuthClient, _TokenGrant
             raise InvalidScopeError(error.detail) from None
         if result is None:
             raise InvalidGrantError(_INVALID_GRANT_MESSAGE)
-        return self.grant_login(result)
+        return self.grant_login(result, result.audience)
 
     def _validate_token_scope(self, token: _TokenGrant) -> None:
         """Do nothing, because the scope was checked before the refresh token was used up."""
@@ -171,7 +197,7 @@ class _RefreshGrant(_IssueTokenMixin, RefreshTokenGrant[OAuthClient, _TokenGrant
         """Do nothing, because the old refresh token is already used up."""
 
 
-class _DeviceCodeGrant(_IssueTokenMixin, DeviceCodeGrant[OAuthClient, _TokenGrant, Any]):
+class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[OAuthClient, _TokenGrant, Any]):
     TOKEN_ENDPOINT_AUTH_METHODS = ALL_AUTH_METHODS
 
     def query_device_credential(self, device_code: str) -> _TokenGrant:
@@ -180,6 +206,7 @@ class _DeviceCodeGrant(_IssueTokenMixin, DeviceCodeGrant[OAuthClient, _TokenGran
             split_scopes(self.request.payload.scope)
         except InvalidScope as error:
             raise InvalidScopeError(error.detail) from None
+        check_login_audience(read_resource(), Audience.API)
         result = poll_device_login(
             current_session(),
             device_code,
@@ -189,14 +216,13 @@ class _DeviceCodeGrant(_IssueTokenMixin, DeviceCodeGrant[OAuthClient, _TokenGran
         if isinstance(result, DevicePollError):
             error_class, text = _POLL_ERRORS[result]
             raise error_class(text)
-        return self.grant_login(result)
+        return self.grant_login(result, Audience.API)
 
     def validate_device_credential(self, credential: _TokenGrant) -> _TokenGrant:
         return credential
 
 
 GRANTS = (_ClientCredentialsGrant, _RefreshGrant, _DeviceCodeGrant)
-GRANT_TYPES: tuple[str, ...] = tuple(grant.GRANT_TYPE for grant in GRANTS)
 
 
 blueprint = Blueprint("oauth_token", __name__)
@@ -206,7 +232,7 @@ for _grant in GRANTS:
 
 
 @blueprint.route(TOKEN_PATH, methods=ALL_HTTP_METHODS)
-@requires(public("the client presents its credentials, a refresh token or a device code"))
+@requires(public("the client presents its credentials, a refresh token or a code"))
 def token() -> Response:
     """Issue an access token, or return an OAuth error."""
     return handle_oauth_request(server.create_token_response, "grant_type")

@@ -69,6 +69,7 @@ def create_account_tables() -> None:
         sa.Column("created_at", INSTANT, nullable=False),
         sa.Column("redacted_paths", sa.Text),
         sa.Column("projects_revision", ID),
+        sa.Column("protocols", ascii_text(32), nullable=False, server_default="mcp a2a"),
         sa.UniqueConstraint("name"),
     )
     create_table(
@@ -236,7 +237,8 @@ def create_authentication_tables() -> None:
         sa.Column("family_id", ID, primary_key=True),
         sa.Column("principal_id", ID, nullable=False),
         sa.Column("tenant_id", ID, nullable=False),
-        sa.Column("client", ascii_text(64), nullable=False),
+        sa.Column("client", ascii_text(512), nullable=False),
+        sa.Column("audience", ascii_text(8), nullable=False, server_default="api"),
         sa.Column("scopes", sa.Text, nullable=False),
         sa.Column("approved_by", ID),
         sa.Column("host", sa.String(190)),
@@ -288,6 +290,29 @@ def create_authentication_tables() -> None:
             name="approved_has_agent",
         ),
         sa.UniqueConstraint("user_code_hash"),
+        sa.Index(None, "expires_at"),
+    )
+    create_table(
+        "restante_oauth_client",
+        sa.Column("client_id", ID, primary_key=True),
+        sa.Column("name", sa.String(190), nullable=False),
+        sa.Column("redirect_uris", sa.Text, nullable=False),
+        sa.Column("created_at", INSTANT, nullable=False),
+    )
+    create_table(
+        "restante_authorization_code",
+        sa.Column("code_hash", HASH, primary_key=True),
+        sa.Column("client", ascii_text(512), nullable=False),
+        sa.Column("description", sa.String(190), nullable=False),
+        sa.Column("redirect_uri", ascii_text(512), nullable=False),
+        sa.Column("code_challenge", ascii_text(43), nullable=False),
+        sa.Column("audience", ascii_text(8), nullable=False),
+        sa.Column("tenant_id", ID, nullable=False),
+        sa.Column("principal_id", ID, nullable=False),
+        sa.Column("granted_scopes", sa.Text, nullable=False),
+        sa.Column("approved_by", ID, nullable=False),
+        sa.Column("family_id", ID),
+        sa.Column("expires_at", INSTANT, nullable=False),
         sa.Index(None, "expires_at"),
     )
     create_table(

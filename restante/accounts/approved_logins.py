@@ -1,4 +1,4 @@
-"""The device logins that an operator approved.
+"""The device logins and browser logins that an operator approved.
 
 A login is a credential of its agent and outlives its approver's access. So these functions let an
 administrator review and revoke the logins when the approver is disabled or demoted.
@@ -6,10 +6,11 @@ administrator review and revoke the logins when the approver is disabled or demo
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
-from sqlalchemy import select, update
+from sqlalchemy import ColumnElement, delete, select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
@@ -17,10 +18,10 @@ from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import credential, principal
-from restante.storage.tables.auth import device_authorization, refresh_family
+from restante.storage.tables.auth import authorization_code, device_authorization, refresh_family
 
 DEVICE = "device"
-"""The kind of the credential that a device login creates."""
+"""The kind of the credential that a device login or a browser login creates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,13 +48,24 @@ def list_approved_logins(
     session: Session, operator_id: bytes, *, limit: int | None = None
 ) -> list[ApprovedLogin]:
     """Return the live logins that an operator approved, newest first, at most `limit` if given."""
+    return _list_logins(session, refresh_family.c.approved_by == operator_id, limit)
+
+
+def list_client_logins(session: Session, client_id: str) -> list[ApprovedLogin]:
+    """Return the live logins of an OAuth client in all tenants, newest first."""
+    return _list_logins(session, refresh_family.c.client == client_id, None)
+
+
+def _list_logins(
+    session: Session, condition: ColumnElement[bool], limit: int | None
+) -> list[ApprovedLogin]:
     family = refresh_family.c
     rows = session.connection().execute(
         select(refresh_family, principal.c.name)
         .join(credential, credential.c.credential_id == family.family_id)
         .join(principal, principal.c.principal_id == family.principal_id)
         .where(
-            family.approved_by == operator_id,
+            condition,
             family.expires_at > database_now(session),
             credential.c.revoked_at.is_(None),
         )
@@ -84,8 +96,16 @@ def revoke_approved_logins(
     Their refresh tokens and access tokens stop working at once.
     """
     cancel_unused_approvals(session, operator_id)
-    logins, now = list_approved_logins(session, operator_id), database_now(session)
+    logins = list_approved_logins(session, operator_id)
     approver = encode_id(Prefix.OPERATOR, operator_id)
+    return revoke_logins(session, logins, f"approved by {approver}", audit=audit)
+
+
+def revoke_logins(
+    session: Session, logins: Iterable[ApprovedLogin], cause: str, *, audit: AuditContext
+) -> list[ApprovedLogin]:
+    """Revoke the logins, audit each with the cause, and return those that were still live."""
+    now = database_now(session)
     revoked = [
         login
         for login in logins
@@ -98,7 +118,7 @@ def revoke_approved_logins(
         .rowcount
     ]
     for login in revoked:
-        reason = f"{DEVICE} {login.credential_id}, approved by {approver}"
+        reason = f"{DEVICE} {login.credential_id}, {cause}"
         entry = AuditEntry(
             login.tenant_id, audit, Action.CREDENTIAL_REVOKE, login.agent_id, reason=reason
         )
@@ -107,9 +127,9 @@ def revoke_approved_logins(
 
 
 def cancel_unused_approvals(session: Session, operator_id: bytes) -> None:
-    """Deny the devices that an operator approved and that have not fetched their tokens yet.
+    """Cancel an operator's approvals of devices and clients that have not fetched their tokens yet.
 
-    Otherwise such a device could become a login after the operator's logins were reviewed.
+    Otherwise such an approval could become a login after the operator's logins were reviewed.
     """
     device = device_authorization.c
     session.connection().execute(
@@ -120,4 +140,12 @@ def cancel_unused_approvals(session: Session, operator_id: bytes) -> None:
             device.status == "approved",
         )
         .values(status="denied")
+    )
+    code = authorization_code.c
+    session.connection().execute(
+        delete(authorization_code).where(
+            code.expires_at > database_now(session),
+            code.approved_by == operator_id,
+            code.family_id.is_(None),
+        )
     )

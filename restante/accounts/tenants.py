@@ -22,6 +22,7 @@ from restante.accounts.redaction import check_rules
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
 from restante.errors import NotFound, ValidationFailed
+from restante.permissions.protocols import AgentProtocol, select_protocols
 from restante.permissions.roles import Permission, require, role_allows
 from restante.storage import pagination
 from restante.storage.clock import database_now
@@ -84,6 +85,12 @@ def _find_by_id_or_name(session: Session, text: str) -> Tenant | None:
     )
     # Compare again, because utf8mb4_bin ignores trailing spaces.
     return Tenant(*row) if row and (tenant_id or row.name == text) else None
+
+
+def requires_signatures(session: Session, tenant_id: bytes) -> bool:
+    """Return whether the tenant's agents must sign requests that change data."""
+    query = select(tenant.c.require_signatures).where(tenant.c.tenant_id == tenant_id)
+    return bool(session.connection().execute(query).scalar_one())
 
 
 COUNT_CAP = 10_000
@@ -195,6 +202,7 @@ class TenantSettings:
         allowed_origins: The browser origins allowed for CORS, sorted.
         max_pending: The limit on unsettled events across all inboxes, or None for no limit.
         redacted_paths: The payload paths that are hidden from operators, sorted. See `redaction`.
+        protocols: The agent protocols that are turned on.
     """
 
     tenant_id: bytes
@@ -203,6 +211,7 @@ class TenantSettings:
     allowed_origins: tuple[str, ...]
     max_pending: int | None
     redacted_paths: tuple[str, ...]
+    protocols: tuple[AgentProtocol, ...]
 
     def to_dict(self) -> dict[str, Any]:
         """Return the settings as a JSON-serialisable dict."""
@@ -213,6 +222,7 @@ class TenantSettings:
             "allowed_origins": list(self.allowed_origins),
             "max_pending": self.max_pending,
             "redacted_paths": list(self.redacted_paths),
+            "protocols": list(map(str, self.protocols)),
         }
 
 
@@ -255,6 +265,8 @@ def change_settings(
     for name in _LIST_SETTINGS & row.keys():
         items = list(getattr(after, name))
         row[name] = orjson.dumps(items).decode() if items else None
+    if "protocols" in row:
+        row["protocols"] = " ".join(after.protocols)
     session.connection().execute(
         update(tenant).where(tenant.c.tenant_id == admin.tenant_id).values(row)
     )
@@ -271,8 +283,8 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
     if not changes:
         raise ValidationFailed.at(
             "",
-            "must include at least one of require_signatures, allowed_origins, max_pending and "
-            "redacted_paths",
+            "must include at least one of require_signatures, allowed_origins, max_pending, "
+            "redacted_paths and protocols",
         )
     checked = dict(changes)
     if "allowed_origins" in checked:
@@ -282,6 +294,10 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
         checked["redacted_paths"] = check_rules(
             checked["redacted_paths"], pointer="/redacted_paths"
         )
+    if "protocols" in checked:
+        if not set(checked["protocols"]) <= set(AgentProtocol):
+            raise ValidationFailed.at("/protocols", "must contain only mcp and a2a")
+        checked["protocols"] = select_protocols(checked["protocols"])
     max_pending = checked.get("max_pending")
     if max_pending is not None and not 1 <= max_pending <= MAX_PENDING:
         raise ValidationFailed.at(
@@ -299,6 +315,7 @@ def _load_settings(session: Session, admin: Administrator, query: Select[Any]) -
         allowed_origins=tuple(orjson.loads(row.allowed_origins or "[]")),
         max_pending=row.max_pending,
         redacted_paths=tuple(orjson.loads(row.redacted_paths or "[]")),
+        protocols=select_protocols(row.protocols.split()),
     )
 
 
@@ -309,4 +326,5 @@ _SELECT_SETTINGS = select(
     tenant.c.allowed_origins,
     tenant.c.max_pending,
     tenant.c.redacted_paths,
+    tenant.c.protocols,
 )

@@ -20,6 +20,7 @@ from joserfc._rfc7515.model import JWSAlgModel
 from joserfc.errors import JoseError, UnsupportedAlgorithmError
 from joserfc.jwk import OKPKey
 
+from restante.auth.audiences import Audience
 from restante.errors import Unauthenticated
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope, parse_scope
@@ -98,6 +99,7 @@ class Claims:
     scopes: frozenset[Scope]
     issued_at: int
     expires_at: int
+    audience: Audience = Audience.API
 
     @property
     def public_id(self) -> str:
@@ -111,7 +113,7 @@ def sign(claims: Claims, *, issuer: str, client_id: str, key: OKPKey) -> str:
     header = {"alg": ALGORITHM, "typ": _TOKEN_TYPES[0], "kid": claims.kid}
     payload = {
         "iss": issuer,
-        "aud": issuer,
+        "aud": claims.audience.build_url(issuer),
         "sub": client_id,
         "client_id": client_id,
         "jti": claims.token_id,
@@ -130,7 +132,8 @@ def verify(token: str, *, issuer: str, keys: Mapping[str, OKPKey], now: float) -
 
     Args:
         token: The JWT in compact serialisation.
-        issuer: The expected value of `iss` and `aud`.
+        issuer: The expected value of `iss`. Any of its audiences is accepted, so a caller that
+            grants access must check `Claims.audience`.
         keys: The public keys by key id.
         now: The current Unix time.
 
@@ -187,10 +190,9 @@ def _verify_signature(token: str, keys: Mapping[str, OKPKey]) -> tuple[str, dict
 
 
 def _parse_claims(kid: str, payload: dict[str, Any], issuer: str) -> Claims:
-    audience = payload["aud"]
-    if payload["iss"] != issuer or issuer not in (
-        audience if isinstance(audience, list) else [audience]
-    ):
+    urls = payload["aud"] if isinstance(payload["aud"], list) else [payload["aud"]]
+    audience = next((each for each in Audience if each.build_url(issuer) in urls), None)
+    if payload["iss"] != issuer or audience is None:
         raise ValueError("wrong issuer or audience")
     subject = _require_string(payload["sub"])
     if payload["client_id"] != subject:
@@ -212,6 +214,7 @@ def _parse_claims(kid: str, payload: dict[str, Any], issuer: str) -> Claims:
         scopes=frozenset(scope for scope in scopes if scope is not None),
         issued_at=issued_at,
         expires_at=expires_at,
+        audience=audience,
     )
 
 

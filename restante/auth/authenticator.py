@@ -31,6 +31,7 @@ from restante.auth.access_tokens import (
     check_time,
     read_claims,
 )
+from restante.auth.audiences import Audience
 from restante.auth.server_keys import TokenKeys
 from restante.auth.signatures.errors import SignatureError
 from restante.auth.signatures.jwk import VerifyingKey
@@ -53,6 +54,7 @@ from restante.auth.token_state import (
 from restante.cache import LRUCache
 from restante.errors import Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.permissions.protocols import select_protocols
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.mysql.statements import CompiledStatement, not_null
@@ -142,19 +144,27 @@ class Authenticator:
             MAX_CACHED
         )
 
-    def identify(self, token: str) -> Caller:
+    def identify(self, token: str, audience: Audience = Audience.API) -> Caller:
         """Return the caller of an access token. Pass it to `confirm` or `reload` before trusting it.
 
         This opens a transaction only if the process has no valid state for the token.
 
+        Args:
+            token: The access token.
+            audience: The endpoint's own audience. API tokens are accepted at every endpoint.
+
         Raises:
-            Unauthenticated: The token is invalid.
+            Unauthenticated: The token is invalid, or is for another audience.
         """
         digest = hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()
         known = self._tokens.get(digest)
         if known is None:
             known = _KnownToken(TokenLookup(self._read_claims(token)))
             self._tokens.put(digest, known)
+        # This is checked for each request and never remembered, because all endpoints share the cache.
+        claims = known.lookup.claims
+        if claims.audience is not Audience.API and claims.audience is not audience:
+            raise Unauthenticated("wrong_audience", presented=True, bearer=claims.public_id)
         if known.assumption is None:
             return Caller(known, self._load(known)[0], confirmed=True)
         return Caller(known, known.assumption)
@@ -299,7 +309,10 @@ class Authenticator:
                 if isinstance(scope, TenantScope) or scope.project in projects
             ),
             projects=projects,
-            must_sign=bool(account.require_signatures) and claims.kind is PrincipalKind.AGENT,
+            must_sign=bool(account.require_signatures)
+            and claims.kind is PrincipalKind.AGENT
+            and claims.audience is Audience.API,
+            protocols=select_protocols(account.protocols.split()),
         )
         return _Assumption(state, revision, principal, principal.as_signer())
 

@@ -25,6 +25,7 @@ from restante.accounts.enrollment import AuthenticatedClient
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action, AuditContext, AuditEntry
 from restante.auth.access_tokens import ALGORITHM, LIFETIME_SECONDS, Claims, new_token_id, sign
+from restante.auth.audiences import Audience
 from restante.context import KeySchedule
 from restante.crypto import Encryptor
 from restante.errors import NotFound
@@ -311,7 +312,11 @@ class TokenKeys:
         self._public: dict[str, OKPKey] = {}
 
     def issue(
-        self, session: Session, client: AuthenticatedClient, scopes: Iterable[Scope]
+        self,
+        session: Session,
+        client: AuthenticatedClient,
+        scopes: Iterable[Scope],
+        audience: Audience = Audience.API,
     ) -> IssuedToken:
         """Issue an access token. The caller must have checked that the client may have the scopes."""
         now = database_now(session)
@@ -327,6 +332,7 @@ class TokenKeys:
             scopes=frozenset(sorted_scopes),
             issued_at=issued_at,
             expires_at=issued_at + LIFETIME_SECONDS,
+            audience=audience,
         )
         prefix = Prefix.AGENT if client.kind is PrincipalKind.AGENT else Prefix.SERVICE
         token = sign(

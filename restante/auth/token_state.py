@@ -58,6 +58,7 @@ class Account(NamedTuple):
     status: str
     unrevoked: bool
     require_signatures: bool
+    protocols: str
 
 
 class TokenState(NamedTuple):
@@ -214,6 +215,7 @@ _ACCOUNTS = (
         principal.c.status,
         IS_UNREVOKED.label("unrevoked"),
         tenant.c.require_signatures,
+        tenant.c.protocols,
         tenant.c.projects_revision,
         utc_now().label("at"),
     )

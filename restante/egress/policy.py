@@ -183,13 +183,18 @@ def _find_network(networks: tuple[Network, ...], address: Address) -> Network | 
 
 
 class Purpose(StrEnum):
-    """The kind of outbound request: to a tenant's callback, or to the operator's identity provider."""
+    """The kind of outbound request: to a callback, the identity provider or a client's document."""
 
     CALLBACK = "callback"
     OIDC = "oidc"
+    CLIENT_DOCUMENT = "client_document"
 
 
-MAX_RESPONSE_BYTES = {Purpose.CALLBACK: 4 * 1024, Purpose.OIDC: 512 * 1024}
+MAX_RESPONSE_BYTES = {
+    Purpose.CALLBACK: 4 * 1024,
+    Purpose.OIDC: 512 * 1024,
+    Purpose.CLIENT_DOCUMENT: 8 * 1024,
+}
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,7 +31,7 @@ from restante.storage.tables.accounts import (
     operator_session,
     sign_in_link,
 )
-from restante.storage.tables.auth import device_authorization, refresh_token
+from restante.storage.tables.auth import authorization_code, device_authorization, refresh_token
 from restante.storage.tables.coordination import agent_memory, memory_entry, room
 from restante.storage.tables.inbox import agent_inbox, inbox, ordering_key, scheduled_event
 from restante.storage.tables.notifications import node, notification, open_stream, subscribe_ticket
@@ -128,7 +128,7 @@ def end_logins(session: Session) -> EndedLogins:
         update(sign_in_link).where(sign_in_link.c.used_at.is_(None)).values(used_at=now)
     )
     sessions = connection.execute(delete(operator_session)).rowcount
-    for table in (oidc_transaction, device_authorization, subscribe_ticket):
+    for table in (oidc_transaction, device_authorization, authorization_code, subscribe_ticket):
         connection.execute(delete(table))
     return EndedLogins(ended.rowcount, sessions)
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from restante.errors import InsufficientScope, RestanteError
+from restante.permissions.protocols import AgentProtocol
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 from restante.storage.ids import Prefix, encode_id
 
@@ -84,6 +85,8 @@ class Principal:
     must_sign: bool = False
     # Whether the current request has a valid signature.
     signed: bool = False
+    # The protocols that the tenant has turned on.
+    protocols: tuple[AgentProtocol, ...] = tuple(AgentProtocol)
     # A principal is reused until its permissions change, and each request repeats these lookups.
     _allowed_projects: dict[ScopeAction, tuple[Project, ...]] = field(
         default_factory=dict, init=False, repr=False, compare=False

@@ -73,6 +73,11 @@ def replace_granted(
     return " ".join(names)
 
 
+def drop_foreign_scopes(names: Iterable[str]) -> list[str]:
+    """Remove scopes such as `openid` and `offline_access`, which MCP clients send to any server."""
+    return [name for name in names if name.startswith(("agent:", "tenant:"))]
+
+
 def scopes_for_token(
     requested: str | None, kind: PrincipalKind, *, grants: Iterable[Scope], slugs: Collection[str]
 ) -> list[Scope]:

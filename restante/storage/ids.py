@@ -39,6 +39,7 @@ class Prefix(StrEnum):
     SESSION = "ses"
     JOB = "job"
     TEMPLATE = "tpl"
+    CLIENT = "cli"
 
 
 _UUID_LAYOUT = struct.Struct(">IHHQ")  # Time (high), time (low), version, variant.

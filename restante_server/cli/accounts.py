@@ -71,7 +71,7 @@ def list_all_tenants(*, limit: int, token: str | None, as_json: bool) -> None:
         tenants, next_token = load_tenant_page(session, limit=limit, token=token)
         return list(map(_serialize_tenant, tenants)), next_token
 
-    _print_page("tenants", work, ("tenant_id", "name", "agents"), as_json=as_json)
+    print_page("tenants", work, ("tenant_id", "name", "agents"), as_json=as_json)
 
 
 @click.command("list")
@@ -86,7 +86,7 @@ def list_tenant_projects(tenant: str, *, limit: int, token: str | None, as_json:
         page = list_projects(session, _get_administrator(session, tenant), limit=limit, token=token)
         return list(map(_serialize_project, page.projects)), page.next_page_token
 
-    _print_page("projects", work, ("project_id", "slug"), as_json=as_json)
+    print_page("projects", work, ("project_id", "slug"), as_json=as_json)
 
 
 @click.command("list")
@@ -98,7 +98,7 @@ def list_tenant_projects(tenant: str, *, limit: int, token: str | None, as_json:
 def list_agents(*, as_json: bool, **options: Any) -> None:
     """List a tenant's agents, sorted by name. Secrets are never shown."""
     work = partial(_list_clients, kind=PrincipalKind.AGENT, serialize=_serialize_agent, **options)
-    _print_page("agents", work, ("agent_id", "name", "status", "last_seen_at"), as_json=as_json)
+    print_page("agents", work, ("agent_id", "name", "status", "last_seen_at"), as_json=as_json)
 
 
 @click.command("list")
@@ -112,7 +112,7 @@ def list_services(*, as_json: bool, **options: Any) -> None:
     work = partial(
         _list_clients, kind=PrincipalKind.SERVICE, serialize=_serialize_client, **options
     )
-    _print_page("services", work, ("service_id", "name", "status"), as_json=as_json)
+    print_page("services", work, ("service_id", "name", "status"), as_json=as_json)
 
 
 @click.command("list")
@@ -137,7 +137,7 @@ def list_operators(tenant: str | None, *, limit: int, token: str | None, as_json
         return list(map(_serialize_operator, page.members)), page.next_page_token
 
     columns = ("operator_id", "email", "role", "status", "signed_in_at")
-    _print_page("operators", work, columns, as_json=as_json)
+    print_page("operators", work, columns, as_json=as_json)
 
 
 def _list_clients(
@@ -168,13 +168,13 @@ def _get_administrator(session: Session, tenant: str) -> Administrator:
     )
 
 
-def _print_page(
+def print_page(
     name: str, work: Callable[[Session], Page], columns: Sequence[str], *, as_json: bool
 ) -> None:
     """Print a page as JSON, or as a table with the next page's token on standard error."""
     with open_database() as database:
         rows, next_token = database.run(work)
-    cells = [[str(row[column] or "-") for column in columns] for row in rows]
+    cells = [[_format_cell(row[column]) for column in columns] for row in rows]
     if cells:
         cells.insert(0, list(columns))
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
@@ -188,6 +188,10 @@ def _print_page(
         click.echo(
             f"For the next page, repeat the command with --page-token {next_token}", err=True
         )
+
+
+def _format_cell(value: object) -> str:
+    return " ".join(value) if isinstance(value, list) else str(value or "-")
 
 
 def _serialize_tenant(tenant: TenantSummary) -> dict[str, Any]:

@@ -44,6 +44,7 @@ from restante_server.cli.base import (
     print_result,
     tenant_option,
 )
+from restante_server.cli.clients import client
 from restante_server.cli.db import db
 from restante_server.cli.doctor import Doctor
 from restante_server.cli.egress import egress
@@ -80,6 +81,7 @@ def main() -> None:
     logging.getLogger("alembic").setLevel(logging.WARNING)
 
 
+main.add_command(client)
 main.add_command(db)
 main.add_command(egress)
 main.add_command(operator)

@@ -24,6 +24,7 @@ from restante.storage.tables.accounts import (
     sign_in_link,
 )
 from restante.storage.tables.auth import (
+    authorization_code,
     device_authorization,
     refresh_token,
     revoked_token,
@@ -70,6 +71,7 @@ EXPIRY_COLUMNS = (
     (form_draft.c.expires_at, timedelta(0)),
     # For one day, a late request learns that the code or link has expired or was already used.
     (device_authorization.c.expires_at, timedelta(days=1)),
+    (authorization_code.c.expires_at, timedelta(days=1)),
     (sign_in_link.c.expires_at, timedelta(days=1)),
     (refresh_token.c.expires_at, timedelta(days=1)),
     (sample.c.sampled_at, timedelta(days=3)),

@@ -47,7 +47,7 @@ def test_jo_102_forged_host_does_not_appear_in_metadata(
     addresses = {
         k: v for k, v in get_metadata(alice).items() if k.endswith(("_endpoint", "_uri", "issuer"))
     }
-    assert len(addresses) == 6
+    assert len(addresses) == 7
     assert all(value.startswith(issuer) for value in addresses.values())
     for host in (b"evil.example", b"evil.example:443", b"[", b"", b"evil.example, x"):
         for target in (METADATA, KEYS):
@@ -122,12 +122,14 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     one.address = new_address()
     advertised = get_metadata(one)
     issuer = one.arena.issuer
-    assert advertised["response_types_supported"] == []
+    assert advertised["response_types_supported"] == ["code"]
     assert advertised["grant_types_supported"] == [
         "client_credentials",
         "refresh_token",
         "urn:ietf:params:oauth:grant-type:device_code",
+        "authorization_code",
     ]
+    assert one.ask(grant_type="authorization_code", code="x").error == "400 invalid_grant"
     assert one.ask().status == 200
     login = log_in(one)
     assert refresh(one, login["refresh_token"]).status == 200
@@ -166,8 +168,9 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     named = {
         url.removeprefix(issuer) for name, url in advertised.items() if name.endswith("_endpoint")
     }
-    for path in named:
+    assert one.wire.send("GET", "/oauth/authorize").status == 400
+    for path in named - {"/oauth/authorize"}:
         assert one.wire.form(path, x="y").status in (400, 401)
-    for path in ("/oauth/authorize", "/oauth/register", "/oauth/userinfo"):
+    for path in ("/oauth/register", "/oauth/userinfo"):
         assert path not in named
         assert one.wire.form(path, x="y").status == 404

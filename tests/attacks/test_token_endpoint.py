@@ -125,7 +125,7 @@ def test_jo_057_repeated_parameter_is_rejected(alice: Attacker) -> None:
 
 @pytest.mark.parametrize(
     "grant",
-    ["password", "authorization_code", "implicit", "Client_Credentials", '\u00e9\n"', "x" * 99],
+    ["password", "implicit", "Client_Credentials", '\u00e9\n"', "x" * 99],
 )
 def test_jo_058_unsupported_grant_is_rejected(alice: Attacker, grant: str) -> None:
     form = {"username": "x", "password": "y", "code": "z"}

@@ -116,7 +116,7 @@ class Targets:
             names["name"] = "agents"
             path = _build_path(rule, names)
             segments = tuple(names[name] for name in rule.arguments)
-            parameters = ("next", "code", "state", "iss", "user_code", "q")
+            parameters = ("next", "code", "state", "iss", "user_code", "q", "client_id")
             yield Target(Request("GET", path), segments=segments, parameters=parameters)
 
     def console(self) -> Iterator[Target]:

@@ -6,6 +6,8 @@ the code, and confirm that the device shows it.
 
 from __future__ import annotations
 
+from typing import Any
+
 from flask import Blueprint, Response, request
 
 from blueprints.console.access.scope_labels import describe_scope
@@ -34,7 +36,7 @@ blueprint = Blueprint("device", __name__)
 
 _MAX_CODE_LENGTH = 64
 _UNKNOWN_AGENT_ID = bytes(16)
-_NO_AGENT = "That agent does not exist or is no longer active. Select another agent."
+NO_AGENT = "That agent does not exist or is no longer active. Select another agent."
 _NOT_CONFIRMED = "To approve the device, confirm that it shows exactly this code."
 
 
@@ -102,7 +104,7 @@ def _render_review(
     try:
         details = review_device(session, tenant_id, device, principal_id=agent or _UNKNOWN_AGENT_ID)
     except NotFound:
-        return _render_agent_picker(session, tenant_id, device, status=422, error=_NO_AGENT)
+        return _render_agent_picker(session, tenant_id, device, status=422, error=NO_AGENT)
     return render(
         "login/device_review.html",
         status,
@@ -127,22 +129,24 @@ def _render_agent_picker(
     error: str | None,
 ) -> Response:
     """Ask the operator to choose an agent, because the device did not name one."""
-    name_prefix, after = (
-        request.form.get("named", "")[:190].strip(),
-        request.form.get("after", "")[:190],
-    )
     return render(
         "login/device_agent.html",
         status,
         code=format_user_code(_user_code()),
         device=device,
-        name_prefix=name_prefix,
-        after=after,
-        choices=list_agent_choices(session, tenant_id, search=name_prefix, after=after),
         now=database_now(session),
         ip_address=request.remote_addr,
         error=error,
+        **load_agent_picker(session, tenant_id),
     )
+
+
+def load_agent_picker(session: Session, tenant_id: bytes) -> dict[str, Any]:
+    """Return the variables of `_agent_picker.html`, for the search and page that the form names."""
+    name_prefix = request.form.get("named", "")[:190].strip()
+    after = request.form.get("after", "")[:190]
+    choices = list_agent_choices(session, tenant_id, search=name_prefix, after=after)
+    return {"name_prefix": name_prefix, "after": after, "choices": choices}
 
 
 def _render_unknown_code() -> Response:

@@ -94,7 +94,7 @@ def sudo_url(draft_id: str | None = None) -> str:
     elif request.method == "GET":
         next_url = safe_next_url(requested_url())
     else:
-        next_url = referring_page()
+        next_url = referring_page() or safe_next_url(request.path)
     return url_with_next("console.sudo.new", next_url)
 
 

@@ -63,6 +63,7 @@ _REASON_LABELS = {
     ("link.create", "sign_in"): "Sign-in link",
     ("link.create", "invite"): "Invitation link",
     ("token.issue", "device"): "Device login",
+    ("token.issue", "browser"): "Browser login",
 }
 _ROLE_ACTIONS = ("operator.invite", "operator.update")
 EXPORT_BATCH_SIZE = 500

@@ -22,6 +22,7 @@ from blueprints.console.user import current_user
 from restante.accounts.projects import list_projects
 from restante.accounts.tenants import MAX_PENDING, TenantSettings, change_settings, read_settings
 from restante.errors import ValidationFailed
+from restante.permissions.protocols import AgentProtocol
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
@@ -83,7 +84,7 @@ def _describe_value(value: Any) -> str:
     """Format a field's value for an error message."""
     if isinstance(value, bool):
         return "on" if value else "off"
-    return ", ".join(str(value).splitlines()) or "empty"
+    return ", ".join(value if isinstance(value, list) else str(value).splitlines()) or "empty"
 
 
 def _parse_form(form: MultiDict[str, str]) -> dict[str, Any]:
@@ -96,6 +97,7 @@ def _parse_form(form: MultiDict[str, str]) -> dict[str, Any]:
         "allowed_origins": _parse_lines(form, "allowed_origins"),
         "max_pending": int(limit) if limit else None,
         "redacted_paths": _parse_lines(form, "redacted_paths"),
+        "protocols": _parse_protocols(form),
     }
 
 
@@ -106,7 +108,12 @@ def _current_values(settings: TenantSettings) -> dict[str, Any]:
         "allowed_origins": sorted(settings.allowed_origins),
         "max_pending": settings.max_pending,
         "redacted_paths": sorted(settings.redacted_paths),
+        "protocols": list(settings.protocols),
     }
+
+
+def _parse_protocols(form: MultiDict[str, str]) -> list[AgentProtocol]:
+    return [protocol for protocol in AgentProtocol if form.get(f"protocol_{protocol}") == "yes"]
 
 
 def _parse_lines(form: MultiDict[str, str], name: str) -> list[str]:
@@ -148,6 +155,7 @@ def _form_values(settings: TenantSettings) -> dict[str, Any]:
         "allowed_origins": "\n".join(settings.allowed_origins),
         "max_pending": settings.max_pending or "",
         "redacted_paths": "\n".join(settings.redacted_paths),
+        "protocols": list(settings.protocols),
     }
 
 
@@ -157,4 +165,5 @@ def _submitted_values(form: MultiDict[str, str]) -> dict[str, Any]:
         "allowed_origins": form.get("allowed_origins", "")[:MAX_TEXT_LENGTH],
         "max_pending": form.get("max_pending", "")[:20],
         "redacted_paths": form.get("redacted_paths", "")[:MAX_TEXT_LENGTH],
+        "protocols": _parse_protocols(form),
     }

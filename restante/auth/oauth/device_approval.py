@@ -256,7 +256,7 @@ def approve(
     agent_id = request.principal_id or principal_id
     if agent_id is None or principal_id not in (None, agent_id):
         raise NotFound
-    _require_agent(session, operator.tenant_id, agent_id)
+    require_agent(session, operator.tenant_id, agent_id)
     scopes = resolve_login_scopes(
         session, operator.tenant_id, principal_id=agent_id, requested_scope=request.requested_scopes
     )
@@ -330,17 +330,20 @@ def _save_decision(
     )
 
 
-def _require_agent(session: Session, tenant_id: bytes, principal_id: bytes) -> None:
+def require_agent(session: Session, tenant_id: bytes, principal_id: bytes) -> str:
+    """Return the name of one of the tenant's active agents, or raise NotFound."""
     result = session.connection().execute(
-        select(principal.c.principal_id).where(
+        select(principal.c.name).where(
             principal.c.principal_id == principal_id,
             principal.c.tenant_id == tenant_id,
             principal.c.kind == PrincipalKind.AGENT.value,
             principal.c.status == "active",
         )
     )
-    if result.one_or_none() is None:
+    name: str | None = result.scalar()
+    if name is None:
         raise NotFound
+    return name
 
 
 def _find_agent_name(session: Session, principal_id: bytes | None) -> str | None:

@@ -45,11 +45,14 @@ _PREFIX = "rstd_"  # The prefix lets secret scanners recognise a device code.
 
 
 class ApprovedDeviceRow(Protocol):
-    """An approved device login, which always has an agent and a tenant."""
+    """An approved login, which always has an agent and a tenant."""
 
-    principal_id: bytes
-    tenant_id: bytes
-    granted_scopes: str | None
+    @property
+    def principal_id(self) -> bytes: ...
+    @property
+    def tenant_id(self) -> bytes: ...
+    @property
+    def granted_scopes(self) -> str | None: ...
 
 
 class DevicePollError(StrEnum):
@@ -107,7 +110,7 @@ def start_device_login(
     agent = _find_active_agent(session, client)
     if agent is None and client != ANY_AGENT:
         return None
-    scope = _validate_scope(requested_scope)
+    scope = validate_login_scopes(requested_scope)
     codes = get_user_codes(session)
     device_code, user_code = _PREFIX + secrets.token_urlsafe(32), codes.make()
     now = database_now(session)
@@ -119,8 +122,8 @@ def start_device_login(
             tenant_id=agent and agent.tenant_id,
             principal_id=agent and agent.principal_id,
             requested_scopes=scope,
-            host=_sanitize(host, 190),
-            user_agent=_sanitize(user_agent, 512),
+            host=sanitize_text(host, 190),
+            user_agent=sanitize_text(user_agent, 512),
             address=address,
             interval_seconds=INTERVAL_SECONDS,
             created_at=now,
@@ -172,7 +175,7 @@ def poll_device_login(
     redeemed = connection.execute(
         update(device).where(is_this_device, device.c.status == "approved").values(status="spent")
     )
-    scopes = _remaining_scopes(session, row)
+    scopes = find_remaining_scopes(session, row)
     if not redeemed.rowcount or not scopes:
         agent = encode_id(Prefix.AGENT, row.principal_id)
         record_token_denial(
@@ -199,7 +202,7 @@ def poll_device_login(
     return DeviceTokenGrant(row.principal_id, row.tenant_id, family_id, scopes, refresh_token)
 
 
-def _remaining_scopes(session: Session, row: ApprovedDeviceRow) -> frozenset[Scope]:
+def find_remaining_scopes(session: Session, row: ApprovedDeviceRow) -> frozenset[Scope]:
     """Return the approved scopes that are still granted, or none if the agent is not active."""
     if _find_active_agent(session, encode_id(Prefix.AGENT, row.principal_id)) is None:
         return frozenset()
@@ -225,7 +228,12 @@ def _find_active_agent(session: Session, client: str) -> Any:
     )
 
 
-def _validate_scope(requested_scope: str | None) -> str | None:
+def validate_login_scopes(requested_scope: str | None) -> str | None:
+    """Return a `scope` parameter without duplicates, or None if it is empty.
+
+    Raises:
+        InvalidScope: There are too many scopes, or one that no agent can have.
+    """
     texts = split_scopes(requested_scope)
     if not texts:
         return None
@@ -244,7 +252,8 @@ def _validate_scope(requested_scope: str | None) -> str | None:
     return " ".join(texts)
 
 
-def _sanitize(text: str | None, max_length: int) -> str | None:
+def sanitize_text(text: str | None, max_length: int) -> str | None:
+    """Return a client's text with spaces for unprintable characters, or None if nothing is left."""
     if text is None:
         return None
     return (

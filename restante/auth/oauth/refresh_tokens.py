@@ -1,7 +1,7 @@
-"""Issue and rotate the refresh tokens of device logins, which let an agent run without a secret.
+"""Issue and rotate the refresh tokens of logins, which let an agent run without a secret.
 
-Approving a device starts a family of refresh tokens. The family is also a credential. Revoking it
-ends its refresh tokens and all access tokens that they obtained.
+A device login or browser login starts a family of refresh tokens. The family is also a credential.
+Revoking it ends its refresh tokens and all access tokens that they obtained.
 
 Each refresh token works once, and reusing one revokes the family (RFC 9700, section 4.14.2). There
 is one exception, because a response can be lost and two processes can refresh at once. For ten
@@ -27,10 +27,16 @@ from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
+from restante.auth.audiences import Audience, check_login_audience
 from restante.auth.denials import record_token_denial
 from restante.crypto import derive_key
 from restante.permissions.scopes import Scope, parse_scope
-from restante.permissions.token_scopes import InvalidScope, effective_scopes, split_scopes
+from restante.permissions.token_scopes import (
+    InvalidScope,
+    drop_foreign_scopes,
+    effective_scopes,
+    split_scopes,
+)
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.prune import BATCH_SIZE
@@ -46,7 +52,7 @@ _PREFIX = "rstr_"  # The prefix lets secret scanners recognise a refresh token.
 
 @dataclass(frozen=True, slots=True)
 class ApprovedDevice:
-    """A device login that an operator has approved."""
+    """A device login or browser login that an operator has approved."""
 
     principal_id: bytes
     tenant_id: bytes
@@ -56,6 +62,8 @@ class ApprovedDevice:
     host: str | None = None
     user_agent: str | None = None
     address: str | None = None
+    audience: Audience = Audience.API
+    description: str | None = None
 
 
 class RefreshTokens:
@@ -86,6 +94,7 @@ def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> 
             credential_id=family_id,
             principal_id=login.principal_id,
             kind=DEVICE,
+            description=login.description,
             created_at=now,
         )
     )
@@ -95,6 +104,7 @@ def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> 
             principal_id=login.principal_id,
             tenant_id=login.tenant_id,
             client=login.client,
+            audience=login.audience.value,
             scopes=" ".join(sorted(map(str, login.scopes))),
             approved_by=login.approved_by,
             host=login.host,
@@ -132,13 +142,14 @@ REUSE_GRACE = timedelta(seconds=10)
 
 @dataclass(frozen=True, slots=True)
 class RefreshResult:
-    """The result of a successful refresh."""
+    """A login with its newest refresh token."""
 
     principal_id: bytes
     tenant_id: bytes
     family_id: bytes
     scopes: frozenset[Scope]
     refresh_token: str = field(repr=False)
+    audience: Audience
 
 
 def rotate_refresh_token(
@@ -149,6 +160,7 @@ def rotate_refresh_token(
     requested_scope: str | None,
     tokens: RefreshTokens,
     audit: AuditContext,
+    requested_audience: Audience | None = None,
 ) -> RefreshResult | None:
     """Exchange a refresh token for its successor. Return None if the token is invalid.
 
@@ -159,6 +171,7 @@ def rotate_refresh_token(
     Raises:
         InvalidScope: The request exceeds the approved scopes, or names only scopes that are no
             longer granted. The token stays unused.
+        InvalidTarget: The login was approved for another audience. The token stays unused.
     """
     connection = session.connection()
     presented_hash = hash_oauth_secret(presented)
@@ -195,6 +208,8 @@ def rotate_refresh_token(
     if token.expires_at <= now:
         record_token_denial(session, target, "the refresh token has expired", audit=audit)
         return None
+    audience = Audience(family.audience)
+    check_login_audience(requested_audience, audience)
     is_active = family.status == "active"
     scopes = _resolve_scopes(session, family, requested_scope) if is_active else frozenset()
     if (
@@ -219,7 +234,9 @@ def rotate_refresh_token(
         child = tokens.recover_child(presented, token.child_hash)
     if child is None:
         return None
-    return RefreshResult(family.principal_id, family.tenant_id, family.family_id, scopes, child)
+    return RefreshResult(
+        family.principal_id, family.tenant_id, family.family_id, scopes, child, audience
+    )
 
 
 def revoke_family(session: Session, family: Any, *, now: datetime) -> None:
@@ -252,6 +269,7 @@ def _lock_family(session: Session, token_hash: bytes) -> Any:
             refresh_family.c.principal_id,
             refresh_family.c.tenant_id,
             refresh_family.c.client,
+            refresh_family.c.audience,
             refresh_family.c.scopes,
             refresh_family.c.expires_at,
             credential.c.revoked_at,
@@ -278,6 +296,8 @@ def _is_within_grace(session: Session, token: Any, now: datetime) -> bool:
 def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) -> frozenset[Scope]:
     approved = {scope for text in family.scopes.split() if (scope := parse_scope(text)) is not None}
     texts = split_scopes(requested_scope)
+    if family.audience == Audience.MCP:
+        texts = drop_foreign_scopes(texts)
     requested = _parse_requested_scopes(texts, approved) if texts else approved
     return effective_scopes(
         requested,

@@ -24,6 +24,7 @@ from restante.accounts.projects import load_projects
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.auth.access_tokens import Claims, verify
+from restante.auth.audiences import Audience
 from restante.auth.authenticator import Authenticator
 from restante.auth.oauth.refresh_tokens import hash_oauth_secret, revoke_family
 from restante.auth.server_keys import TokenKeys
@@ -129,7 +130,7 @@ def _find_family(session: Session, family_id: bytes) -> Any:
 class ActiveToken:
     """A token that would be accepted now. Times are Unix times in seconds.
 
-    `token_id` is the `jti` of an access token, or None for a refresh token.
+    `token_id` and `audience` are those of an access token, or None for a refresh token.
     """
 
     scopes: frozenset[Scope]
@@ -138,6 +139,7 @@ class ActiveToken:
     issued_at: int
     expires_at: int
     token_id: str | None
+    audience: Audience | None = None
 
 
 def introspect(
@@ -159,7 +161,9 @@ def introspect(
         caller = authenticator.load_principal(session, owned)
     except Unauthenticated:
         return None
-    return ActiveToken(caller.scopes, name, name, owned.issued_at, owned.expires_at, owned.token_id)
+    return ActiveToken(
+        caller.scopes, name, name, owned.issued_at, owned.expires_at, owned.token_id, owned.audience
+    )
 
 
 def _introspect_refresh_token(session: Session, stored: StoredRefreshToken) -> ActiveToken | None:

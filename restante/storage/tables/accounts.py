@@ -35,6 +35,8 @@ tenant = Table(
     Column("redacted_paths", Text, nullable=True),
     # Gets a new value when a project is created or changed, which invalidates cached projects.
     Column("projects_revision", Id, nullable=True),
+    # The agent protocols that are turned on, separated by spaces.
+    Column("protocols", ascii_text(32), nullable=False, server_default="mcp a2a"),
     **TABLE_OPTIONS,
 )
 
@@ -127,9 +129,10 @@ credential = Table(
     Column("public_jwk", Text, nullable=True),
     Column("created_at", Instant, nullable=False),
     Column("revoked_at", Instant, nullable=True),
-    # The next three columns are set only for a2a_push. Such a credential ends when its parent does.
+    # The next two columns are set only for a2a_push. Such a credential ends when its parent does.
     Column("parent_id", Id, nullable=True),
     Column("expires_at", Instant, nullable=True),
+    # Set for a2a_push, and for a login that was made through a browser.
     Column("description", String(190), nullable=True),
     # Lists a client's credentials.
     Index(None, "principal_id"),

@@ -1,6 +1,7 @@
 """Tables for OAuth state and for request signatures (RFC 9421).
 
-They hold device codes, refresh tokens, used assertions, revoked tokens, signing keys and used nonces.
+They hold OAuth clients, device and authorization codes, refresh tokens, used assertions, revoked
+tokens, signing keys and used nonces.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from sqlalchemy import CheckConstraint, Column, Index, SmallInteger, String, Tab
 
 from restante.storage.types import TABLE_OPTIONS, Blob, Hash, Id, Instant, ascii_text, metadata
 
-# One device login, which owns a chain of refresh tokens.
+# One device login or browser login, which owns a chain of refresh tokens.
 refresh_family = Table(
     "restante_refresh_family",
     metadata,
@@ -19,7 +20,9 @@ refresh_family = Table(
     Column("principal_id", Id, nullable=False),
     Column("tenant_id", Id, nullable=False),
     # The OAuth client_id that started the login.
-    Column("client", ascii_text(64), nullable=False),
+    Column("client", ascii_text(512), nullable=False),
+    # Where the login's access tokens are valid: "api" or "mcp".
+    Column("audience", ascii_text(8), nullable=False, server_default="api"),
     # The scopes that were approved. A refresh cannot exceed them.
     Column("scopes", Text, nullable=False),
     # An operator's id.
@@ -90,6 +93,43 @@ device_authorization = Table(
     CheckConstraint(
         "status NOT IN ('approved', 'spent') OR principal_id IS NOT NULL", name="approved_has_agent"
     ),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
+    **TABLE_OPTIONS,
+)
+
+# One registered OAuth client that logs in through a browser. It belongs to no tenant.
+oauth_client = Table(
+    "restante_oauth_client",
+    metadata,
+    Column("client_id", Id, primary_key=True),
+    Column("name", String(190), nullable=False),
+    # JSON: a list of URLs.
+    Column("redirect_uris", Text, nullable=False),
+    Column("created_at", Instant, nullable=False),
+    **TABLE_OPTIONS,
+)
+
+# One authorization code (RFC 6749, section 4.1), which stands for an approved browser login.
+authorization_code = Table(
+    "restante_authorization_code",
+    metadata,
+    Column("code_hash", Hash, primary_key=True),
+    # A registered client's public id, or the URL of a client's metadata document.
+    Column("client", ascii_text(512), nullable=False),
+    # The description of the credential that the code creates.
+    Column("description", String(190), nullable=False),
+    Column("redirect_uri", ascii_text(512), nullable=False),
+    Column("code_challenge", ascii_text(43), nullable=False),
+    Column("audience", ascii_text(8), nullable=False),
+    Column("tenant_id", Id, nullable=False),
+    Column("principal_id", Id, nullable=False),
+    Column("granted_scopes", Text, nullable=False),
+    # An operator's id.
+    Column("approved_by", Id, nullable=False),
+    # The login that the code started. NULL until the code is used.
+    Column("family_id", Id, nullable=True),
+    Column("expires_at", Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
     **TABLE_OPTIONS,

@@ -17,6 +17,7 @@ from tests.support.serving import SECRET_KEY
 PUBLIC = {
     "/",
     "/.well-known/oauth-authorization-server",
+    "/.well-known/oauth-protected-resource/mcp",
     "/api/docs",
     "/api/v1/a2a/notifications",
     "/api/v1/openapi.json",
@@ -26,6 +27,7 @@ PUBLIC = {
     "/health/live",
     "/health/ready",
     "/metrics",
+    "/oauth/authorize",
     "/oauth/device_authorization",
     "/oauth/introspect",
     "/oauth/jwks.json",

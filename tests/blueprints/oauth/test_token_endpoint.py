@@ -230,7 +230,7 @@ def test_repeated_parameter_returns_400(server: Server) -> None:
 
 @pytest.mark.parametrize(
     "grant_type",
-    ["password", "authorization_code", "implicit", "refresh", "CLIENT_CREDENTIALS", "\x00\xe9"],
+    ["password", "implicit", "refresh", "CLIENT_CREDENTIALS", "\x00\xe9"],
 )
 def test_unsupported_grant_type_returns_400(server: Server, grant_type: str) -> None:
     """JO-058."""

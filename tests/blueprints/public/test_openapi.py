@@ -31,6 +31,7 @@ PAGES = {
     "/docs",
     "/docs/<path:name>",
     "/docs/search",
+    "/oauth/authorize",
     "/problems",
     "/problems/<slug>",
     "/static/<path:filename>",

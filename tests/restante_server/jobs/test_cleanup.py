@@ -25,6 +25,13 @@ ROWS: dict[str, dict[str, Any]] = {
         "client": "restante-agent",
         "interval_seconds": 5,
     },
+    "restante_authorization_code": {
+        "code_hash": bytes(32),
+        **dict.fromkeys(("tenant_id", "principal_id", "approved_by"), bytes(16)),
+        **dict.fromkeys(("client", "description", "redirect_uri", "code_challenge"), "x"),
+        "audience": "mcp",
+        "granted_scopes": "",
+    },
     "restante_used_assertion": {"principal_id": bytes(16), "jti_hash": bytes(32)},
     "restante_revoked_token": {"principal_id": bytes(16), "token_id": "j"},
     "restante_signature_nonce": {"key_id": bytes(16), "nonce_hash": bytes(32)},

@@ -1,0 +1,293 @@
+"""Browser logins of MCP clients: GET /oauth/authorize and its consent page.
+
+A request is too long for the `next` parameter, so it waits in a cookie while the operator signs in.
+Once it is validated, it is saved as a draft. The consent form names only that draft, so the request
+that is approved is always the one that was shown.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from urllib.parse import parse_qsl, urlencode
+
+from flask import Blueprint, Response, request, url_for
+from werkzeug.datastructures import MultiDict
+
+from blueprints.api.auth import public, requires
+from blueprints.console.access.scope_labels import describe_scope
+from blueprints.console.cookies import (
+    AUTHORIZATION_COOKIE,
+    SESSION_COOKIE,
+    delete_cookie,
+    read_cookie,
+    set_cookie,
+)
+from blueprints.console.guard import check_host, permission_required
+from blueprints.console.login.device import NO_AGENT, load_agent_picker
+from blueprints.console.responses import (
+    NEXT_COOKIE_LIFETIME,
+    allow_form_redirect,
+    redirect,
+    render,
+    sign_in_url,
+    url_with_next,
+)
+from blueprints.console.user import current_user
+from blueprints.oauth.authorization_code import (
+    PATH,
+    InvalidAuthorizationRequest,
+    build_authorization_response,
+    read_authorization_request,
+)
+from restante.auth.login.drafts import Draft, read_draft, save_draft
+from restante.auth.login.sessions import resume_session
+from restante.auth.oauth.client_documents import fetch_client, get_document_host
+from restante.auth.oauth.consent import LoginRequest, approve_login, deny_login, offer_scopes
+from restante.auth.oauth.public_clients import PublicClient, find_registered_client
+from restante.auth.oauth.redirect_uris import parse_redirect_uri
+from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
+from restante.errors import NotFound
+from restante.permissions.roles import Permission, role_allows
+from restante.permissions.token_scopes import InvalidScope
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.transaction import Session
+from restante_server.extensions import app_state, run_in_db_session
+
+blueprint = Blueprint("consent", __name__)
+
+MAX_QUERY_LENGTH = 3_800
+"""The request must fit into a cookie, for which browsers allow 4,096 bytes."""
+_UNKNOWN_CLIENT = (
+    "The client_id parameter is missing, repeated or unknown. Ask your server administrator to "
+    "register the client with restante client create."
+)
+_NO_DOCUMENT = (
+    "The client's metadata document is unavailable or invalid. Ask your server administrator to "
+    "check the server log, or to register the client with restante client create."
+)
+_WRONG_REDIRECT = (
+    "The redirect_uri parameter is missing, repeated or not one of the client's redirect URIs."
+)
+Parameters = MultiDict[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class _PendingLogin:
+    """A validated request that waits for the operator's decision."""
+
+    draft_id: str
+    parameters: Parameters
+    request: LoginRequest
+
+
+@blueprint.errorhandler(InvalidAuthorizationRequest)
+def _render_invalid_request(error: InvalidAuthorizationRequest) -> Response:
+    url = error.response_url
+    return render(
+        "login/consent_error.html",
+        400,
+        text=error.description,
+        response_url=url,
+        redirect_host=url and url.split("/")[2].partition("?")[0],
+    )
+
+
+@blueprint.get(PATH)
+@requires(public("checks the client, then requires a signed-in tenant admin"))
+def authorize() -> Response:
+    """Start a browser login (RFC 6749, section 4.1.1)."""
+    check_host()
+    query = urlencode(list(request.args.items(multi=True)))
+    if len(query) > MAX_QUERY_LENGTH:
+        raise InvalidAuthorizationRequest(
+            f"The query string is longer than {MAX_QUERY_LENGTH:,} characters."
+        )
+    sign_in = app_state().database.run(_find_sign_in_url)
+    if sign_in is None:
+        return _start()
+    response = redirect(sign_in)
+    set_cookie(response, AUTHORIZATION_COOKIE, query, max_age=NEXT_COOKIE_LIFETIME)
+    return response
+
+
+def _find_sign_in_url(session: Session) -> str | None:
+    """Return where the visitor must authenticate first, or None. Reject a hopeless request early."""
+    _find_registered_client(session, request.args)
+    token, resume_url = read_cookie(request, SESSION_COOKIE), url_for("console.consent.resume")
+    login = None if token is None else resume_session(session, token, extend=False)
+    if login is None:
+        return sign_in_url(resume_url)
+    if role_allows(login.operator.role, Permission.DEVICES_APPROVE) and not login.in_sudo_mode:
+        return url_with_next("console.sudo.new", resume_url)
+    return None
+
+
+@permission_required(Permission.DEVICES_APPROVE, outbound=True)
+def _start() -> Response:
+    try:
+        pending = _save_request(request.args)
+    except InvalidAuthorizationRequest as error:
+        # Anyone can publish a metadata document, so an automatic redirect to its URIs would be an
+        # open redirect (RFC 9700, section 4.11.2). The error page links to the client instead.
+        if error.response_url is None or get_document_host(request.args["client_id"]):
+            raise
+        return redirect(error.response_url)
+    return run_in_db_session(lambda session: _render_consent(session, pending))
+
+
+@blueprint.get("/consent")
+@permission_required(Permission.DEVICES_APPROVE, outbound=True)
+def resume() -> Response:
+    """Continue with the request that waited while the operator signed in.
+
+    An error is never redirected from here, because the sign-in form's CSP would block that.
+    """
+    query = read_cookie(request, AUTHORIZATION_COOKIE, max_length=MAX_QUERY_LENGTH)
+    if query is None:
+        return _render_expired()
+    pending = _save_request(_parse_query(query))
+    response = redirect(url_for("console.consent.show", draft_id=pending.draft_id))
+    delete_cookie(response, AUTHORIZATION_COOKIE)
+    return response
+
+
+@blueprint.get("/consent/<draft_id>")
+@permission_required(Permission.DEVICES_APPROVE)
+def show(session: Session, draft_id: str) -> Response:
+    """Ask the operator to choose an agent."""
+    pending = _load_request(session, draft_id)
+    return _render_expired() if pending is None else _render_consent(session, pending)
+
+
+@blueprint.post("/consent/<draft_id>")
+@permission_required(Permission.DEVICES_APPROVE)
+def decide(session: Session, draft_id: str) -> Response:
+    """Send the operator's decision to the client. Without a decision, show the next step."""
+    pending, decision = _load_request(session, draft_id), request.form.get("decision")
+    if pending is None:
+        return _render_expired()
+    if decision == "deny":
+        deny_login(session, current_user.admin, pending.request)
+        approval = None
+    elif decision == "approve":
+        try:
+            approval = approve_login(
+                session,
+                current_user.admin,
+                pending.request,
+                operator_id=current_user.operator.id,
+                principal_id=_chosen_agent_id(),
+                scopes=request.form.getlist("scope"),
+            )
+        except NotFound:
+            return _render_consent(session, pending, error=NO_AGENT)
+        except InvalidScope as error:
+            return _render_consent(session, pending, error=error.detail)
+    else:
+        return _render_consent(session, pending)
+    client = pending.request.client
+    return redirect(build_authorization_response(session, pending.parameters, client, approval))
+
+
+def _save_request(parameters: Parameters) -> _PendingLogin:
+    """Find or fetch the client, validate its request and save it as a draft."""
+    database = app_state().database
+    client = database.run(lambda session: _find_registered_client(session, parameters))
+    if client is None:
+        client = fetch_client(app_state().egress, parameters["client_id"])
+        if client is None:
+            raise InvalidAuthorizationRequest(_NO_DOCUMENT)
+        _check_redirect_uri(parameters, client)
+    login = read_authorization_request(parameters, client)
+    query = urlencode(list(parameters.items(multi=True)))
+    draft = Draft(PATH, None, (("query", query), ("client_name", client.name)))
+    draft_id = database.run(lambda session: save_draft(session, current_user.operator, draft))
+    return _PendingLogin(draft_id, parameters, login)
+
+
+def _load_request(session: Session, draft_id: str) -> _PendingLogin | None:
+    draft = read_draft(session, current_user, draft_id)
+    if draft is None or draft.action != PATH:
+        return None
+    fields = dict(draft.fields)
+    parameters = _parse_query(fields["query"])
+    # A registered client may have been deleted since. A metadata document is not fetched again.
+    client = _find_registered_client(session, parameters) or PublicClient(
+        parameters["client_id"], fields["client_name"], (parameters["redirect_uri"],)
+    )
+    return _PendingLogin(draft_id, parameters, read_authorization_request(parameters, client))
+
+
+def _find_registered_client(session: Session, parameters: Parameters) -> PublicClient | None:
+    """Return the request's registered client, or None if the client has a metadata document.
+
+    Raises:
+        InvalidAuthorizationRequest: The client is unknown, or the redirect URI is not its own.
+    """
+    client_id = _get_single(parameters, "client_id")
+    if get_document_host(client_id) is not None:
+        return None
+    client = find_registered_client(session, client_id)
+    if client is None:
+        raise InvalidAuthorizationRequest(_UNKNOWN_CLIENT)
+    _check_redirect_uri(parameters, client)
+    return client
+
+
+def _check_redirect_uri(parameters: Parameters, client: PublicClient) -> None:
+    if not client.allows_redirect(_get_single(parameters, "redirect_uri")):
+        raise InvalidAuthorizationRequest(_WRONG_REDIRECT)
+
+
+def _get_single(parameters: Parameters, name: str) -> str:
+    values = parameters.getlist(name)
+    return values[0] if len(values) == 1 else ""
+
+
+def _parse_query(query: str) -> Parameters:
+    return MultiDict(parse_qsl(query, keep_blank_values=True))
+
+
+def _chosen_agent_id() -> bytes:
+    return decode_id(Prefix.AGENT, request.form.get("agent", "")) or bytes(16)
+
+
+def _render_consent(
+    session: Session, pending: _PendingLogin, *, error: str | None = None
+) -> Response:
+    """Render the agent picker, or the chosen agent's scopes."""
+    admin, login, offer = current_user.admin, pending.request, None
+    if request.method == "POST" and request.form.get("agent"):
+        try:
+            offer = offer_scopes(session, admin, login, _chosen_agent_id())
+        except NotFound:
+            error = NO_AGENT
+    if offer is None:
+        template, step = "login/consent_agent.html", load_agent_picker(session, admin.tenant_id)
+    else:
+        selected = request.form.getlist("scope") if error else list(map(str, offer.suggested))
+        scopes = list(map(describe_scope, offer.scopes))
+        template = "login/consent_scopes.html"
+        step = {"offer": offer, "scopes": scopes, "selected": selected}
+    target = parse_redirect_uri(login.redirect_uri)
+    response = render(
+        template,
+        422 if error else 200,
+        action=url_for("console.consent.decide", draft_id=pending.draft_id),
+        login=login,
+        client_host=get_document_host(login.client.client_id),
+        is_loopback=target.is_loopback,
+        login_lifetime=FAMILY_LIFETIME,
+        error=error,
+        **step,
+    )
+    return allow_form_redirect(response, target.scheme)
+
+
+def _render_expired() -> Response:
+    return render(
+        "error.html",
+        404,
+        title="Login request not found",
+        text="The request has expired. Start the login again in your MCP client.",
+    )

@@ -1,0 +1,155 @@
+"""Issue and redeem the authorization codes of browser logins (RFC 6749, section 4.1).
+
+A code is stored as a hash, works once, and is bound to its client, redirect URI, PKCE challenge and
+audience. Redeeming it starts a family of refresh tokens, as a device login does.
+
+A rejected request changes nothing but the audit log. In particular, reusing a code does not revoke
+the login, although section 4.1.2 recommends that. PKCE already makes a leaked code useless, and a
+client that retries must not lose its login.
+"""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass
+from datetime import timedelta
+
+from sqlalchemy import insert, select, update
+from sqlalchemy.orm import Session
+
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.auth.audiences import Audience
+from restante.auth.denials import record_token_denial
+from restante.auth.oauth.client_documents import get_document_host
+from restante.auth.oauth.consent import Approval
+from restante.auth.oauth.device_flow import find_remaining_scopes, sanitize_text
+from restante.auth.oauth.redirect_uris import parse_redirect_uri
+from restante.auth.oauth.refresh_tokens import (
+    ApprovedDevice,
+    RefreshResult,
+    create_family,
+    hash_oauth_secret,
+)
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.auth import authorization_code
+
+LIFETIME = timedelta(minutes=5)
+"""A code lasts long enough for a person to paste it into a terminal on another machine."""
+_PREFIX = "rstc_"  # The prefix lets secret scanners recognise an authorization code.
+
+
+@dataclass(frozen=True, slots=True)
+class StoredCode:
+    """An unused authorization code. `description` names the client in lists of credentials."""
+
+    code_hash: bytes
+    client: str
+    description: str
+    redirect_uri: str
+    code_challenge: str
+    audience: Audience
+    tenant_id: bytes
+    principal_id: bytes
+    granted_scopes: str
+    approved_by: bytes
+
+
+def generate_code() -> str:
+    """Return a new authorization code."""
+    return _PREFIX + secrets.token_urlsafe(32)
+
+
+def save_code(session: Session, code: str, approval: Approval, *, code_challenge: str) -> None:
+    """Store the code of an approved login. `code_challenge` is an S256 challenge (RFC 7636)."""
+    client = approval.request.client
+    source = get_document_host(client.client_id) or client.client_id
+    session.connection().execute(
+        insert(authorization_code).values(
+            code_hash=hash_oauth_secret(code),
+            client=client.client_id,
+            # The name comes last, so that a long one cannot push the verified part out.
+            description=sanitize_text(f"MCP client {source}: {client.name}", 190),
+            redirect_uri=approval.request.redirect_uri,
+            code_challenge=code_challenge,
+            audience=Audience.MCP.value,
+            tenant_id=approval.tenant_id,
+            principal_id=approval.principal_id,
+            granted_scopes=" ".join(approval.scopes),
+            approved_by=approval.approved_by,
+            expires_at=database_now(session) + LIFETIME,
+        )
+    )
+
+
+def lock_code(
+    session: Session, code: str, *, client: str, redirect_uri: str | None, audit: AuditContext
+) -> StoredCode | None:
+    """Lock a code that this client can redeem. For any other code, audit why and return None."""
+    query = select(authorization_code).where(
+        authorization_code.c.code_hash == hash_oauth_secret(code)
+    )
+    row = session.connection().execute(query.with_for_update()).one_or_none()
+    if row is None:
+        record_code_denial(session, None, "unknown", audit=audit)
+        return None
+    if row.family_id is not None:
+        reason = f"already used for {encode_id(Prefix.KEY, row.family_id)}"
+    elif row.client != client:
+        reason = "issued to another client"
+    elif row.redirect_uri != redirect_uri:
+        reason = "issued for another redirect URI"
+    elif row.expires_at <= database_now(session):
+        reason = "expired"
+    else:
+        fields = {name: getattr(row, name) for name in StoredCode.__slots__}
+        return StoredCode(**fields | {"audience": Audience(row.audience)})
+    record_code_denial(session, row.principal_id, reason, audit=audit)
+    return None
+
+
+def redeem_code(
+    session: Session, code: StoredCode, *, user_agent: str | None, audit: AuditContext
+) -> RefreshResult | None:
+    """Use up a locked code whose PKCE verifier has been checked, and start its login.
+
+    Returns None if the agent is no longer active, or has lost all the approved scopes.
+    """
+    scopes = find_remaining_scopes(session, code)
+    if not scopes:
+        reason = "the agent is not active, or its approved scopes are no longer granted"
+        record_code_denial(session, code.principal_id, reason, audit=audit)
+        return None
+    login = ApprovedDevice(
+        principal_id=code.principal_id,
+        tenant_id=code.tenant_id,
+        client=code.client,
+        scopes=scopes,
+        approved_by=code.approved_by,
+        host=sanitize_text(parse_redirect_uri(code.redirect_uri).host, 190),
+        user_agent=sanitize_text(user_agent, 512),
+        address=audit.address,
+        audience=code.audience,
+        description=code.description,
+    )
+    family_id, refresh_token = create_family(session, login, now=database_now(session))
+    session.connection().execute(
+        update(authorization_code)
+        .where(authorization_code.c.code_hash == code.code_hash)
+        .values(family_id=family_id)
+    )
+    target = encode_id(Prefix.AGENT, code.principal_id)
+    record(session, AuditEntry(code.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="browser"))
+    return RefreshResult(
+        code.principal_id, code.tenant_id, family_id, scopes, refresh_token, code.audience
+    )
+
+
+def record_code_denial(
+    session: Session, principal_id: bytes | None, reason: str, *, audit: AuditContext
+) -> None:
+    """Audit a rejected code, under the tenant of its agent if the code is known."""
+    agent = None if principal_id is None else encode_id(Prefix.AGENT, principal_id)
+    text = f"the authorization code is invalid ({reason})"
+    record_token_denial(session, agent, text, audit=audit)

@@ -1,0 +1,122 @@
+"""Register the OAuth clients that log in through a browser.
+
+These clients are public (RFC 6749, section 2.1) and belong to no tenant. A registration grants
+nothing: it only says where authorization codes may be sent. A client that has a metadata document
+needs no registration. See `client_documents`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import orjson
+from sqlalchemy import delete, insert, select
+from sqlalchemy.orm import Session
+
+from restante.accounts.approved_logins import list_client_logins, revoke_logins
+from restante.accounts.names import check_name
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.auth.oauth.redirect_uris import matches_redirect_uri, parse_redirect_uri
+from restante.errors import NotFound, ValidationFailed
+from restante.storage import pagination
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.tables.auth import authorization_code, oauth_client
+
+MAX_REDIRECT_URIS = 20
+
+
+@dataclass(frozen=True, slots=True)
+class PublicClient:
+    """A client that logs in through a browser.
+
+    Attributes:
+        client_id: `cli_…` for a registered client, or the URL of the client's metadata document.
+        name: The name to display. If it comes from a metadata document, it is untrusted.
+    """
+
+    client_id: str
+    name: str
+    redirect_uris: tuple[str, ...]
+
+    def allows_redirect(self, uri: str) -> bool:
+        """Return whether an authorization response may be sent to this URI."""
+        return any(matches_redirect_uri(uri, registered) for registered in self.redirect_uris)
+
+
+def register_client(
+    session: Session, name: str, redirect_uris: Sequence[str], *, audit: AuditContext
+) -> PublicClient:
+    """Register a client. Raises ValidationFailed if the name or a redirect URI is invalid."""
+    check_name(name)
+    uris = tuple(dict.fromkeys(redirect_uris))
+    if not 1 <= len(uris) <= MAX_REDIRECT_URIS:
+        raise ValidationFailed.at("/redirect_uris", f"must list 1 to {MAX_REDIRECT_URIS} URLs")
+    for index, uri in enumerate(uris):
+        try:
+            parse_redirect_uri(uri)
+        except ValueError as error:
+            raise ValidationFailed.at(f"/redirect_uris/{index}", str(error)) from None
+    raw_id = new_id()
+    session.connection().execute(
+        insert(oauth_client).values(
+            client_id=raw_id,
+            name=name,
+            redirect_uris=orjson.dumps(uris).decode(),
+            created_at=database_now(session),
+        )
+    )
+    client = PublicClient(encode_id(Prefix.CLIENT, raw_id), name, uris)
+    reason = f"{name}: {' '.join(uris)}"
+    record(session, AuditEntry(None, audit, Action.CLIENT_CREATE, client.client_id, reason=reason))
+    return client
+
+
+def find_registered_client(session: Session, client_id: str) -> PublicClient | None:
+    """Return the registered client with this id, or None."""
+    raw_id = decode_id(Prefix.CLIENT, client_id)
+    if raw_id is None:
+        return None
+    query = select(oauth_client).where(oauth_client.c.client_id == raw_id)
+    row = session.connection().execute(query).one_or_none()
+    return None if row is None else _build_client(row)
+
+
+def list_registered_clients(
+    session: Session, *, limit: int, token: str | None = None
+) -> tuple[list[PublicClient], str | None]:
+    """Return a page of clients, oldest first, and the next page token. Raises PageTokenInvalid."""
+    listing = ("oauth_clients",)
+    query = select(oauth_client).order_by(oauth_client.c.client_id).limit(limit + 1)
+    if (after := pagination.decode(session, listing, token)) is not None:
+        query = query.where(oauth_client.c.client_id > bytes.fromhex(after))
+    rows = session.connection().execute(query).all()
+    page, next_token = pagination.paginate(
+        session, listing, rows, limit, lambda row: row.client_id.hex()
+    )
+    return list(map(_build_client, page)), next_token
+
+
+def delete_registered_client(session: Session, client_id: str, *, audit: AuditContext) -> int:
+    """Delete a client, revoke its logins in all tenants, and return their number.
+
+    Raises:
+        NotFound: No registered client has this id.
+    """
+    client, connection = find_registered_client(session, client_id), session.connection()
+    if client is None:
+        raise NotFound(f"No client has the ID {client_id!r}. Run `restante client list`.")
+    raw_id = decode_id(Prefix.CLIENT, client_id)
+    connection.execute(delete(oauth_client).where(oauth_client.c.client_id == raw_id))
+    connection.execute(delete(authorization_code).where(authorization_code.c.client == client_id))
+    record(session, AuditEntry(None, audit, Action.CLIENT_REMOVE, client_id, reason=client.name))
+    logins = list_client_logins(session, client_id)
+    return len(revoke_logins(session, logins, f"of the deleted client {client_id}", audit=audit))
+
+
+def _build_client(row: Any) -> PublicClient:
+    client_id = encode_id(Prefix.CLIENT, row.client_id)
+    return PublicClient(client_id, row.name, tuple(orjson.loads(row.redirect_uris)))

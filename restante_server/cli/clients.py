@@ -1,0 +1,99 @@
+"""The `restante client` commands, which register OAuth clients for browser logins."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+from sqlalchemy.orm import Session
+
+from restante.auth.oauth.public_clients import (
+    PublicClient,
+    delete_registered_client,
+    list_registered_clients,
+    register_client,
+)
+from restante_server.cli.accounts import Page, pagination_options, print_page
+from restante_server.cli.base import (
+    command_audit_context,
+    format_examples,
+    handle_errors,
+    json_option,
+    open_database,
+    print_result,
+)
+
+
+@click.group()
+def client() -> None:
+    """Manage the OAuth clients that log in to /mcp through a browser."""
+
+
+@client.command(
+    "create",
+    epilog=format_examples(
+        'restante client create --name "Claude Code"\n--redirect-uri http://localhost/callback'
+    ),
+)
+@click.option("--name", required=True, help="The name that the consent page shows.")
+@click.option(
+    "--redirect-uri",
+    "redirect_uris",
+    required=True,
+    multiple=True,
+    metavar="URI",
+    help="A URL that may receive authorization codes. It must use https, or http on localhost, "
+    "127.0.0.1 or [::1], where any port matches. Repeat the option for more URLs.",
+)
+@json_option
+@handle_errors
+def create(name: str, redirect_uris: tuple[str, ...], *, as_json: bool) -> None:
+    """Register a client and print its ID.
+
+    The client has no secret and belongs to no tenant. It gets access only when a tenant admin
+    approves a login.
+    """
+    with open_database() as database:
+        created = database.run(
+            lambda s: register_client(s, name, redirect_uris, audit=command_audit_context())
+        )
+    text = f"Created client {name}: {created.client_id}"
+    print_result(_serialize(created), text, as_json=as_json)
+
+
+@client.command("list")
+@pagination_options
+@json_option
+@handle_errors
+def list_clients(*, limit: int, token: str | None, as_json: bool) -> None:
+    """List the registered clients, oldest first."""
+
+    def work(session: Session) -> Page:
+        clients, next_token = list_registered_clients(session, limit=limit, token=token)
+        return list(map(_serialize, clients)), next_token
+
+    print_page("clients", work, ("client_id", "name", "redirect_uris"), as_json=as_json)
+
+
+@client.command(
+    "delete", epilog=format_examples("restante client delete cli_0198c5a1f3da7b28a0b2c4d6e8f01234")
+)
+@click.argument("client_id")
+@json_option
+@handle_errors
+def delete(client_id: str, *, as_json: bool) -> None:
+    """Delete the client CLIENT_ID and revoke its logins in all tenants."""
+    with open_database() as database:
+        revoked = database.run(
+            lambda s: delete_registered_client(s, client_id, audit=command_audit_context())
+        )
+    text = f"Deleted client {client_id}. Logins revoked: {revoked}."
+    print_result({"client_id": client_id, "revoked_logins": revoked}, text, as_json=as_json)
+
+
+def _serialize(registered: PublicClient) -> dict[str, Any]:
+    return {
+        "client_id": registered.client_id,
+        "name": registered.name,
+        "redirect_uris": list(registered.redirect_uris),
+    }
