@@ -70,7 +70,9 @@ def test_other_resources_are_invalid_targets(world: World, alice: Caller, resour
 def test_only_a_browser_login_frees_an_agent_from_signing(
     world: World, alice: Caller, ci: Caller, resource: str
 ) -> None:
-    world.house.database.run(lambda s: s.execute(tenant.update().values(require_signatures=True)))
+    world.house.database.run(
+        lambda s: s.connection().execute(tenant.update().values(require_signatures=True))
+    )
     assert problem(mcp.send(alice, "tools/list")) == (401, "signature-missing")
     response = request_token(alice, resource)
     assert (response.status_code, response.json["error"]) == (400, "invalid_target")

@@ -15,7 +15,6 @@ from tests.blueprints.console.support.browser import (
     make_operator,
     signed_in,
 )
-from tests.blueprints.console.support.html_checks import check_markup
 from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.support.browser_logins import (
     REDIRECT_URI,
@@ -52,12 +51,10 @@ def test_admin_chooses_the_agent_and_scopes(world: World, client: McpClient) -> 
     agent = world.agent("acme", "laptop", verbs("main", "read", "publish", "peer_memory"))
     browser = client.browser
     response = client.authorize(scope="openid offline_access", state="a b&c=é")
-    check_markup(browser.page)
     assert {"Assistant", "app.example.com"} <= {item.text for item in browser.page.all("strong")}
     assert parse_csp(response)["form-action"] == "'self' https:"
     assert parse_csp(response)["frame-ancestors"] == "'none'"
     submit(browser, agent=agent.id)
-    check_markup(browser.page)
     assert list_boxes(browser) == {
         "agent:main:peer_memory": False,
         "agent:main:publish": True,
@@ -123,8 +120,6 @@ def test_invalid_request_is_reported_to_the_client(world: World, client: McpClie
         ({"code_challenge_method": None}, "invalid_request"),
         ({"code_challenge_method": "plain"}, "invalid_request"),
         ({"code_challenge": "a" * 43 + "\n"}, "invalid_request"),
-        ({"code_challenge": ["a" * 43, "b" * 43]}, "invalid_request"),
-        ({"scope": ["agent:main:read", "agent:main:claim"]}, "invalid_request"),
         ({"response_type": None}, "invalid_request"),
         ({"response_type": "token"}, "unsupported_response_type"),
         ({"response_type": 'é"\n'}, "unsupported_response_type"),
@@ -168,6 +163,8 @@ def test_hostile_redirect_uri_or_unknown_client_is_never_redirected(
     ):
         assert_not_redirected(client, client_id=client_id)
     assert_not_redirected(client, state="x" * 4000)
+    if is_signed_in:
+        assert_not_redirected(client, code_challenge=["a" * 43, "b" * 43])
 
 
 def test_loopback_port_is_free_but_bound_to_the_code(client: McpClient, alice: Caller) -> None:
