@@ -20,6 +20,7 @@ from bench.harness.scenario import Context, Target
 from bench.harness.servers import database_settings
 from bench.peers import PEERS
 from bench.scenarios import (
+    ask,
     console,
     console_data,
     doorbell,
@@ -39,6 +40,7 @@ SCENARIOS = {
     "worker": worker.run,
     "throughput": throughput.run,
     "doorbell": doorbell.run,
+    "ask": ask.run,
     "snapshot": growth.run_snapshot,
     "growth": growth.run,
     "idle": idle.run,

@@ -115,6 +115,24 @@ class HTTPClient:
         self._signer: Signer | None = None
 
     def publish(self, bodies: Sequence[bytes]) -> None:
+        self._publish(bodies)
+
+    def ask(self, body: bytes) -> None:
+        """Publish one event, and wait until another client has acknowledged it."""
+        (event,) = self._publish([body])
+        path = f"/api/v1/events/{event['event_id']}?wait_seconds=30"
+        headers = {"Authorization": f"Bearer {self._agent.producer_token}"}
+        if (
+            orjson.loads(self._connection.fetch("GET", path, None, headers))["status"]
+            != "completed"
+        ):
+            raise RuntimeError("The event was not completed.")
+
+    def wait_and_claim(self) -> Sequence[Any]:
+        """Claim one event with a long poll."""
+        return self._claim({"limit": 1, "wait_seconds": 30})["events"]
+
+    def _publish(self, bodies: Sequence[bytes]) -> Sequence[Any]:
         events = [
             {
                 "recipients": [self._agent_id],
@@ -127,6 +145,7 @@ class HTTPClient:
         created = self._post("/api/v1/events", {"events": events}, self._agent.producer_token)
         if len(created["events"]) != len(bodies):
             raise RuntimeError("Some events were not published.")
+        return created["events"]
 
     def claim(self, limit: int) -> Sequence[Any]:
         return self._claim({"limit": limit})["events"]

@@ -475,7 +475,7 @@ def hash_request(req: ApiRequest) -> bytes:
     """Return the hash that tells a retry from another request. `me` counts as the caller's id."""
     path = req.http_request.path
     if (agent_id := req.path.get("agent_id")) is not None:
-        as_sent = (req.http_request.view_args or {}).get("agent_id")
+        as_sent = (req.http_request.view_args or {}).get("agent_id", agent_id)
         path = path.replace(f"/agents/{as_sent}/", f"/agents/{agent_id}/", 1)
     return request_hash(req.http_request.method, path, req.raw_body)
 

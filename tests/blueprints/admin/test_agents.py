@@ -47,6 +47,7 @@ def test_created_agent_can_publish_and_claim(world: World, admin: Caller) -> Non
     assert shown == {
         "agent_id": agent_id,
         "name": "builder",
+        "description": None,
         "status": "active",
         "paused": False,
         "capabilities": ["build", "test"],

@@ -193,7 +193,7 @@ AGENT = "agt_" + "0" * 32
         ({"available_at": datetime(2031, 1, 1)}, "/available_at"),
         ({"available_at": datetime(2031, 1, 1, tzinfo=UTC), "delay_seconds": 1}, "/available_at"),
         ({"corrects": AGENT}, "/corrects"),
-        ({"report": ["completed"]}, "/report"),
+        ({"report": ["claimed"]}, "/report"),
         ({"payload": {"type": "t", "x": object()}}, "/payload"),
     ],
 )
