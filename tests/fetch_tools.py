@@ -17,6 +17,7 @@ from tests.chaos import clocks
 from tests.support import axe_core, chromium, debian, identity_providers, mariadb, mysql
 from tests.support.generated_clients import install as generators
 from tests.support.mcp_clients import launch
+from tests.support.mcp_conformance.install import install_conformance_suite
 from tests.support.unavailable import Unavailable
 
 
@@ -42,6 +43,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "webhook verifiers": verifiers.install_verifiers,
     "GitHub webhook examples": github_bodies.bodies,
     "Claude Code and Codex": launch.install_coding_agents,
+    "MCP conformance suite": install_conformance_suite,
     "agent frameworks": launch.install_frameworks,
     "openapi-python-client": generators.install_python_generator,
     "openapi-typescript": generators.install_typescript_generator,

@@ -44,6 +44,6 @@ def use_cached_frameworks(block: Block, folder: Path) -> Block:
 
 def _assert_locked(requirements: list[str]) -> None:
     locked = (launch.HERE / "requirements.in").read_text().split()
-    known = {"./sdk/python", "./sdk/python[mcp]", *locked}
+    known = {"./sdk/python", *locked}
     known |= {re.sub(r"\[.*", "", requirement) for requirement in locked}
     assert set(requirements) <= known, f"Add {set(requirements) - known} to requirements.in."

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import httpx2
+
 from restante_agent import AsyncClient, Client
 from tests.support.processes import Process
 from tests.support.serving import RestanteCommand, Served
@@ -30,6 +32,13 @@ class Account:
 
     def async_client(self) -> AsyncClient:
         return AsyncClient(self.url, self.client_id, self.client_secret)
+
+    def fetch_token(self) -> str:
+        """Return an access token with all granted scopes."""
+        form = {"grant_type": "client_credentials", "scope": "granted"}
+        credentials = (self.client_id, self.client_secret)
+        response = httpx2.post(f"{self.url}/oauth/token", data=form, auth=credentials, timeout=60)
+        return response.json()["access_token"]
 
     def environment(self, state: Path) -> dict[str, str]:
         inherited = {k: v for k, v in os.environ.items() if not k.startswith("RESTANTE_")}

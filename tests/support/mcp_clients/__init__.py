@@ -6,7 +6,7 @@ To upgrade Claude Code or Codex, run this command in this folder:
 
 To upgrade the Python packages, run this command in the repository's root folder:
 
-    uv pip compile tests/support/mcp_clients/requirements.in sdk/python/pyproject.toml --extra mcp \
+    uv pip compile tests/support/mcp_clients/requirements.in sdk/python/pyproject.toml \
         --upgrade --universal --python-version 3.11 --generate-hashes --no-header \
         -o tests/support/mcp_clients/requirements.lock
 """

@@ -1,12 +1,12 @@
-"""A detached process that releases the MCP server's leases if the server is killed.
+"""A detached process that releases the MCP proxy's leases if the proxy is killed.
 
-Clients leave a server little time to clean up. Claude Code sends SIGINT, SIGTERM 0.1 seconds later,
+Clients leave the proxy little time to clean up. Claude Code sends SIGINT, SIGTERM 0.1 seconds later,
 and SIGKILL after about half a second. Codex sends SIGTERM to the process group, and SIGKILL after
 two seconds. The watchdog is outside that group and waits on a pipe, which the kernel closes when the
-server dies. If the watchdog is killed too, a restarted server releases the leases, or they expire.
+proxy dies. If the watchdog is killed too, a restarted proxy releases the leases, or they expire.
 
-It releases by consumer name, which a restarted server reuses. So it holds a file lock for that name
-until it exits, and a server takes the lock before its first claim.
+It releases by consumer name, which a restarted proxy reuses. So it holds a file lock for that name
+until it exits, and a proxy takes the lock before its first claim.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ log = logging.getLogger("restante_agent")
 DISMISSED = b"done\n"
 RETRY_SECONDS = 1.0
 LOCK_SECONDS = 3.0
-# The fork takes the watchdog out of the server's process tree, which some clients kill as a whole.
-# It ignores termination signals because it exits by itself as soon as the server has.
+# The fork takes the watchdog out of the proxy's process tree, which some clients kill as a whole.
+# It ignores termination signals because it exits by itself as soon as the proxy has.
 _PROGRAM = """\
 import os, signal
 for name in ("SIGINT", "SIGTERM", "SIGHUP"):
@@ -49,18 +49,20 @@ main()
 
 
 class Watchdog:
-    """The server's handle on its watchdog process, which logs to `watchdog.log` in `directory`."""
+    """The proxy's handle on its watchdog process, which logs to `watchdog.log` in `directory`."""
 
-    def __init__(self, connection: Connection, directory: Path, *, lease_seconds: int) -> None:
+    def __init__(
+        self, connection: Connection, directory: Path, *, scope: str | None, lease_seconds: int
+    ) -> None:
         self._connection, self._directory = connection, directory
-        self._lease_seconds = lease_seconds
+        self._scope, self._lease_seconds = scope, lease_seconds
         self._pipe: FileIO | None = None
 
     async def ensure_running(self, consumer: str) -> None:
         """Start the watchdog for `consumer` unless it is running. Call this before every claim.
 
         Raises:
-            TimedOut: The watchdog of an earlier server with this name is still releasing leases.
+            TimedOut: The watchdog of an earlier proxy with this name is still releasing leases.
             ConfigurationError: The process cannot be started.
 
         """
@@ -93,7 +95,7 @@ class Watchdog:
                 start_new_session=True,
             )
             # Sent through the pipe, because other users can read a command line.
-            job = [asdict(self._connection), consumer, self._lease_seconds]
+            job = [asdict(self._connection), consumer, self._scope, self._lease_seconds]
             self._send(json.dumps(job, default=str).encode() + b"\n")
         if sys.platform != "win32":
             self._launcher.wait()
@@ -121,17 +123,17 @@ async def _acquire(lock: int) -> None:
                 return
             await anyio.sleep(0.05)
     raise TimedOut(
-        "The leases of the previous MCP server are still being released.", may_have_happened=False
+        "The leases of the previous MCP proxy are still being released.", may_have_happened=False
     )
 
 
 def main() -> None:
-    """Wait until stdin ends, then release the consumer's leases unless the server dismissed us."""
+    """Wait until stdin ends, then release the consumer's leases unless the proxy has done so."""
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(message)s")
-    options, consumer, lease_seconds = json.loads(sys.stdin.buffer.readline())
+    options, consumer, scope, lease_seconds = json.loads(sys.stdin.buffer.readline())
     for name in ("secret_file", "state_dir"):
         options[name] = options[name] and Path(options[name])
-    with Connection(**options).client(retry=NO_RETRY, read_seconds=5.0) as client:
+    with Connection(**options).client(scope=scope, retry=NO_RETRY, read_seconds=5.0) as client:
         if DISMISSED in sys.stdin.buffer:
             return
         expires_at = elapsed_seconds() + lease_seconds

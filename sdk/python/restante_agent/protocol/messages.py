@@ -63,6 +63,8 @@ class Request:
 
     Attributes:
         path: The absolute, percent-encoded path.
+        rpc_message: A JSON-RPC message to send instead of `body`. Any JSON-RPC response to it counts
+            as a success, whatever its HTTP status.
         scope: Scopes that the token needs beyond the default. A trailing ``?`` marks an optional one.
         hold_seconds: How long the server may hold a long poll.
         probe: A small request without effect, to tell a proxy's size limit from its outage.
@@ -73,6 +75,7 @@ class Request:
     path: str
     query: tuple[tuple[str, str], ...] = ()
     body: Mapping[str, Any] | None = None
+    rpc_message: bytes | None = None
     headers: Mapping[str, str] = field(default_factory=dict)
     scope: str | None = None
     hold_seconds: float = 0.0

@@ -282,14 +282,15 @@ class ApiSession:
         headers = {"accept": "application/json", "user-agent": USER_AGENT, **request.headers}
         if (traceparent := tracing.get_traceparent()) is not None:
             headers[tracing.TRACEPARENT] = traceparent
-        if request.body is not None:
+        content = request.rpc_message if request.body is None else jsontext.dumps(request.body)
+        if content is not None:
             headers["content-type"] = "application/json"
         query = f"?{urlencode(request.query)}" if request.query else ""
         return Send(
             method=request.method,
             url=self.base_url + request.path + query,
             headers=headers,
-            content=None if request.body is None else jsontext.dumps(request.body),
+            content=content,
             read_seconds=self.read_seconds + request.hold_seconds,
             stream=request.stream,
         )
@@ -323,6 +324,8 @@ class _Backoff:
 def _is_success(request: Request, response: Response) -> bool:
     if request.stream:
         return is_event_stream(response.status, response.headers)
+    if request.rpc_message is not None:
+        return response.content.startswith(b'{"jsonrpc":')
     return response.is_json_success or (
         response.status == 304 and "if-none-match" in request.headers
     )

@@ -1,0 +1,67 @@
+"""Let an MCP client start while the server cannot be reached.
+
+A client asks for the tools once, and gives up for the whole session if that fails. So the proxy
+saves the server's instructions and tool list, and answers with the saved ones during an outage.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from restante_agent.version import __version__
+
+log = logging.getLogger("restante_agent")
+
+HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18")
+_SAVED_FIELDS = ("instructions", "tools")
+_NO_INSTRUCTIONS = "You have a Restante inbox. Its tools appear when its server can be reached."
+
+
+class SavedCatalog:
+    """The instructions and tools that the server sent last, in a file that proxies may share."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._fields: dict[str, Any] = {}
+        with suppress(OSError, ValueError, TypeError):
+            self._fields = {**json.loads(path.read_bytes())}
+
+    @property
+    def has_tools(self) -> bool:
+        return "tools" in self._fields
+
+    def save(self, result: dict[str, Any]) -> None:
+        """Keep the instructions or the tools of a result, if it has any."""
+        fields = self._fields | {name: result[name] for name in _SAVED_FIELDS if name in result}
+        if fields != self._fields:
+            self._fields, draft = fields, self._path.with_suffix(f".{os.getpid()}")
+            try:
+                draft.write_text(json.dumps(fields))
+                draft.replace(self._path)
+            except OSError as error:
+                log.warning("Cannot save the list of tools error=%s", error)
+
+    def answer(self, method: str, params: dict[str, Any]) -> dict[str, Any] | None:
+        """Return the result for a request of the handshake, or None for any other request.
+
+        `server/discover` is left to fail. Clients then fall back to `initialize`, after which the
+        proxy can announce new tools without a subscription.
+        """
+        if method == "initialize":
+            version = params.get("protocolVersion")
+            return {
+                "protocolVersion": version
+                if version in HANDSHAKE_VERSIONS
+                else HANDSHAKE_VERSIONS[0],
+                "capabilities": {"tools": {"listChanged": True}},
+                "serverInfo": {"name": "restante", "version": __version__},
+                "instructions": self._fields.get("instructions", _NO_INSTRUCTIONS),
+            }
+        if method == "tools/list":
+            return {"tools": self._fields.get("tools", []), "ttlMs": 0, "cacheScope": "private"}
+        return {} if method == "ping" else None

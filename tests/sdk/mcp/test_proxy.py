@@ -1,0 +1,418 @@
+"""The stdio proxy in the test process, in front of the real application."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from itertools import count
+from pathlib import Path
+from typing import Any
+from unittest.mock import create_autospec
+
+import anyio
+import anyio.lowlevel
+import httpx2
+import pytest
+from mcp_types.methods import validate_server_result
+
+from restante_agent import AsyncClient, clock
+from restante_agent.cli.options import Connection
+from restante_agent.mcp import leases, stdio
+from restante_agent.mcp.proxy import Proxy
+from restante_agent.mcp.watchdog import Watchdog
+from tests.blueprints.conftest import alice, settings, world
+from tests.blueprints.support.mcp import CURRENT, VERSIONS, build_request
+from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.waiting import wait_until
+
+__all__ = ["alice", "settings", "world"]  # fixtures
+pytestmark = pytest.mark.anyio
+
+HOUR = 3600
+OPTIONS = stdio.ProxyOptions((), None, lease_seconds=HOUR, idle_seconds=HOUR, max_held=10)
+HELLO = {
+    "protocolVersion": "2025-06-18",
+    "capabilities": {},
+    "clientInfo": {"name": "t", "version": "1"},
+}
+
+
+@dataclass
+class Network(httpx2.AsyncBaseTransport):
+    """Carries requests to the application, and fails on demand.
+
+    Attributes:
+        outage: Raised or returned instead of sending a request.
+        lose_response_to: The response to the next request that contains these bytes is lost.
+        hold: Requests that contain these bytes wait until `resume` is set.
+    """
+
+    world: World
+    outage: Exception | httpx2.Response | None = None
+    lose_response_to: bytes | None = None
+    hold: bytes | None = None
+    resume: anyio.Event = field(default_factory=anyio.Event)
+    attempted: list[httpx2.Request] = field(default_factory=list)
+    answered: list[httpx2.Request] = field(default_factory=list)
+
+    async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
+        self.attempted.append(request)
+        if isinstance(self.outage, Exception):
+            raise self.outage
+        if self.outage is not None:
+            return self.outage
+        if self.hold is not None and self.hold in request.content:
+            await self.resume.wait()
+        response = self.world.client.open(
+            request.url.raw_path.decode(),
+            method=request.method,
+            headers=dict(request.headers),
+            data=request.content,
+        )
+        self.answered.append(request)
+        if self.lose_response_to is not None and self.lose_response_to in request.content:
+            self.lose_response_to = None
+            raise httpx2.ReadError("the connection broke")
+        headers = list(response.headers)
+        return httpx2.Response(response.status_code, headers=headers, content=response.data)
+
+
+def count_with(requests: list[httpx2.Request], text: bytes) -> int:
+    return sum(text in request.content for request in requests)
+
+
+async def until(condition: Callable[[], Any], what: str) -> Any:
+    return await anyio.to_thread.run_sync(wait_until, condition, what)
+
+
+@dataclass
+class Harness:
+    """Plays the MCP client."""
+
+    proxy: Proxy
+    lines: list[bytes]
+    ids: count[int] = field(default_factory=lambda: count(1))
+
+    def send(self, method: str, version: str = "2025-06-18", **params: Any) -> int:
+        body = build_request(method, params, version)[0] | {"id": next(self.ids)}
+        self.proxy.receive(json.dumps(body).encode())
+        return body["id"]
+
+    def find(self, name: str, value: object) -> dict[str, Any] | None:
+        return next((m for m in map(json.loads, self.lines) if m.get(name, ...) == value), None)
+
+    async def response(self, message_id: object) -> dict[str, Any]:
+        return await until(lambda: self.find("id", message_id), "the response arrives")
+
+    async def request(self, method: str, **params: Any) -> dict[str, Any]:
+        return await self.response(self.send(method, **params))
+
+    async def call(self, name: str, **arguments: Any) -> dict[str, Any]:
+        result = (await self.request("tools/call", name=name, arguments=arguments))["result"]
+        assert result["structuredContent"]["next"] in result["content"][0]["text"]
+        assert result["isError"] == ("error" in result["structuredContent"])
+        return result["structuredContent"]
+
+    async def claim(self) -> str:
+        return (await self.call("claim"))["leases"][0]["lease"]
+
+    def cancel(self, message_id: object) -> None:
+        body = {"method": "notifications/cancelled", "params": {"requestId": message_id}}
+        self.proxy.receive(json.dumps({"jsonrpc": "2.0", **body}).encode())
+
+
+@pytest.fixture
+async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> Network:
+    """Route the proxy's requests in process, without pauses. test_exit.py tests the watchdog."""
+    network = Network(world)
+
+    def create_client(connection: Connection, **options: Any) -> AsyncClient:
+        return AsyncClient(
+            **connection._get_credentials(),
+            state_dir=connection.state_dir,
+            transport=network,
+            sleep=lambda _: anyio.lowlevel.checkpoint(),
+            **options,
+        )
+
+    monkeypatch.setattr(Connection, "async_client", create_client)
+    monkeypatch.setattr(stdio, "Watchdog", create_autospec(Watchdog))
+    monkeypatch.setattr(leases, "CHECK_SECONDS", 0.01)
+    monkeypatch.setattr("restante_agent.mcp.proxy.RECONNECT_SECONDS", 0.01)
+    return network
+
+
+@pytest.fixture
+def connect(network: Network, alice: Caller, tmp_path: Path) -> Callable[..., Any]:
+    @asynccontextmanager
+    async def open_harness(agent: Caller = alice, **options: Any) -> AsyncIterator[Harness]:
+        url, lines = network.world.house.settings.public_url, []
+
+        async def write(line: bytes) -> None:
+            assert not set(line) & set(b"\r\n")
+            lines.append(line)
+
+        connection = Connection(url, agent.id, agent.secret, None, tmp_path, as_json=False)
+        async with stdio.open_proxy(connection, replace(OPTIONS, **options), write) as proxy:
+            yield Harness(proxy, lines)
+
+    return open_harness
+
+
+@pytest.fixture
+async def harness(connect: Callable[..., Any]) -> AsyncIterator[Harness]:
+    async with connect() as connected:
+        yield connected
+
+
+@pytest.fixture
+def step_wall_clock(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
+    """Move the wall clock but not `time.monotonic`, as a suspend of the machine does."""
+    steps, real_time = [], time.time
+    monkeypatch.setattr(time, "time", lambda: real_time() + sum(steps))
+    monkeypatch.setattr(clock, "_drift", clock._drift)
+    return steps.append
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+async def test_each_revision_gets_its_headers(
+    harness: Harness, network: Network, version: str
+) -> None:
+    if version != CURRENT:
+        await harness.request("initialize", **HELLO | {"protocolVersion": version})
+    response = await harness.request("tools/call", version=version, name="held")
+    validate_server_result("tools/call", version, response["result"])
+    assert network.answered[-1].headers["MCP-Protocol-Version"] == version
+    response = await harness.request("tools/call", version=version, name="é\r\nHost: x")
+    assert response["error"]["code"] == -32602
+
+
+async def test_payload_passes_through_byte_for_byte(harness: Harness, alice: Caller) -> None:
+    payload = b'{"type":"t", "n":123456789012345678901234567890, "d":1.10}'
+    call = b'{"name":"publish","arguments":{"recipients":["%b"],"payload":%b}}'
+    params = call % (alice.id.encode(), payload)
+    harness.proxy.receive(b'{"jsonrpc":"2.0","id":"a","method":"tools/call","params":%b}' % params)
+    assert not (await harness.response("a"))["result"]["isError"]
+    assert payload in alice.get("A/inbox").data
+
+
+async def test_invalid_message_gets_the_servers_error_with_its_id(harness: Harness) -> None:
+    harness.proxy.receive(b"\xff{")
+    assert (await harness.response(None))["error"]["code"] == -32700
+    harness.proxy.receive(b'{"jsonrpc": "2.0", "id": 7, "method": "ping", "method": "ping"}')
+    assert (await harness.response(7))["error"]["code"] == -32600
+
+
+async def test_oversized_call_is_a_tool_error(harness: Harness) -> None:
+    assert "smaller value" in (await harness.call("publish", payload={"a": "x" * 400_000}))["next"]
+
+
+async def test_options_reach_the_tools(world: World, connect: Callable[..., Any]) -> None:
+    agent = world.agent("acme", "both", verbs("*"), scopes=[*verbs("main"), *verbs("other")])
+    for project in ("main", "other", "other"):
+        agent.publish(agent, project=project)
+    async with connect(agent, projects=["other"], max_held=1, consumer="desk top") as harness:
+        (lease,) = (await harness.call("claim", limit=5))["leases"]
+        assert lease["project"] == "other"
+        (event,) = agent.get("A/inbox/claims?consumer=desk+top").json["events"]
+        assert event["lease_remaining_ms"] > 0.9 * HOUR * 1000
+        assert "error" not in await harness.call("memory_put", key="k", value=1)
+
+
+async def test_too_many_grants_for_one_token_are_narrowed_to_the_projects(
+    world: World, connect: Callable[..., Any]
+) -> None:
+    world.tenant("large", *(f"p{number}" for number in range(30)))
+    agent = world.agent("large", "everywhere", verbs("*"), scopes=verbs("p7"))
+    async with connect(agent, projects=["p7"]) as harness:
+        await harness.call("publish", payload={"type": "t"}, recipients=[agent.id])
+        assert await harness.claim()
+    assert agent.get("A/inbox/stats").json["claimable"] == 1
+
+
+async def test_new_grant_applies_to_the_next_call(
+    world: World, connect: Callable[..., Any]
+) -> None:
+    agent = world.agent("acme", "reader", verbs("main", "read"))
+    admin = world.service("acme", "admin", ["tenant:grants:write"])
+    async with connect(agent) as harness:
+        assert "operator" in (await harness.call("claim"))["next"]
+        admin.call("PUT", f"admin/agents/{agent.id}/grants", json={"grants": verbs("main")})
+        assert (await harness.call("claim"))["leases"] == []
+
+
+async def test_waiting_call_blocks_nothing_and_can_be_cancelled(
+    harness: Harness, network: Network
+) -> None:
+    network.hold = b'"wait"'
+    waiting = harness.send("tools/call", name="wait", arguments={"seconds": 0})
+    await until(lambda: count_with(network.attempted, b'"wait"'), "the wait has begun")
+    assert (await harness.call("held"))["leases"] == []
+    for message_id in ([], 99, waiting):
+        harness.cancel(message_id)
+    await harness.request("ping")
+    network.resume.set()
+    await harness.request("ping")
+    assert harness.find("id", waiting) is None
+    assert not count_with(network.answered, b'"wait"')
+
+
+async def test_lease_of_a_cancelled_claim_is_released_at_exit(
+    connect: Callable[..., Any], network: Network, alice: Caller
+) -> None:
+    alice.publish(alice)
+    async with connect() as harness:
+        network.hold = b'"claim"'
+        claim = harness.send("tools/call", name="claim")
+        await until(lambda: count_with(network.attempted, b'"claim"'), "the claim is sent")
+        harness.cancel(claim)
+        network.resume.set()
+        await until(lambda: count_with(network.answered, b'"claim"'), "the claim is answered")
+        await harness.request("ping")
+        assert harness.find("id", claim) is None
+    assert [event["attempts"] for event in alice.claim()] == [1]
+
+
+async def test_call_whose_response_was_lost_is_not_repeated(
+    harness: Harness, network: Network, alice: Caller
+) -> None:
+    alice.publish(alice)
+    alice.publish(alice)
+    network.lose_response_to = b'"claim"'
+    assert "may have taken effect" in (await harness.call("claim"))["next"]
+    assert len((await harness.call("held"))["leases"]) == 1
+    await until(lambda: count_with(network.answered, b'"renew"'), "the found lease is renewed")
+
+
+@pytest.mark.parametrize("status", [None, 200, 401, 403, 404, 413, 502])
+async def test_outage_is_explained_and_keeps_the_lease(
+    harness: Harness,
+    network: Network,
+    alice: Caller,
+    step_wall_clock: Callable[[float], None],
+    status: int | None,
+) -> None:
+    alice.publish(alice)
+    lease = await harness.claim()
+    page = httpx2.Response(status or 500, html="<h1>PROXY PAGE</h1>")
+    network.outage = page if status else httpx2.ConnectError("refused")
+    before = len(network.attempted)
+    step_wall_clock(HOUR / 2)
+    await until(lambda: len(network.attempted) > before, "a renewal fails")
+    failed = await harness.call("ack", lease=lease)
+    assert "Repeat" in failed["next"]
+    assert "PROXY PAGE" not in failed["error"]
+    network.outage = None
+    step_wall_clock(HOUR / 10)
+    await until(lambda: count_with(network.answered, b'"renew"'), "a renewal succeeds")
+    assert (await harness.call("ack", lease=lease))["status"] == "completed"
+
+
+async def test_lease_that_expired_during_suspend_is_given_up(
+    harness: Harness, network: Network, alice: Caller, step_wall_clock: Callable[[float], None]
+) -> None:
+    alice.publish(alice)
+    lease = await harness.claim()
+    network.world.pass_time(2 * HOUR)
+    step_wall_clock(2 * HOUR)
+    assert len(alice.claim()) == 1
+    await until(lambda: not harness.proxy._leases._leases, "the renewal is refused")
+    assert (await harness.call("held"))["leases"] == []
+    assert "Stop working" in (await harness.call("ack", lease=lease))["next"]
+
+
+@pytest.mark.parametrize("seconds", [2 * HOUR, -2 * HOUR])
+async def test_wall_clock_step_is_not_idle_time(
+    harness: Harness,
+    network: Network,
+    alice: Caller,
+    step_wall_clock: Callable[[float], None],
+    seconds: int,
+) -> None:
+    alice.publish(alice)
+    lease = await harness.claim()
+    step_wall_clock(seconds)
+    if seconds > 0:
+        await until(lambda: count_with(network.answered, b'"renew"'), "the lease is renewed")
+    assert [item["lease"] for item in (await harness.call("held"))["leases"]] == [lease]
+    assert (await harness.call("ack", lease=lease))["status"] == "completed"
+
+
+async def test_made_up_handle_does_not_stop_the_renewal_of_the_real_one(
+    harness: Harness, network: Network, alice: Caller, step_wall_clock: Callable[[float], None]
+) -> None:
+    (event,) = alice.publish(alice)
+    await harness.claim()
+    for arguments in ({}, {"progress": {"a": "x" * 5000}}):
+        assert "error" in await harness.call("renew", lease=f"{event['event_id']}:9", **arguments)
+    step_wall_clock(HOUR / 2)
+    await until(lambda: count_with(network.answered, b'"claim_generation":1'), "a renewal is sent")
+
+
+async def test_idle_lease_is_released_as_a_failed_attempt(
+    connect: Callable[..., Any], network: Network, alice: Caller
+) -> None:
+    (event,) = alice.publish(alice)
+    async with connect(idle_seconds=0.05) as harness:
+        lease = await harness.claim()
+        await until(lambda: count_with(network.answered, b"harness_silent"), "the release")
+        assert "Stop working" in (await harness.call("ack", lease=lease))["next"]
+    stored = alice.get(f"A/inbox/{event['event_id']}").json
+    assert (stored["attempts"], stored["last_error"]["code"]) == (1, "harness_silent")
+
+
+async def test_first_start_during_an_outage_announces_the_tools_later(
+    harness: Harness, network: Network
+) -> None:
+    network.outage = httpx2.ConnectError("refused")
+    error = (await harness.request("server/discover", version=CURRENT))["error"]
+    assert (error["code"], "server is running" in error["message"]) == (-32601, True)
+    result = (await harness.request("initialize", **HELLO))["result"]
+    validate_server_result("initialize", "2025-06-18", result)
+    assert result["capabilities"]["tools"]["listChanged"]
+    assert (await harness.request("tools/list"))["result"]["tools"] == []
+    assert (await harness.request("ping"))["result"] == {}
+    network.outage = None
+    await until(lambda: harness.find("method", "notifications/tools/list_changed"), "the notice")
+    assert (await harness.request("tools/list"))["result"]["tools"]
+
+
+async def test_later_start_during_an_outage_has_the_saved_tools(
+    connect: Callable[..., Any], network: Network
+) -> None:
+    async with connect() as harness:
+        instructions = (await harness.request("initialize", **HELLO))["result"]["instructions"]
+        tools = (await harness.request("tools/list"))["result"]["tools"]
+    network.outage = httpx2.ConnectError("refused")
+    async with connect() as harness:
+        result = (await harness.request("initialize", **HELLO))["result"]
+        assert result["instructions"] == instructions
+        for version in VERSIONS:
+            result = (await harness.request("tools/list", version=version))["result"]
+            validate_server_result("tools/list", version, result)
+            assert result["tools"] == tools
+        assert "Nothing was changed" in (await harness.call("held"))["next"]
+        network.outage = None
+        assert (await harness.call("held"))["leases"] == []
+
+
+async def test_wrong_secret_fails_the_handshake_with_advice(
+    connect: Callable[..., Any], alice: Caller
+) -> None:
+    async with connect(replace(alice, secret="wrong")) as harness:
+        error = (await harness.request("initialize", **HELLO))["error"]
+    assert "RESTANTE_CLIENT_SECRET must belong to the server" in error["message"]
+
+
+async def test_withdrawn_access_tells_the_model_to_stop(
+    world: World, harness: Harness, alice: Caller
+) -> None:
+    await harness.call("held")
+    admin = world.service("acme", "admin", ["tenant:agents:write"])
+    assert admin.post(f"admin/agents/{alice.id}/disable").status_code == 200
+    assert "Stop and tell your user" in (await harness.call("held"))["next"]
+    assert admin.post(f"admin/agents/{alice.id}/enable").status_code == 200
+    assert (await harness.call("held"))["leases"] == []
