@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
@@ -66,6 +67,7 @@ from restante.inbox.publishing.idempotency import (
 )
 from restante.inbox.publishing.publication import hash_key
 from restante.notifications.console_feed import Topic
+from restante.notifications.hub import Relay
 from restante.notifications.notify import OUTCOME
 from restante.permissions.principal import ActionNotAllowed
 from restante.permissions.scopes import ScopeAction
@@ -419,12 +421,18 @@ def long_poll(
 
 
 def wait_for_outcome(
-    req: ApiRequest, attempt: Callable[[], ApiResponse], seconds: float, subject_id: bytes
+    req: ApiRequest,
+    attempt: Callable[[], ApiResponse],
+    seconds: float,
+    subject_id: bytes,
+    *,
+    inbox_project_ids: Sequence[bytes] = (),
 ) -> ApiResponse:
     """Run `attempt` like `long_poll`, but wait for the end of one event or assignment.
 
     When the time is up or the server drains, the last attempt runs with `req.may_wait` false, and
-    returns the current state.
+    returns the current state. With `inbox_project_ids`, a notification for these projects of the
+    caller's own inbox causes an attempt too.
 
     Raises:
         Unauthenticated: The credential or a grant that the request needs was withdrawn.
@@ -433,7 +441,12 @@ def wait_for_outcome(
     hub, heartbeat_seconds = state.hub, state.settings.heartbeat_seconds
     deadline = time.monotonic() + seconds
     # Subscribe before the first attempt, so that no commit in between is missed.
-    with hub.subscribe(subject_id, [OUTCOME]) as subscription:
+    with (
+        hub.subscribe(subject_id, [OUTCOME]) as subscription,
+        Relay(hub, req.principal.id, inbox_project_ids, subscription)
+        if inbox_project_ids
+        else nullcontext(),
+    ):
         req.may_wait = not hub.draining
         response = attempt()
         scopes = req.principal.scopes

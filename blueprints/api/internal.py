@@ -31,7 +31,7 @@ def call_endpoint(
 
     Args:
         outer: The authenticated request that is being served. None of its headers is passed on,
-            except for the request id and the trace.
+            except for the request id and the trace. Its `may_wait` applies to the endpoint.
         name: The Flask endpoint, such as `agents.claim_events`.
         path: The variables of the URL rule.
         query: The query parameters.
@@ -57,7 +57,9 @@ def call_endpoint(
         "wsgi.input": BytesIO(content),
         **{f"HTTP_{key.upper().replace('-', '_')}": value for key, value in headers.items()},
     }
-    response = run_view(view, ApiRequest(Request(environ), outer.caller, dict(path)))
+    req = ApiRequest(Request(environ), outer.caller, dict(path))
+    req.may_wait = outer.may_wait
+    response = run_view(view, req)
     if published := environ.get(PUBLISHED_KEY):
         record_published(outer.http_request, published)
     return response

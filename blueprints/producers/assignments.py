@@ -48,7 +48,8 @@ from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-AssignmentState = Literal["assigned", "completed", "unroutable", "cancelled", "expired"]
+EndState = Literal["completed", "unroutable", "cancelled", "expired"]
+AssignmentState = Literal["assigned", EndState]
 
 
 class RoutingCandidate(ResponseModel):
@@ -223,6 +224,12 @@ class CreateAssignmentRequest(RequestModel):
         description="The assignment becomes `unroutable` after this many agents have failed it.",
     )
     causation_id: CausationId = None
+    report: Annotated[list[EndState], Field(max_length=4)] | None = Field(
+        default=None,
+        description="The states for which you want a `delivery_report` event in your own inbox. "
+        "It has the `assignment_id`, the state as `status`, and the `result` if there is one. "
+        "Services get no reports, and neither does an assignment that is created as `unroutable`.",
+    )
 
     @model_validator(mode="after")
     def _check_sticky_key(self) -> CreateAssignmentRequest:
@@ -293,6 +300,7 @@ def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
         unread_timeout_seconds=body.unread_timeout_seconds,
         max_candidates=body.max_candidates,
         causation_id=body.causation_id,
+        report=frozenset(body.report or ()),
     )
     with report_addresses_as_given(agent_ids):
         return idempotent(

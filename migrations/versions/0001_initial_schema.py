@@ -780,6 +780,7 @@ def create_coordination_tables() -> None:
         sa.Column("ended_at", INSTANT),
         sa.Column("due_at", INSTANT),
         sa.Column("awaited", sa.Boolean, nullable=False, server_default="0"),
+        sa.Column("report", ascii_text(64)),
         sa.CheckConstraint("state = 'assigned' OR due_at IS NULL", name="ended_has_no_timer"),
         sa.Index(None, "agent_id", "state"),
         sa.Index(None, "due_at"),

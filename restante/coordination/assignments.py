@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from sqlalchemy import delete, insert, or_, select, update
 from sqlalchemy.orm import Session
@@ -27,7 +27,7 @@ from restante.coordination.routing import (
     set_sticky_agent,
 )
 from restante.errors import EventFinal, NotFound
-from restante.inbox import waiting
+from restante.inbox import reports, waiting
 from restante.inbox.cancel import CANCEL_REQUESTED, withdraw
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.provenance import WORK_ASSIGNMENT, check_payload_type
@@ -73,6 +73,7 @@ class AssignmentRow(Protocol):
     ended_at: datetime | None
     due_at: datetime | None
     awaited: bool
+    report: str | None
 
 
 class AssignmentState(StrEnum):
@@ -98,6 +99,7 @@ class AssignmentRequest:
     deadline_seconds: float | None = None
     unread_timeout_seconds: float | None = None
     max_candidates: int = 2
+    report: frozenset[str] = frozenset()
     causation_id: str | None = None
 
 
@@ -157,6 +159,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         "sticky_hash": sticky,
         "max_candidates": work.max_candidates,
         "unread_ms": _milliseconds(work.unread_timeout_seconds),
+        "report": " ".join(sorted(work.report)) or None,
         "created_by": producer.public_id,
         "envelope": publication.envelope(producer, now, hops),
         "payload": work.payload,
@@ -276,6 +279,7 @@ def cancel_unchecked(session: Session, row: AssignmentRow, *, by: str, reason: s
     if has_ended:
         values |= build_end_values(session, AssignmentState.CANCELLED)
         notify_outcome(session, row.assignment_id)  # `row.awaited` was read without a lock.
+        send_end_report(session, row, AssignmentState.CANCELLED, reason=reason)
     changed = session.connection().execute(
         update(assignment)
         .where(
@@ -317,6 +321,35 @@ def build_end_values(session: Session, state: AssignmentState) -> dict[str, Any]
     """Return the column values that end an assignment. Only unroutable ones keep the payload."""
     values = {"state": state, "ended_at": database_now(session), "due_at": None}
     return values if state is AssignmentState.UNROUTABLE else {**values, "payload": b""}
+
+
+def send_end_report(
+    session: Session,
+    row: AssignmentRow,
+    state: AssignmentState,
+    *,
+    reason: str | None = None,
+    result: bytes | None = None,
+) -> None:
+    """Send a delivery report to an assignment's creator, if it asked for one for this state."""
+    if state not in (row.report or "").split() or row.event_id is None:
+        return
+    reports.queue_report(
+        session,
+        _LastEvent(row.event_id, not_null(row.agent_id), row.project_id),
+        row.envelope,
+        state,
+        database_now(session),
+        reason=reason,
+        result=result,
+        assignment_id=encode_id(Prefix.ASSIGNMENT, row.assignment_id),
+    )
+
+
+class _LastEvent(NamedTuple):
+    event_id: bytes
+    recipient_id: bytes
+    project_id: bytes
 
 
 def link_event(session: Session, assignment_id: bytes, event_id: bytes, agent_id: bytes) -> None:

@@ -22,6 +22,7 @@ from restante.coordination.assignments import (
     AssignmentState,
     build_end_values,
     link_event,
+    send_end_report,
 )
 from restante.coordination.routing import (
     Candidate,
@@ -253,6 +254,7 @@ def _end_assignment(
     session: Session, row: AssignmentRow, state: AssignmentState, **values: Any
 ) -> None:
     _update_assignment(session, row, **build_end_values(session, state), **values)
+    send_end_report(session, row, state, **values)
     if row.awaited:
         notify_outcome(session, row.assignment_id)
 

@@ -25,7 +25,7 @@ from restante.inbox.envelope import EventOptions, format_timestamp
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.rows import EndingEvent, lock_contents
-from restante.lifecycle import STATUS_BY_STATE, State
+from restante.lifecycle import STATUS_BY_STATE, State, Status
 from restante.notifications.notify import notify_outcome
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import principal
@@ -127,19 +127,39 @@ def send_report_with_content(
         notify_outcome(session, row.event_id)
     if status not in options.report:
         return
-    envelope = orjson.loads(content.envelope)
+    queue_report(session, row, content.envelope, status, now, reason=reason, result=result)
+
+
+def queue_report(
+    session: Session,
+    row: ReportedEventRow,
+    original: bytes,
+    status: str,
+    now: datetime,
+    *,
+    reason: str | None,
+    result: bytes | None,
+    **fields: str,
+) -> None:
+    """Send a report to the producer in the envelope `original`, if that is an agent.
+
+    `fields` are added to the payload.
+    """
+    envelope = orjson.loads(original)
     producer_id = decode_id(Prefix.AGENT, envelope["producer"]["id"])
     if producer_id is None:
         return
+    is_completed = status == Status.COMPLETED
     payload = orjson.dumps(
         {
             "type": EVENT_TYPE,
+            **fields,
             "event_id": encode_id(Prefix.EVENT, row.event_id),
             "recipient_id": encode_id(Prefix.AGENT, row.recipient_id),
             "status": status,
             "reason": reason,
             "at": format_timestamp(now),
-            **({"result": orjson.Fragment(result or b"null")} if state is State.COMPLETED else {}),
+            **({"result": orjson.Fragment(result or b"null")} if is_completed else {}),
         }
     )
     event = NewEvent(

@@ -91,6 +91,25 @@ class Subscription:
         self._hub.remove(self)
 
 
+class Relay(Subscription):
+    """A subscription that wakes another one, so that a subscriber can wait for two things."""
+
+    __slots__ = ("_target",)
+
+    def __init__(
+        self, hub: Hub, recipient_id: bytes, project_ids: Iterable[bytes], target: Subscription
+    ) -> None:
+        super().__init__(hub, recipient_id, project_ids)
+        self._target = target
+        hub.add(self)
+
+    def deliver(self, notification: Notification) -> bool:
+        """Wake the target if the notification is for one of the projects."""
+        if notification.project_id in self.project_ids:
+            self._target.request_recheck()
+        return False
+
+
 class Hub:
     """The subscriptions of one process.
 

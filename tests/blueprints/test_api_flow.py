@@ -7,6 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.blueprints.support.assignments import assign
+from tests.blueprints.support.mcp_model import Model
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
 
@@ -278,3 +280,18 @@ def test_turn_writes_memory_that_appears_in_state(world: World, alice: Caller, b
     assert (state["cursor"], state["memory_revision"], state["claimable"]) == (2, 2, 1)
     assert [(e["key"], e["version"]) for e in state["memory"]] == [("ä/b", 2)]
     assert alice.get("A/memory?after_revision=1").json["entries"] == state["memory"]
+
+
+@pytest.mark.parametrize("tool", ["receipt", "assignment"])
+def test_mcp_answer_arrives_once(alice: Caller, bob: Caller, tool: str) -> None:
+    asker, worker = Model(alice), Model(bob)
+    name = "event_id" if tool == "receipt" else "assignment_id"
+    if tool == "receipt":
+        request_id = asker.ok("ask", payload={}, to="bob", seconds=0)[name]
+    else:
+        request_id = assign(alice, bob, report=["completed"])[name]
+    worker.claim()
+    worker.ok("ack", lease=worker.ok("held")["leases"][0]["lease"], result=7)
+    assert asker.ok("wait")["claimable"] == 1
+    assert asker.content(asker.ok(tool, **{name: request_id}))["result"] == 7
+    assert asker.ok("claim")["leases"] == []

@@ -19,6 +19,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.inbox import retention, timers
 from restante.inbox.leasing.claim import ClaimRequest, claim
 from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.dismiss import SEARCH_LIMITS, dismiss_report
 from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_many
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
@@ -123,11 +124,13 @@ def publishes(large: Large) -> Iterator[Guard]:
 
 
 def commits(large: Large) -> Iterator[Guard]:
-    """Return budgets for committing a cursor just past the completed events."""
+    """Return budgets for committing a cursor just past the completed events, and for reports."""
     mail, through = large.mail, large.amounts.completed + 5
     yield Guard(
         "commit", lambda s: commit_through(s, mail.agent, through, None), LOOK + 200, sorts=True
     )
+    missing = partial(dismiss_report, project=large.slug, event_id="evt_", status="completed")
+    yield Guard("dismiss a report", lambda s: missing(s, mail.agent), 4 * sum(SEARCH_LIMITS))
 
 
 def counts(large: Large) -> Iterator[Guard]:

@@ -13,7 +13,7 @@ from typing import Any
 from blueprints.api.auth import audit_denial
 from blueprints.api.call import ApiRequest
 from blueprints.mcp.messages import InvalidParams
-from blueprints.mcp.tools import inbox, memory, publishing, settling
+from blueprints.mcp.tools import asking, inbox, memory, publishing, rooms, settling
 from blueprints.mcp.tools.arguments import RAW_ARGUMENTS
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.continuations import CONTENT_TOOLS, read_more
@@ -60,6 +60,9 @@ TOOLS = {
         Tool(settling.reject, Effect.ENDS),
         Tool(settling.turn, Effect.ENDS),
         Tool(publishing.publish, Effect.ADDS),
+        Tool(asking.ask, Effect.ADDS),
+        Tool(asking.assign, Effect.ADDS),
+        Tool(rooms.room_post, Effect.ADDS),
         *CONTENT_TOOLS.values(),
         Tool(memory.memory_put, Effect.OVERWRITES),
         Tool(memory.memory_delete, Effect.ENDS),

@@ -67,6 +67,7 @@ IdempotencyKey = Annotated[
         "the same key, for example after a timeout, the message is sent only once."
     ),
 ]
+Capability = Annotated[str, Field(min_length=1, max_length=128)]
 PageToken = Annotated[
     Annotated[str, Field(min_length=1, max_length=2048)] | None,
     Field(description="The `next_page_token` of the previous page."),

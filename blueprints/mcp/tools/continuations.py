@@ -19,7 +19,7 @@ from pydantic import Field
 
 from blueprints.api.parsing import parse_json_object
 from blueprints.api.problems import MalformedJson
-from blueprints.mcp.tools import memory, receipts
+from blueprints.mcp.tools import directory, memory, outcomes, rooms
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
 from blueprints.mcp.tools.inbox import list_held, read_lease
@@ -28,7 +28,15 @@ from blueprints.mcp.tools.tool import Effect, Tool
 
 CONTENT_TOOLS = {
     function.__name__: Tool(function, Effect.READS)
-    for function in (receipts.receipt, memory.memory_get, memory.memory_list)
+    for function in (
+        directory.agents,
+        outcomes.receipt,
+        outcomes.assignment,
+        rooms.rooms,
+        rooms.room_read,
+        memory.memory_get,
+        memory.memory_list,
+    )
 }
 """The read-only tools whose content can be continued, by name."""
 

@@ -169,12 +169,12 @@ def _is_report(event: Event) -> bool:
 
 def _list_notes(event: Event) -> Iterator[str]:
     if _is_report(event):
-        request = orjson.loads(orjson.dumps(event["payload"]))
-        request_id = request.get("assignment_id") or request["event_id"]
-        if request["status"] == "completed":
+        report = orjson.loads(orjson.dumps(event["payload"]))
+        request_id = event["correlation_id" if "assignment_id" in report else "causation_id"]
+        if report.get("status") == "completed":
             yield f"This is the answer to your request {request_id}, in payload.result."
         else:
-            yield f"Your request {request_id} ended without an answer ({request['status']})."
+            yield f"Your request {request_id} ended without an answer. See payload.status."
         yield "It is not a new task. Call ack after you have read it."
     elif event["type"] == "meeting_room_post":
         yield "This is a post in a room. To respond there, call room_post with this lease."

@@ -23,6 +23,8 @@ Result = dict[str, Any]
 """What a tool returns: JSON values, `Untrusted` content and a `LeaseList`. It always has `next`."""
 
 RESULT_BYTES = 9_500
+PAGE_SIZE = 50
+"""The number of agents or rooms in one result."""
 PREVIEW_CHARACTERS = 64
 """A list is split before the content of its items is cut shorter than this."""
 INCOMPLETE = (
@@ -46,6 +48,13 @@ class LeaseList:
     items: Sequence[Result]
     continuations: Sequence[str]
     has_more: bool = False
+
+
+def describe_next_page(page: Mapping[str, Any], last_step: str) -> Result:
+    """Return `next` and any `next_page_token` for a page of one of the API's lists."""
+    if (token := page["next_page_token"]) is None:
+        return {"next": last_step}
+    return {"next_page_token": token, "next": "For more, call the same tool with this page_token."}
 
 
 def build_source(tool: str, arguments: Mapping[str, Any]) -> tuple[str, str]:

@@ -82,7 +82,7 @@ class Tool:
             return self._arguments.model_validate(arguments)
         except ValidationError as error:
             parsed = dict(arguments)
-            invalid = {problem["loc"][0] for problem in error.errors() if problem["loc"]}
+            invalid = {str(problem["loc"][0]) for problem in error.errors() if problem["loc"]}
             for name in invalid & self._arguments.model_fields.keys() & arguments.keys():
                 value = arguments[name]
                 text = value.value if isinstance(value, RawJson) else value

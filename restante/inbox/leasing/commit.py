@@ -27,6 +27,13 @@ from restante.storage.mysql.statements import as_range
 from restante.storage.tables.inbox import agent_inbox, queue_entry
 
 MAX_EVENTS = 1_000
+CANDIDATE_COLUMNS = (
+    agent_inbox.c.recipient_id,
+    agent_inbox.c.sequence_number,
+    agent_inbox.c.event_id,
+    agent_inbox.c.project_id,
+    agent_inbox.c.key_hash,
+)
 
 
 def commit_through(
@@ -51,7 +58,14 @@ def commit_through(
             "Use a cursor that the server returned when you read the inbox.",
         )
     found = _find_candidates(session, agent.id, projects, through_cursor)
-    candidates, has_more = found[:MAX_EVENTS], len(found) > MAX_EVENTS
+    return complete_unclaimed(session, agent, found[:MAX_EVENTS]), len(found) > MAX_EVENTS
+
+
+def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[Any]) -> int:
+    """Complete those candidates that are pending, unlocked and were never claimed. Return the count.
+
+    Each candidate is a row with `CANDIDATE_COLUMNS`, in the agent's inbox.
+    """
     lock_inboxes_first(session, [agent.id], [row.event_id for row in candidates])
     key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}
     keys = ordering.lock_keys(session, key_ids) if key_ids else {}
@@ -76,7 +90,7 @@ def commit_through(
         SAVE_RESULT.defer(session, {**values, "new_result": None})
         indexes.delete_entries(session, completed)
     transitions.leave_ordering_keys(session, completed, keys)
-    return len(completed), has_more
+    return len(completed)
 
 
 def _find_candidates(
@@ -97,14 +111,7 @@ def _find_candidates(
 
 _PENDING_VALUES = frozenset(state.value for state in PENDING_STATES)
 _PENDING_ROWS = (
-    indexes.select_events(
-        queue_entry,
-        agent_inbox.c.recipient_id,
-        agent_inbox.c.sequence_number,
-        agent_inbox.c.event_id,
-        agent_inbox.c.project_id,
-        agent_inbox.c.key_hash,
-    )
+    indexes.select_events(queue_entry, *CANDIDATE_COLUMNS)
     .where(
         queue_entry.c.recipient_id == bindparam("recipient"),
         queue_entry.c.project_id == bindparam("project"),

@@ -56,6 +56,8 @@ assignment = Table(
     Column("due_at", Instant, nullable=True),
     # Set once a request has waited for the assignment. Its end then writes a notification.
     Column("awaited", Boolean, nullable=False, server_default="0"),
+    # The states, separated by spaces, for which the creator gets a delivery report.
+    Column("report", ascii_text(64), nullable=True),
     CheckConstraint("state = 'assigned' OR due_at IS NULL", name="ended_has_no_timer"),
     # Finds assignments to reroute.
     Index(None, "due_at"),

@@ -296,3 +296,28 @@ def test_invalid_fields_return_422(producer: Caller, said: dict[str, Any], point
     response = producer.post("assignments", {"project": "main", "payload": {}, **said})
     assert response.status_code == 422, response.text
     assert [e["pointer"] for e in response.json["errors"]] == [pointer]
+
+
+def test_report_is_sent_once_for_the_assignment_and_not_for_each_candidate(
+    alice: Caller, one: Caller, two: Caller
+) -> None:
+    created = assign(alice, one, two, report=["completed", "unroutable"])
+    settle(one, "reject", reason="no")
+    assert alice.claim() == []
+    settle(two, "ack", result={"n": 1})
+    (report,) = alice.claim()
+    assert report["type"] == "delivery_report"
+    expected = {"status": "completed", "result": {"n": 1}, "recipient_id": two.id}
+    assert report["payload"].items() >= expected.items()
+    assert report["payload"]["assignment_id"] == created["assignment_id"]
+
+
+@pytest.mark.parametrize(
+    ("report", "statuses"), [(["cancelled"], ["cancelled"]), (["expired"], [])]
+)
+def test_cancellation_is_reported_only_if_requested(
+    alice: Caller, one: Caller, report: list[str], statuses: list[str]
+) -> None:
+    created = assign(alice, one, report=report)
+    alice.post(f"assignments/{created['assignment_id']}/cancel", {"reason": "done"})
+    assert [event["payload"]["status"] for event in alice.claim()] == statuses

@@ -19,6 +19,11 @@ def model(alice: Caller) -> Model:
 
 
 @pytest.fixture
+def admin(world: World) -> Caller:
+    return world.service("acme", "admin", ["tenant:agents:write"])
+
+
+@pytest.fixture
 def while_waiting(world: World, monkeypatch: pytest.MonkeyPatch) -> WhileWaiting:
     """Run an action in another thread when a tool first waits. Returns the timeouts of all waits."""
     wait = Subscription.wait
@@ -27,6 +32,8 @@ def while_waiting(world: World, monkeypatch: pytest.MonkeyPatch) -> WhileWaiting
         timeouts: list[float] = []
 
         def act_and_wait(subscription: Subscription, timeout_seconds: float) -> bool:
+            if timeout_seconds <= 0:
+                return False
             timeouts.append(timeout_seconds)
             if len(timeouts) == 1:
                 assert world.house.database.engine.pool.checkedout() == 0

@@ -10,6 +10,7 @@ from tests.blueprints.support.mcp_model import Model
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 LEASE = f"{unknown_id('evt')}:1"
+ROOM_ID = unknown_id("room")
 NOTE = {"payload": {"type": "t"}, "recipients": ["alice"]}
 
 
@@ -19,6 +20,9 @@ def list_lease_calls(lease: str) -> list[tuple[str, dict[str, Any]]]:
         ("reject", {"lease": lease, "reason": "no"}),
         ("turn", {"lease": lease, "publish": [NOTE]}),
         ("publish", {**NOTE, "in_reply_to": lease}),
+        ("ask", {"payload": {}, "to": "alice", "lease": lease}),
+        ("assign", {"payload": {}, "lease": lease}),
+        ("room_post", {"room_id": ROOM_ID, "content": "x", "lease": lease}),
         ("read_more", {"continuation": f"lease/{lease}/1/{'0' * 8}"}),
     ]
 
@@ -61,13 +65,27 @@ def test_another_tenant_cannot_be_named(model: Model, alice: Caller, stranger: C
     assert "You did not publish" in thief.fails("read_more", continuation=continuation)
     for recipient in ("alice", alice.id):
         assert "do not exist" in thief.fails("publish", **NOTE | {"recipients": [recipient]})
+        assert "do not exist" in thief.fails("ask", payload={}, to=recipient)
+    assert [entry["name"] for entry in thief.content(thief.ok("agents"))] == ["mallory"]
+    assignment_id = model.ok("assign", payload={})["assignment_id"]
+    assert "You have no assignment" in thief.fails("assignment", assignment_id=assignment_id)
+    room = alice.post("rooms", {"project": "main", "name": "r", "members": []}).json
+    assert thief.ok("rooms")["count"] == 0
+    assert "not a member" in thief.fails("room_read", room_id=room["room_id"])
+    assert "not a member" in thief.fails("room_post", room_id=room["room_id"], content="x")
 
 
 def test_missing_scope_is_explained_and_audited(world: World, alice: Caller) -> None:
     calls: dict[str, list[tuple[str, dict[str, Any]]]] = {
-        "read": [("wait", {}), ("memory_get", {"key": "k"}), ("memory_list", {})],
+        "read": [("wait", {}), ("memory_get", {"key": "k"}), ("memory_list", {}), ("rooms", {})],
         "claim": [("claim", {}), ("held", {}), *list_lease_calls(LEASE)],
-        "publish": [("publish", NOTE)],
+        "publish": [
+            ("publish", NOTE),
+            ("agents", {}),
+            ("ask", {"payload": {}, "to": "alice"}),
+            ("assign", {"payload": {}}),
+            ("room_post", {"room_id": ROOM_ID, "content": "x"}),
+        ],
         "memory": [("memory_put", {"key": "k", "value": 1}), ("memory_delete", {"key": "k"})],
     }
     for action, denied in calls.items():

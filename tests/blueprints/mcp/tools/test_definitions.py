@@ -19,6 +19,7 @@ def test_every_tool_declares_its_effects() -> None:
         return {tool["name"] for tool in list_tools() if tool["annotations"][hint]}
 
     reading = {"wait", "held", "receipt", "memory_get", "memory_list", "read_more"}
+    reading |= {"agents", "assignment", "rooms", "room_read"}
     ending = {"ack", "release", "reject", "turn", "memory_delete"}
     assert tools_with("readOnlyHint") == reading
     assert tools_with("destructiveHint") == {*ending, "memory_put"}

@@ -1,0 +1,39 @@
+"""The tool that lists the agents that the caller may send to."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import Field
+
+from blueprints.mcp.tools.arguments import Capability, PageToken, Project
+from blueprints.mcp.tools.context import ToolContext
+from blueprints.mcp.tools.results import PAGE_SIZE, Result, build_source, describe_next_page
+from blueprints.mcp.tools.untrusted import Untrusted
+
+
+def agents(
+    context: ToolContext,
+    project: Annotated[Project, Field(description="List only agents in this project.")] = None,
+    capability: Annotated[
+        Capability | None, Field(description="List only agents with this capability.")
+    ] = None,
+    page_token: PageToken = None,
+) -> Result:
+    """List the agents that you can ask or publish to, with their descriptions and capabilities."""
+    query = {"project": project, "capability": capability, "page_token": page_token}
+    page = context.call("coordination.list_directory", query=query | {"limit": PAGE_SIZE}).content
+    # `last_seen_at` is left out, because it would change between the parts of a long list.
+    entries = [entry | {"reachability": entry["reachability"]["mode"]} for entry in page["agents"]]
+    step = (
+        "Call ask or publish with a name. An agent that is away gets your message when it returns."
+    )
+    return {
+        "count": len(entries),
+        "untrusted_content": Untrusted.of(
+            entries,
+            author="the administrators of this tenant",
+            source=build_source("agents", query),
+        ),
+        **describe_next_page(page, step if entries else "No agent matches."),
+    }

@@ -1,0 +1,203 @@
+"""The tools that return what became of an event or an assignment, and can wait for it.
+
+The answer to an `ask` exists twice: in the receipt, and as a delivery report in the asker's inbox.
+The report makes sure that an idle or offline model gets the answer. A tool that returns the answer
+therefore completes the report, so that the model does not get it again.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from blueprints.agents.stream import StreamSocket
+from blueprints.api.call import Affects, ApiResponse
+from blueprints.api.endpoint import LATENCY_START_KEY, wait_for_outcome
+from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, Id, Seconds
+from blueprints.mcp.tools.context import ToolContext
+from blueprints.mcp.tools.errors import explain_not_found
+from blueprints.mcp.tools.inbox import count_claimable
+from blueprints.mcp.tools.publishing import LOOP_STOPPED
+from blueprints.mcp.tools.results import Result, build_source
+from blueprints.mcp.tools.untrusted import Untrusted
+from restante.errors import InsufficientScope, OutcomeUnknown, Overloaded, RestanteError
+from restante.inbox.leasing.dismiss import dismiss_report
+from restante.inbox.publishing.hops import LOOP_REASON
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.scopes import ScopeAction
+from restante.storage.ids import Prefix, decode_id
+from restante_server.extensions import app_state
+
+ASK_PREFIX = "ask_"
+"""The start of the correlation id of an event that `ask` has published."""
+OPEN_STATUSES = ("scheduled", "pending", "claimed", "assigned")
+_ANSWERED = "The answer is the result in untrusted_content."
+
+
+def receipt(
+    context: ToolContext,
+    event_id: Annotated[Id, Field(description="The ID of an event that you published.")],
+    seconds: Seconds = 0,
+) -> Result:
+    """Get the status, progress, result and last error of an event that you published.
+
+    With `seconds`, wait until the event is finished.
+    """
+    return get_receipt(context, event_id, Wait(context, seconds))
+
+
+def assignment(
+    context: ToolContext,
+    assignment_id: Annotated[Id, Field(description="The ID that ask or assign returned.")],
+    seconds: Seconds = 0,
+) -> Result:
+    """Get the status, agent and result of an assignment. With `seconds`, wait until it has ended."""
+    return get_assignment(context, assignment_id, Wait(context, seconds))
+
+
+class Wait:
+    """A wait for an outcome, which starts now.
+
+    Two agents that ask each other would both wait in vain. So a wait of more than the default
+    length ends early if a new event arrives in the caller's inbox.
+    """
+
+    def __init__(self, context: ToolContext, seconds: int) -> None:
+        self._context, self._seconds, self._started_at = context, seconds, time.monotonic()
+        self._claimable = _count_own_work(context) if seconds > DEFAULT_WAIT_SECONDS else 0
+
+    def run(self, load: Callable[[], ApiResponse], subject_id: bytes | None) -> Any:
+        """Call the endpoint `load` until it has an outcome or the wait ends. Return its content."""
+        req = self._context.req
+
+        def load_unless_interrupted() -> ApiResponse:
+            if req.may_wait and _count_own_work(self._context) > self._claimable:
+                req.may_wait = False
+            return load()
+
+        if not self._seconds or subject_id is None:
+            return load().content
+        req.http_request.environ.pop(LATENCY_START_KEY, None)
+        try:
+            response = wait_for_outcome(req, load, self._left(DEFAULT_WAIT_SECONDS), subject_id)
+            if not req.may_wait and self._seconds > DEFAULT_WAIT_SECONDS:
+                projects = req.principal.allowed_projects(ScopeAction.READ)
+                response = wait_for_outcome(
+                    req,
+                    load_unless_interrupted,
+                    self._left(self._seconds),
+                    subject_id,
+                    inbox_project_ids=[project.id for project in projects],
+                )
+        finally:
+            req.may_wait = False
+        return response.content
+
+    def _left(self, seconds: int) -> float:
+        return self._started_at + min(seconds, self._seconds) - time.monotonic()
+
+
+def get_receipt(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
+    """Return the result of `receipt`."""
+    path = {"event_id": event_id}
+    with explain_not_found(
+        f"You did not publish an event with the ID {event_id!r}, or it has been deleted."
+    ):
+        load = partial(context.call, "events.get_receipt", path)
+        found = wait.run(load, decode_id(Prefix.EVENT, event_id))
+    status, is_ask = found["status"], (found["correlation_id"] or "").startswith(ASK_PREFIX)
+    if status in OPEN_STATUSES:
+        step = describe_pending(context, f"receipt with event_id={event_id}")
+    elif status == "completed":
+        step = _ANSWERED
+    elif status == "quarantined" and found["last_error"]["quarantine_reason"] == LOOP_REASON:
+        step = LOOP_STOPPED.strip()
+    else:
+        step = f"The event is {status} and has no result. See last_error in untrusted_content."
+    if is_ask and status not in OPEN_STATUSES:
+        _dismiss_report(context, found["project"], event_id, status)
+    facts = ("event_id", "status", "stage", "expiry_reason", "recipient_id", "project", "attempts")
+    written = ("type", "correlation_id", "result", "progress", "last_error")
+    return {
+        **{name: found[name] for name in facts},
+        "untrusted_content": Untrusted.of(
+            {name: found[name] for name in written},
+            author=f"agent {found['recipient_id']}",
+            source=build_source("receipt", path),
+        ),
+        "next": step,
+    }
+
+
+def get_assignment(context: ToolContext, assignment_id: str, wait: Wait, /) -> Result:
+    """Return the result of `assignment`."""
+    path = {"assignment_id": assignment_id}
+    with explain_not_found(f"You have no assignment with the ID {assignment_id!r}."):
+        load = partial(context.call, "coordination.get_assignment", path)
+        found = wait.run(load, decode_id(Prefix.ASSIGNMENT, assignment_id))
+    if found["state"] != "assigned" and found["event_id"] is not None:
+        _dismiss_report(context, found["project"], found["event_id"], found["state"])
+    return describe_assignment(context, found)
+
+
+def describe_assignment(context: ToolContext, found: dict[str, Any]) -> Result:
+    """Describe an assignment that the API has returned."""
+    state, assignment_id = found["state"], found["assignment_id"]
+    if state == "assigned":
+        step = describe_pending(context, f"assignment with assignment_id={assignment_id}")
+    elif state == "completed":
+        step = _ANSWERED
+    elif state == "unroutable" and found["reason"] == LOOP_REASON:
+        step = LOOP_STOPPED.strip()
+    elif found["agent_id"] is None:
+        step = "No agent can take this assignment. Call agents to see who has which capability."
+    else:
+        step = f"The assignment is {state} and has no result. See reason in untrusted_content."
+    return {
+        "assignment_id": assignment_id,
+        "status": state,
+        **{name: found[name] for name in ("agent_id", "event_id", "project")},
+        "untrusted_content": Untrusted.of(
+            {name: found[name] for name in ("result", "reason")},
+            author="the agents of this assignment",
+            source=build_source("assignment", {"assignment_id": assignment_id}),
+        ),
+        "next": step,
+    }
+
+
+def describe_pending(context: ToolContext, call: str) -> str:
+    """Return the next step while there is no answer. `call` names the tool that waits for it."""
+    step = f"There is no answer yet. To wait for it, call {call} and seconds."
+    if claimable := _count_own_work(context):
+        step += (
+            f" But first call claim, because your own inbox has {claimable} waiting. The other "
+            "agent may need your answer before it can give its own."
+        )
+    return step
+
+
+def _count_own_work(context: ToolContext) -> int:
+    """Return the number of claimable events, or 0 if the caller cannot count them."""
+    if context.principal.kind is not PrincipalKind.AGENT:
+        return 0
+    try:
+        return count_claimable(context)
+    except RestanteError:  # The count is only a hint, and the call may already have sent a request.
+        return 0
+
+
+def _dismiss_report(context: ToolContext, project: str, event_id: str, status: str) -> None:
+    """Complete the report of an outcome, unless the client has gone and cannot get the result."""
+    connection = context.req.http_request.environ.get("gunicorn.socket")
+    if connection is not None and StreamSocket(connection).is_gone():
+        return
+    # The result must be returned even if this fails.
+    with suppress(InsufficientScope, Overloaded, OutcomeUnknown):
+        context.run(partial(dismiss_report, project=project, event_id=event_id, status=status))
+        app_state().console_changes.record(context.principal.tenant_id, Affects.EVENTS)

@@ -1,0 +1,107 @@
+"""The tools for rooms, in which every member gets each post."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import Field, WithJsonSchema
+
+from blueprints.api.endpoint import REPLAY_HEADERS
+from blueprints.api.fields import MAX_INT64, RawValue
+from blueprints.mcp.tools.arguments import CauseLease, Id, IdempotencyKey, PageToken
+from blueprints.mcp.tools.context import ToolContext
+from blueprints.mcp.tools.errors import explain_not_found
+from blueprints.mcp.tools.leases import Event
+from blueprints.mcp.tools.publishing import LOOP_STOPPED, REPEATED, load_cause, sending_once
+from blueprints.mcp.tools.results import PAGE_SIZE, Result, build_source, describe_next_page
+from blueprints.mcp.tools.untrusted import Untrusted
+from restante.coordination.rooms import find_room
+from restante.inbox.publishing.hops import check_hops
+from restante.permissions.scopes import ScopeAction
+from restante.storage.ids import Prefix, decode_id
+
+RoomId = Annotated[Id, Field(description="The ID of a room (room_...).")]
+_MISSING = "You are not a member of a room with the ID {!r}."
+
+
+def rooms(context: ToolContext, page_token: PageToken = None) -> Result:
+    """List the rooms that you are a member of. Each post in a room goes to all of its members."""
+    query = {"page_token": page_token}
+    page = context.call("coordination.list_rooms", query=query | {"limit": PAGE_SIZE}).content
+    names = ("room_id", "project", "name", "last_number")
+    entries = [{name: room[name] for name in names} for room in page["rooms"]]
+    step = "Call room_read or room_post with a room_id." if entries else "You are in no room."
+    return {
+        "count": len(entries),
+        "untrusted_content": Untrusted.of(
+            entries, author="the creators of these rooms", source=build_source("rooms", query)
+        ),
+        **describe_next_page(page, step),
+    }
+
+
+def room_read(
+    context: ToolContext,
+    room_id: RoomId,
+    after: Annotated[
+        int, Field(ge=0, le=MAX_INT64, description="Return only the posts after this number.")
+    ] = 0,
+    limit: Annotated[int, Field(ge=1, le=100)] = 20,
+) -> Result:
+    """Read the posts of a room, oldest first."""
+    path, query = {"room_id": room_id}, {"after": after, "limit": limit}
+    with explain_not_found(_MISSING.format(room_id)):
+        page = context.call("coordination.list_room_posts", path, query=query).content
+    names = ("number", "author", "created_at", "content")
+    posts = [{name: post[name] for name in names} for post in page["posts"]]
+    last_number = posts[-1]["number"] if posts else after
+    return {
+        "last_number": last_number,
+        "has_more": page["has_more"],
+        "untrusted_content": Untrusted.of(
+            posts, author="the members of this room", source=build_source("room_read", path | query)
+        ),
+        "next": f"Call room_read with after={last_number} for more posts."
+        if page["has_more"]
+        else "There are no more posts.",
+    }
+
+
+def room_post(
+    context: ToolContext,
+    room_id: RoomId,
+    content: Annotated[
+        RawValue,
+        WithJsonSchema(
+            {"anyOf": [{"type": "string"}, {"type": "object", "additionalProperties": True}]}
+        ),
+        Field(description="A text or a JSON object."),
+    ],
+    lease: CauseLease = None,
+    idempotency_key: IdempotencyKey = None,
+) -> Result:
+    """Post to a room. Every other member gets the post as an event."""
+    cause = load_cause(context, lease)
+    with explain_not_found(_MISSING.format(room_id)), sending_once(idempotency_key) as key:
+        is_loop = cause is not None and _exceeds_loop_limit(context, room_id, cause)
+        response = context.call(
+            "coordination.create_room_post",
+            {"room_id": room_id},
+            body={"content": content, "causation_id": cause and cause["event_id"]},
+            headers={"Idempotency-Key": key},
+        )
+    step = LOOP_STOPPED.strip() if is_loop else "The post is in the room. Continue your work."
+    return {
+        "post_id": response.content["post_id"],
+        "number": response.content["number"],
+        "next": REPEATED * (response.headers == REPLAY_HEADERS) + step,
+    }
+
+
+def _exceeds_loop_limit(context: ToolContext, room_id: str, cause: Event) -> bool:
+    """Return whether the events of a post will be quarantined, which the API's response omits."""
+    raw_id = decode_id(Prefix.ROOM, room_id)
+    room = context.run(
+        lambda session, agent: find_room(session, agent, raw_id, ScopeAction.PUBLISH)
+    )
+    return check_hops(cause["hops"] + 1, room.project) is not None

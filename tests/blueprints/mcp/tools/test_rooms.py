@@ -1,0 +1,24 @@
+"""The room tools."""
+
+from __future__ import annotations
+
+from tests.blueprints.support.mcp_model import HOSTILE, Model
+from tests.blueprints.support.world import Caller
+
+
+def test_list_post_and_read(model: Model, bob: Caller) -> None:
+    bob.post("rooms", {"project": "main", "name": "THEIRS", "members": ["alice"]})
+    (room,) = model.content(model.ok("rooms"))
+    where = {"room_id": room["room_id"]}
+    first = model.ok("room_post", **where, content=HOSTILE * 200, idempotency_key="p")
+    again = model.ok("room_post", **where, content=HOSTILE * 200, idempotency_key="p")
+    assert again["post_id"] == first["post_id"]
+    assert "already published" in again["next"]
+    model.ok("room_post", **where, content={"n": 2})
+    assert "content: must be a non-empty" in model.fails("room_post", **where, content="")
+    reader = Model(bob)
+    assert "room_post" in reader.claim()["note"]
+    page = reader.ok("room_read", **where, limit=1)
+    assert [post["content"] for post in reader.content(page)] == [HOSTILE * 200]
+    page = reader.ok("room_read", **where, after=page["last_number"])
+    assert (page["has_more"], reader.content(page)[0]["content"]) == (False, {"n": 2})
