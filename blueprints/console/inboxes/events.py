@@ -31,6 +31,7 @@ from restante.permissions.roles import Permission, PermissionDenied
 from restante.quarantine.listing import COUNT_CAP, count_by_cause
 from restante.quarantine.republish import republish
 from restante.reporting.escalations import list_unread
+from restante.reporting.event_chain import load_chain
 from restante.reporting.event_detail import (
     EventContent,
     EventDetail,
@@ -56,6 +57,7 @@ blueprint = Blueprint("events", __name__)
 PAGE_SIZE = 25
 STATES = tuple(status for status in Status if status is not Status.SCHEDULED)
 FILTER_FIELDS = ("inbox", "type", "project", "state", "hours", "since")
+MAX_CHAIN_EVENTS = 20
 MAX_THREAD_EVENTS = 20
 
 
@@ -249,7 +251,11 @@ def _render_event(
     confirming_cancel: bool = False,
 ) -> Response:
     admin = current_user.admin
-    event = inspect_event(session, admin, decode_id(Prefix.EVENT, event_id))
+    raw_id = decode_id(Prefix.EVENT, event_id)
+    event = inspect_event(session, admin, raw_id)
+    chain = load_chain(
+        session, admin, raw_id if event.envelope["hops"] else None, limit=MAX_CHAIN_EVENTS
+    )
     correlation = event.envelope["correlation_id"]
     thread: list[ThreadEntry] = []
     has_more = False
@@ -257,6 +263,7 @@ def _render_event(
         thread, has_more = load_thread(session, admin, correlation, limit=MAX_THREAD_EVENTS)
     timeline = build_timeline(event, database_now(session))
     ids: list[str | None] = [event.recipient_id, *(item.recipient_id for item in thread)]
+    ids += [entry.recipient_id for entry in chain]
     ids += [entry.actor for item in timeline for entry in (item, *item.repeats)]
     unredacted = not load_redacted_paths(session, admin)
     quarantined = event.status is Status.QUARANTINED
@@ -273,6 +280,8 @@ def _render_event(
         event=event,
         timeline=timeline,
         corrected_by=find_replacement(event),
+        chain=chain,
+        more_of_chain=len(chain) == MAX_CHAIN_EVENTS,
         thread=thread,
         more_of_thread=has_more,
         failed_at=datetime.fromisoformat(event.last_error["at"].removesuffix("Z"))

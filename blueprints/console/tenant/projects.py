@@ -77,7 +77,7 @@ def update(session: Session, slug: str) -> Response:
     project = read_project(session, admin, slug, locked=True)
     try:
         changes = find_form_changes(
-            form, _parse_form(session, admin.tenant_id), _current_values(project)
+            form, _parse_form(session, admin.tenant_id, project), _current_values(project)
         )
         if changes.conflicts:
             return _render_conflict(session, project, changes)
@@ -121,10 +121,11 @@ def _current_values(project: ProjectSettings) -> dict[str, Any]:
         "on_quarantine": project.on_quarantine,
         "unread_after_seconds": project.unread_after_seconds,
         "unread_escalate_to": project.unread_escalate_to,
+        "max_hops": project.max_hops,
     }
 
 
-def _parse_form(session: Session, tenant_id: bytes) -> dict[str, Any]:
+def _parse_form(session: Session, tenant_id: bytes, project: ProjectSettings) -> dict[str, Any]:
     """Return the submitted settings. Raise ValidationFailed or RecipientRefused if they are invalid."""
     form = request.form
     policy, after = form.get("on_quarantine", ""), form.get("unread_after_seconds", "").strip()
@@ -134,6 +135,9 @@ def _parse_form(session: Session, tenant_id: bytes) -> dict[str, Any]:
         raise ValidationFailed.at(
             "/unread_after_seconds", "Enter a whole number, or leave this empty"
         )
+    hops = form.get("max_hops", str(project.max_hops)).replace(",", "").strip()
+    if not (hops.isascii() and hops.isdigit() and len(hops) < 10):
+        raise ValidationFailed.at("/max_hops", "Enter a whole number")
     agent_name = form.get("unread_escalate_to", "").strip()
     escalate_to = OPERATORS
     if agent_name:
@@ -146,6 +150,7 @@ def _parse_form(session: Session, tenant_id: bytes) -> dict[str, Any]:
         "on_quarantine": OnQuarantine(policy),
         "unread_after_seconds": seconds,
         "unread_escalate_to": escalate_to,
+        "max_hops": int(hops),
     }
 
 
@@ -216,6 +221,7 @@ def _form_values(
         "unread_after_seconds": number,
         "unit": unit,
         "unread_escalate_to": names.get(project.unread_escalate_to, ""),
+        "max_hops": str(project.max_hops),
     }
 
 

@@ -103,8 +103,9 @@ def check_hops(hops: int, project: Project) -> Failure | None:
         return None
     return Failure(
         LOOP_REASON,
-        f"The event has {hops} hops, and the project's max_hops is {project.max_hops}. Agents may "
-        "be answering each other in a loop. Redrive the event to continue, or discard it.",
+        f"Loop limit reached: The event has {hops} hops, and the project's max_hops is "
+        f"{project.max_hops}. Agents may be answering each other without end. An operator can "
+        "redrive or discard the event.",
         FailureOutcome.NONE,
     )
 

@@ -20,7 +20,16 @@ from tests.blueprints.console.support.html_checks import check_markup, check_sty
 from tests.blueprints.support.callbacks import call_out_to, registered
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
-TABS = ("in-flight", "streams", "grants", "credentials", "callbacks", "memory", "history")
+TABS = (
+    "in-flight",
+    "streams",
+    "grants",
+    "credentials",
+    "callbacks",
+    "throttle",
+    "memory",
+    "history",
+)
 
 
 @pytest.fixture

@@ -33,14 +33,14 @@ def test_project_is_created_and_configured(world: World, admin: Browser, alice: 
     assert (response.status_code, response.headers["Location"]) == (303, "/projects/third")
     admin.get("/projects/main")
     form = {"unread_after_seconds": "90", "unit": "min", "unread_escalate_to": "alice"}
-    response = admin.send("/projects/main", on_quarantine="hold", **form)
+    response = admin.send("/projects/main", on_quarantine="hold", max_hops="7", **form)
     assert response.status_code == 303
     assert actions(world)[-1] == ("project.update", "done")
     admin.get(response.headers["Location"])
     assert "Settings saved." in admin.page.text
     now = admin.page.form("/projects/main")
     assert (now["on_quarantine"], now["unread_after_seconds"]) == ("hold", "90")
-    assert now["unread_escalate_to"] == "alice"
+    assert (now["unread_escalate_to"], now["max_hops"]) == ("alice", "7")
     admin.get("/projects")
     assert "Alert alice after 1 h 30 min" in admin.page.text
     world.tenant("rival", "theirs")
@@ -58,6 +58,8 @@ def test_invalid_project_input_returns_422(world: World, admin: Browser) -> None
     good = admin.page.form("/projects/main")
     for field, typed in (
         ("on_quarantine", "never"),
+        ("max_hops", "0"),
+        ("max_hops", ""),
         ("unread_after_seconds", "-1"),
         ("unread_after_seconds", "99999999"),
         ("unread_escalate_to", "nobody"),
