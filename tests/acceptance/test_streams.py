@@ -234,6 +234,7 @@ def test_all_metrics_are_exported_from_startup(here: Stage) -> None:
         'claims_total{kind="again"}',
         'attempts_failed_total{cause="released"}',
         'quarantined_total{reason="release_loop"}',
+        'quarantined_total{reason="loop"}',
         'deadlock_retries_total{statement="COMMIT"}',
     }
 

@@ -48,6 +48,14 @@ def load_escalations(tenant: Tenant, **members: Any) -> list[Escalation]:
     )
 
 
+def test_escalation_copies_the_hops(tenant: Tenant, mail: Mailbox, boss: Mailbox) -> None:
+    set_policy(tenant, boss)
+    mail.publish(producer=mail.agent, causation_id=mail.publish(project="q").public_id)
+    pass_time(mail.database, 61)
+    run_escalations(tenant)
+    assert boss.take_one().told["hops"] == 1
+
+
 def test_unread_event_is_escalated_once(tenant: Tenant, mail: Mailbox, boss: Mailbox) -> None:
     set_policy(tenant, boss)
     event = mail.publish(correlation_id="c", priority=7)

@@ -17,15 +17,21 @@ def reply_in_turn(agent: Caller, to: Caller, **fields: str) -> str:
     (event,) = agent.claim(limit=1)
     turn = {
         "ack": [{"event_id": event["event_id"], "claim_generation": event["claim_generation"]}],
-        "publish": [{"recipients": [to.id], "project": "main", "type": "<b>", "payload": {}, **fields}],
+        "publish": [
+            {"recipients": [to.id], "project": "main", "type": "<b>", "payload": {}, **fields}
+        ],
     }
-    return str(agent.post("A/inbox/turn", turn).json["publish"][0]["event_id"])
+    return str(
+        agent.post("A/inbox/turn", turn, headers={"Idempotency-Key": event["event_id"]}).json[
+            "publish"
+        ][0]["event_id"]
+    )
 
 
 def list_chain(browser: Browser) -> list[str]:
     """Return the ids of the events that the page's chain links to."""
     links = browser.page.one("section", id="chain").one("ol").all("a")
-    return [link.attrs["href"].removeprefix("/events/") for link in links]
+    return [link["href"].removeprefix("/events/") for link in links]
 
 
 @pytest.fixture
@@ -40,12 +46,14 @@ def chain(world: World, ci: Caller, alice: Caller, bob: Caller) -> list[str]:
 
 
 def test_stopped_loop_shows_its_cause_and_real_parents(world: World, chain: list[str]) -> None:
-    browser = signed_in(world, role=Role.VIEWER)
+    browser = signed_in(world)
     browser.get("/quarantine")
     assert "Loop limit reached" in browser.page.text
     response = browser.get(f"/events/{chain[0]}")
     check_markup(response.text)
-    assert "The loop limit stopped this event after 3 hops." in browser.page.text.replace("\xa0", " ")
+    assert "The loop limit stopped this event after 3 hops." in browser.page.text.replace(
+        "\xa0", " "
+    )
     assert list_chain(browser) == chain
     rows = [row.text for row in browser.page.one("section", id="chain").all("li")]
     assert rows[0].startswith("Hop 3 alice to bob <b>")
@@ -65,7 +73,7 @@ def test_long_chain_links_to_its_earlier_events(
 
 
 def test_throttled_agent_is_shown_until_its_limit_is_removed(world: World, alice: Caller) -> None:
-    browser, path = signed_in(world), f"/inboxes/{alice.id}/throttle"
+    browser, path = signed_in(world, role=Role.TENANT_ADMIN), f"/inboxes/{alice.id}/throttle"
     browser.get(path)
     assert browser.send(path, max_claims_per_hour="1").status_code == 303
     assert actions(world)[-1] == ("agent.update", "done")
@@ -80,7 +88,7 @@ def test_throttled_agent_is_shown_until_its_limit_is_removed(world: World, alice
 
 
 def test_invalid_or_conflicting_limit_changes_nothing(world: World, alice: Caller) -> None:
-    browser, path = signed_in(world), f"/inboxes/{alice.id}/throttle"
+    browser, path = signed_in(world, role=Role.TENANT_ADMIN), f"/inboxes/{alice.id}/throttle"
     browser.get(path)
     for text in ("0", "many", "9" * 19):
         assert browser.send(path, max_claims_per_hour=text).status_code == 422

@@ -198,9 +198,10 @@ def test_repeat_with_another_cause_returns_the_first_event(mail: Mailbox, sender
     assert repeat == replace(first, existing=True)
 
 
-def test_report_copies_the_hops(mail: Mailbox, sender: Mailbox) -> None:
+@pytest.mark.parametrize("status", ["quarantined", "completed"])
+def test_report_copies_the_hops(mail: Mailbox, sender: Mailbox, status: str) -> None:
     cause = reach(sender, 1, project="q").public_id
-    mail.publish(producer=sender.agent, causation_id=cause, report=frozenset({"quarantined"}))
-    mail.reject(mail.take_one())
+    mail.publish(producer=sender.agent, causation_id=cause, report=frozenset({status}))
+    (mail.ack if status == "completed" else mail.reject)(mail.take_one())
     report = sender.take_one("p").told
     assert (report["type"], report["hops"]) == ("delivery_report", 2)
