@@ -110,8 +110,8 @@ def redrive(
     else:
         values["due_at"] = row.expires_at
     update_event(session, row, values)
-    if (envelope := reset_hops(found.row.envelope)) != found.row.envelope:
-        session.connection().execute(_UPDATE_CONTENT, {**primary_key(row), "envelope": envelope})
+    envelope = reset_hops(found.row.envelope)
+    session.connection().execute(_UPDATE_CONTENT, {**primary_key(row), "envelope": envelope})
     if is_blocked and key is not None:
         ordering.block_events(session, [(key, row.sequence_number)])
     capacity.add_pending(session, {row.recipient_id: 1})

@@ -31,7 +31,7 @@ def reply_in_turn(agent: Caller, to: Caller, **fields: str) -> str:
 def list_chain(browser: Browser) -> list[str]:
     """Return the ids of the events that the page's chain links to."""
     links = browser.page.one("section", id="chain").one("ol").all("a")
-    return [link["href"].removeprefix("/events/") for link in links]
+    return [link.attributes["href"].removeprefix("/events/") for link in links]
 
 
 @pytest.fixture
@@ -49,8 +49,8 @@ def test_stopped_loop_shows_its_cause_and_real_parents(world: World, chain: list
     browser = signed_in(world)
     browser.get("/quarantine")
     assert "Loop limit reached" in browser.page.text
-    response = browser.get(f"/events/{chain[0]}")
-    check_markup(response.text)
+    browser.get(f"/events/{chain[0]}")
+    check_markup(browser.page)
     assert "The loop limit stopped this event after 3 hops." in browser.page.text.replace(
         "\xa0", " "
     )
