@@ -20,7 +20,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.context import context
 from restante.errors import NotFound
-from restante.inbox import failures, retention, rows
+from restante.inbox import failures, reports, retention, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.receipts import _correlation_source
 from restante.inbox.read import effective_row_state
@@ -155,7 +155,7 @@ def read_content(
     """
     administrator.require(Permission.EVENTS_READ)
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
-    rules = load_redacted_paths(session, administrator)
+    rules = _load_rules(session, administrator, found)
     payload: bytes | None = found.row.payload
     result: bytes | None = getattr(found.row, "result", None)
     progress: bytes | None = getattr(found.row, "progress", None)
@@ -207,9 +207,19 @@ def read_patched(
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     before: bytes = found.row.payload or b""
     after = patch_payload(before, patch, max_bytes=context(session).limits.max_payload_bytes)
-    rules = load_redacted_paths(session, administrator)
+    rules = _load_rules(session, administrator, found)
     _audit_read(session, administrator, found, before)
     return PayloadDiff(redact(before, rules), redact(after, rules), rules)
+
+
+def _load_rules(
+    session: Session, administrator: Administrator, found: rows.LocatedEvent
+) -> tuple[str, ...]:
+    """Return the redaction rules for an event. With any rule, a report's result is withheld too."""
+    rules = load_redacted_paths(session, administrator)
+    if rules and orjson.loads(found.row.envelope)["type"] == reports.EVENT_TYPE:
+        return (*rules, "/result")
+    return rules
 
 
 def _audit_read(

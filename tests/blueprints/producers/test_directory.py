@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from restante.inbox.publishing import directory
+from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import TestDatabase
 
@@ -90,6 +91,12 @@ def test_pages_are_bounded_and_reveal_no_hidden_name(
     assert alice.get(f"agents?page_token={token}&capability=a").status_code == 400
     monkeypatch.setattr(directory, "PAGE_BYTES", 1_000)
     assert list_pages(alice)[0] == ["alice"]
+
+
+def test_console_shows_the_description_as_text(world: World, admin: Caller) -> None:
+    browser = signed_in(world)
+    browser.get(f"/inboxes/{create(admin, 'reviewer', description='Reviews <b>code</b>.')}")
+    assert "Reviews <b>code</b>." in browser.page.text
 
 
 def test_description_can_be_changed_and_removed(admin: Caller) -> None:

@@ -20,7 +20,7 @@ COMMANDS = {
     "doctor": ("--url",),
     "tenant create": ("--unsigned-ok",),
     "project create": ("--tenant",),
-    "agent create": ("--tenant", "--name", "--grant", "--capability"),
+    "agent create": ("--tenant", "--name", "--grant", "--capability", "--description"),
     "service create": ("--tenant", "--name", "--scope"),
     "operator invite": ("--tenant", "--email", "--role"),
 }

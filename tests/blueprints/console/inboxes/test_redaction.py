@@ -5,6 +5,7 @@ from __future__ import annotations
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.support.assignments import settle
 from tests.blueprints.support.world import Caller, World, unknown_id
 
 IBAN = "DE02120300000000202051"
@@ -45,6 +46,18 @@ def test_redacted_values_are_hidden_from_operators_only(
     )
     assert IBAN in admin.page.one("pre").raw
     assert "Download" in admin.page.buttons()
+
+
+def test_redaction_hides_the_result_in_a_delivery_report(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    set_redacted_paths(world, "/n")
+    bob.publish(alice, report=["completed"])
+    settle(alice, "ack", result={"iban": IBAN})
+    (report,) = bob.claim()
+    browser = open_payload(signed_in(world), report["event_id"])
+    assert '"status": "completed"' in browser.page.one("pre").raw
+    assert IBAN not in browser.answer.text
 
 
 def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, bob: Caller) -> None:
