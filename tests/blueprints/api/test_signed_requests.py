@@ -53,6 +53,7 @@ def test_signed_requests_with_body_or_query_are_accepted(alice: Caller, signer: 
     assert signed(alice, signer, "GET", "A/inbox").status_code == 200
     assert signed(alice, signer, "GET", "A/inbox?limit=5&status=open").status_code == 200
     assert signed(alice, signer, "GET", "A/inbox?").status_code == 200
+    assert signed(alice, signer, "POST", "agents/me/inbox/claim", CLAIM).status_code == 200
     assert signed(alice, signer, "GET", "A/inbox/evt_%2F%41").status_code == 404
 
 
