@@ -1,0 +1,137 @@
+"""The real Claude Code and Codex log in to a real server through the browser, and call tools.
+
+The operator's pages are served by a second application on the same database, in this process. Its
+outbound requests are faked, so the clients' real metadata URLs work without a network.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
+
+from restante.permissions.roles import Role
+from restante.storage.tables.accounts import tenant
+from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.support.browser_logins import serve_document, submit
+from tests.blueprints.support.world import World, open_world, verbs
+from tests.support.mcp_clients import launch
+from tests.support.processes import die_with_parent
+from tests.support.scripted_model import Script, scripted_model
+from tests.support.serving import RestanteCommand, Served
+from tests.support.unavailable import had
+from tests.support.waiting import wait_until
+
+# Fixtures download the clients on a fresh machine, so only the test's body is timed.
+pytestmark = pytest.mark.timeout(180, func_only=True)
+
+GUIDE = (launch.GUIDES / "connect-a-remote-mcp-client.md").read_text()
+INSTALLERS = {"claude": launch.install_claude_code, "codex": launch.install_codex}
+REDIRECT_URIS = ["http://localhost/callback", "http://127.0.0.1/callback"]
+
+
+@pytest.fixture(params=INSTALLERS)
+def program(request: pytest.FixtureRequest) -> Path:
+    return had(INSTALLERS[request.param])
+
+
+@pytest.fixture
+def served(serve: Callable[..., Served], tmp_path: Path) -> Served:
+    url = f"sqlite:///{tmp_path / 'mail.db'}"
+    RestanteCommand(url).upgrade()
+    return serve(url)
+
+
+@pytest.fixture
+def world(served: Served) -> Iterator[World]:
+    with open_world(served.database_url, {"public_url": served.url}) as opened:
+        yield opened
+
+
+def find_commands(*words: str) -> str:
+    """Return the first of the guide's shell blocks that contains all the words."""
+    blocks = re.findall(r"```sh tested-by=\S+\n(.*?)```", GUIDE, re.DOTALL)
+    return next(block for block in blocks if all(word in block for word in words))
+
+
+@contextmanager
+def run_in_terminal(commands: str, env: dict[str, str], log: Path) -> Iterator[None]:
+    """Run commands that prompt for input, and wait for them to succeed at the end of the block."""
+    keyboard, terminal = os.openpty()
+    with log.open("wb") as sink:
+        process = subprocess.Popen(
+            ["bash", "-ec", commands],
+            stdin=terminal,
+            stdout=sink,
+            stderr=sink,
+            env=env,
+            cwd=env["HOME"],
+            start_new_session=True,
+            preexec_fn=die_with_parent(),
+        )
+    try:
+        yield
+        assert process.wait() == 0, log.read_text()
+    finally:
+        if process.poll() is None:
+            os.killpg(process.pid, 9)
+            process.wait()
+        os.close(keyboard)
+        os.close(terminal)
+
+
+@pytest.mark.parametrize("identity", ["document", "registered"])
+def test_client_logs_in_and_handles_an_event(
+    served: Served, world: World, program: Path, identity: str, tmp_path: Path
+) -> None:
+    agent = world.agent("acme", "laptop", verbs("main"))
+    (event,) = agent.publish(agent)
+    signatures = tenant.update().values(require_signatures=True)
+    world.house.database.run(lambda s: s.connection().execute(signatures))
+    browser, home, log = signed_in(world, role=Role.TENANT_ADMIN), tmp_path / "home", tmp_path / "log"
+    options = [f"--redirect-uri={uri}" for uri in REDIRECT_URIS]
+    client_id = served.command.json("client", "create", "--name", "CLI", *options)["client_id"]
+
+    def script() -> Script:
+        lease = re.search(r"evt_\w+:\d+", (yield "claim", {}))
+        assert lease
+        yield "ack", {"lease": lease[0], "result": "done"}
+
+    with scripted_model(script()) as model:
+        (home / ".codex").mkdir(parents=True)
+        (home / ".codex/config.toml").write_text(launch.CODEX_CONFIG.format(url=model.url))
+        env = launch.Session(home, model.url, {}).environment(
+            **launch.claude_code_variables(model.url),
+            PATH=f"{program.parent}{os.pathsep}{os.environ['PATH']}",
+            RESTANTE_URL=served.url,
+            CLIENT_ID=client_id,
+            BROWSER="true",
+        )
+        wanted = ("$CLIENT_ID",) if identity == "registered" else ()
+        with run_in_terminal(find_commands(f"{program.name} mcp add", *wanted), env, log):
+            url = wait_until(
+                lambda: re.search(r"/oauth/authorize\?[!-~]+(?=[^!-~])", log.read_text()),
+                "the client to print its authorization URL",
+                timeout_seconds=90,
+            )[0]
+            print(url)
+            sent_id = dict(parse_qsl(urlsplit(url).query))["client_id"]
+            assert (sent_id == client_id) == (identity == "registered")
+            serve_document(world, {"client_id": sent_id, "redirect_uris": REDIRECT_URIS})
+            assert browser.get(url).status_code == 200, browser.page.text
+            submit(browser, agent=agent.id)
+            callback = submit(browser, decision="approve").headers["Location"]
+            urllib.request.urlopen(callback, timeout=60).close()
+        print(log.read_text())
+        with run_in_terminal(find_commands(program.name, "Claim the events"), env, log):
+            pass
+    assert model.finished, log.read_text()
+    receipt = agent.get(f"events/{event['event_id']}").json
+    assert (receipt["status"], receipt["result"]) == ("completed", "done")
