@@ -1,4 +1,4 @@
-"""Test the `list` commands for tenants, projects, agents, services and operators."""
+"""Test the `list` commands for tenants, projects, agents, services, operators and OAuth clients."""
 
 from __future__ import annotations
 
@@ -119,3 +119,16 @@ def test_lists_paginate_and_validate_options(here: RestanteCommand) -> None:
         assert (result.returncode, result.stdout) == (code, ""), words
         assert expected in result.stderr
         assert "Traceback" not in result.stderr
+
+
+def test_oauth_clients_are_created_listed_and_deleted(here: RestanteCommand) -> None:
+    uris = ["https://app.example.com/callback", "http://[::1]/callback"]
+    client = here.json("client", "create", "--name", "A", *(f"--redirect-uri={uri}" for uri in uris))
+    assert (client["name"], client["redirect_uris"]) == ("A", uris)
+    for uri in ("http://app.example.com/a", "javascript:alert(1)", "https://app.example.com/a#b"):
+        refused = here.run("client", "create", "--name", "B", "--redirect-uri", uri)
+        assert (refused.returncode, "--redirect-uri: the URL" in refused.stderr) == (1, True)
+    assert here.json("client", "list") == {"clients": [client], "next_page_token": None}
+    assert " ".join(uris) in here.text("client", "list")
+    assert here.json("client", "delete", client["client_id"])["revoked_logins"] == 0
+    assert here.run("client", "delete", client["client_id"]).returncode == 1

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import subprocess
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -18,7 +19,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 
 from restante.permissions.roles import Role
-from restante.storage.tables.accounts import tenant
+from restante.storage.tables.accounts import server_key, tenant
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.browser_logins import serve_document, submit
 from tests.blueprints.support.world import World, open_world, verbs
@@ -62,8 +63,8 @@ def find_commands(*words: str) -> str:
 
 
 @contextmanager
-def run_in_terminal(commands: str, env: dict[str, str], log: Path) -> Iterator[None]:
-    """Run commands that prompt for input, and wait for them to succeed at the end of the block."""
+def run_in_terminal(commands: str, env: dict[str, str], log: Path) -> Iterator[int]:
+    """Run commands, and yield the file descriptor of their keyboard. Then wait for them to succeed."""
     keyboard, terminal = os.openpty()
     with log.open("wb") as sink:
         process = subprocess.Popen(
@@ -77,11 +78,11 @@ def run_in_terminal(commands: str, env: dict[str, str], log: Path) -> Iterator[N
             preexec_fn=die_with_parent(),
         )
     try:
-        yield
-        assert process.wait() == 0, log.read_text()
+        yield keyboard
+        assert process.wait(90) == 0, log.read_text()
     finally:
         if process.poll() is None:
-            os.killpg(process.pid, 9)
+            os.killpg(process.pid, signal.SIGKILL)
             process.wait()
         os.close(keyboard)
         os.close(terminal)
@@ -98,6 +99,20 @@ def test_client_logs_in_and_handles_an_event(
     browser, home, log = signed_in(world, role=Role.TENANT_ADMIN), tmp_path / "home", tmp_path / "log"
     options = [f"--redirect-uri={uri}" for uri in REDIRECT_URIS]
     client_id = served.command.json("client", "create", "--name", "CLI", *options)["client_id"]
+
+    def approve() -> str:
+        """Approve the login whose URL the client prints, and return the URL of its callback."""
+        url = wait_until(
+            lambda: re.search(r"/oauth/authorize\?[!-~]+(?=[^!-~])", log.read_text()),
+            "the client to print its authorization URL",
+            timeout_seconds=90,
+        )[0]
+        sent_id = dict(parse_qsl(urlsplit(url).query))["client_id"]
+        assert (sent_id == client_id) == (identity == "registered")
+        serve_document(world, {"client_id": sent_id, "redirect_uris": REDIRECT_URIS})
+        assert browser.get(url).status_code == 200, browser.page.text
+        submit(browser, agent=agent.id)
+        return submit(browser, decision="approve").headers["Location"]
 
     def script() -> Script:
         lease = re.search(r"evt_\w+:\d+", (yield "claim", {}))
@@ -116,22 +131,18 @@ def test_client_logs_in_and_handles_an_event(
         )
         wanted = ("$CLIENT_ID",) if identity == "registered" else ()
         with run_in_terminal(find_commands(f"{program.name} mcp add", *wanted), env, log):
-            url = wait_until(
-                lambda: re.search(r"/oauth/authorize\?[!-~]+(?=[^!-~])", log.read_text()),
-                "the client to print its authorization URL",
-                timeout_seconds=90,
-            )[0]
-            print(url)
-            sent_id = dict(parse_qsl(urlsplit(url).query))["client_id"]
-            assert (sent_id == client_id) == (identity == "registered")
-            serve_document(world, {"client_id": sent_id, "redirect_uris": REDIRECT_URIS})
-            assert browser.get(url).status_code == 200, browser.page.text
-            submit(browser, agent=agent.id)
-            callback = submit(browser, decision="approve").headers["Location"]
-            urllib.request.urlopen(callback, timeout=60).close()
-        print(log.read_text())
+            urllib.request.urlopen(approve(), timeout=60).close()
+        if identity == "registered":
+            login = f"{program.name} mcp login restante --no-browser"
+            with run_in_terminal(login, env, log) as keyboard:
+                if program.name == "codex":
+                    os.write(keyboard, f"{approve()}\r".encode())
+                else:  # Claude Code does not ask for the URL when its output is a file.
+                    urllib.request.urlopen(approve(), timeout=60).close()
+        else:  # The first access token stops working, so the client has to refresh it.
+            world.house.database.run(lambda s: s.connection().execute(server_key.delete()))
         with run_in_terminal(find_commands(program.name, "Claim the events"), env, log):
             pass
     assert model.finished, log.read_text()
-    receipt = agent.get(f"events/{event['event_id']}").json
+    receipt = world.narrowed(agent, verbs("main")).get(f"events/{event['event_id']}").json
     assert (receipt["status"], receipt["result"]) == ("completed", "done")
