@@ -123,7 +123,9 @@ def test_lists_paginate_and_validate_options(here: RestanteCommand) -> None:
 
 def test_oauth_clients_are_created_listed_and_deleted(here: RestanteCommand) -> None:
     uris = ["https://app.example.com/callback", "http://[::1]/callback"]
-    client = here.json("client", "create", "--name", "A", *(f"--redirect-uri={uri}" for uri in uris))
+    client = here.json(
+        "client", "create", "--name", "A", *(f"--redirect-uri={uri}" for uri in uris)
+    )
     assert (client["name"], client["redirect_uris"]) == ("A", uris)
     for uri in ("http://app.example.com/a", "javascript:alert(1)", "https://app.example.com/a#b"):
         refused = here.run("client", "create", "--name", "B", "--redirect-uri", uri)

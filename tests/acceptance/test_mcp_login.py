@@ -96,7 +96,11 @@ def test_client_logs_in_and_handles_an_event(
     (event,) = agent.publish(agent)
     signatures = tenant.update().values(require_signatures=True)
     world.house.database.run(lambda s: s.connection().execute(signatures))
-    browser, home, log = signed_in(world, role=Role.TENANT_ADMIN), tmp_path / "home", tmp_path / "log"
+    browser, home, log = (
+        signed_in(world, role=Role.TENANT_ADMIN),
+        tmp_path / "home",
+        tmp_path / "log",
+    )
     options = [f"--redirect-uri={uri}" for uri in REDIRECT_URIS]
     client_id = served.command.json("client", "create", "--name", "CLI", *options)["client_id"]
 
@@ -141,6 +145,7 @@ def test_client_logs_in_and_handles_an_event(
                     urllib.request.urlopen(approve(), timeout=60).close()
         else:  # The first access token stops working, so the client has to refresh it.
             world.house.database.run(lambda s: s.connection().execute(server_key.delete()))
+            world.house.database.run(world.house.token_keys.ensure_signing_key)
         with run_in_terminal(find_commands(program.name, "Claim the events"), env, log):
             pass
     assert model.finished, log.read_text()
