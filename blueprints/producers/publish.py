@@ -280,6 +280,10 @@ class Receipt(ResponseModel):
     claimed_at: TimestampText | None
     completed_at: TimestampText | None
     cancelled_at: TimestampText | None
+    cancel_reason: str | None = Field(
+        description="The reason that was given when the event was cancelled or discarded, or "
+        "`superseded`."
+    )
     expired_at: TimestampText | None
     expiry_reason: Literal["expires_at", "retention"] | None = Field(
         description="Why the event expired: its deadline passed (`expires_at`), or it was still "
@@ -354,6 +358,7 @@ RECEIPT_EXAMPLE: dict[str, Any] = {
     "claimed_at": schemas.CREATED_AT,
     "completed_at": schemas.LATER,
     "cancelled_at": None,
+    "cancel_reason": None,
     "expired_at": None,
     "expiry_reason": None,
     "quarantined_at": None,

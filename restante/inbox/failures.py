@@ -309,6 +309,13 @@ def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
     ]
 
 
+def load_cancel_reason(session: Session, event_id: bytes) -> str | None:
+    """Return why a cancelled event was cancelled, superseded or discarded, if its timeline says."""
+    kinds = (TimelineKind.CANCELLED, TimelineKind.CANCEL_REQUESTED, TimelineKind.DISCARDED)
+    entries = reversed(load_timeline(session, event_id))
+    return next((entry["reason"] for entry in entries if entry["kind"] in kinds), None)
+
+
 _INSERT_ENTRY = insert(event_history)
 _NEWEST_EXCESS_ENTRY = CompiledStatement(
     select(event_history.c.entry_id)

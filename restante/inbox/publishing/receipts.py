@@ -346,6 +346,11 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
         "claimed_at": format_timestamp(claimed_at),
         "completed_at": format_timestamp(finished_at) if state is State.COMPLETED else None,
         "cancelled_at": format_timestamp(finished_at) if state is State.CANCELLED else None,
+        "cancel_reason": (
+            failures.load_cancel_reason(session, event.event_id)
+            if state is State.CANCELLED
+            else None
+        ),
         "expired_at": format_timestamp(finished_at) if state is State.EXPIRED else None,
         "expiry_reason": expiry_reason(row, state),
         "quarantined_at": error["at"] if error and state is State.QUARANTINED else None,
