@@ -1,4 +1,4 @@
-/** The package's entry point for Node. It adds file storage, proxy support, signal handling and trace context. */
+/** The package's entry point for Node. It adds file storage, proxy support, signal handling and handler context. */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { webcrypto } from "node:crypto";
 import { setMaxListeners } from "node:events";
@@ -13,7 +13,7 @@ Object.assign(platform, {
   crypto: globalThis.crypto ?? webcrypto, // Node 18 has no global crypto.
   userAgent: `restante-agent/${version} node/${process.versions.node}`,
   stateBackend: FileState,
-  traceContext: new AsyncLocalStorage(),
+  handlerContext: new AsyncLocalStorage(),
   environment: () => process.env,
   createFetch,
   canShareStream: () => false,

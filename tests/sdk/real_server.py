@@ -6,12 +6,15 @@ import os
 import subprocess
 import sys
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 import httpx2
 
 from restante_agent import AsyncClient, Client
+from restante_agent.protocol.calls import Call
+from restante_agent.protocol.messages import Request, parse_json_body
 from tests.support.processes import Process
 from tests.support.serving import RestanteCommand, Served
 
@@ -86,6 +89,24 @@ class Server:
         grants = tuple(f"agent:{PROJECT}:{v}" for v in actions or ("read", "claim", "publish"))
         created = self.command.create_agent(self.tenant, f"agent-{self._count}", grants=grants)
         return Account(self.served.url, created["client_id"], created["client_secret"])
+
+    def named_agent(
+        self, name: str, *actions: str, project: str = PROJECT, **fields: Any
+    ) -> Account:
+        """Create an agent like `agent`, but through the admin API, which takes more `fields`."""
+        grants = [f"agent:{project}:{v}" for v in actions or ("read", "claim", "publish")]
+        created = self.administer("POST", "agents", name=name, grants=grants, **fields)
+        return Account(self.served.url, created["client_id"], created["client_secret"])
+
+    def administer(self, method: str, path: str, **body: Any) -> Any:
+        """Send a request to the admin API, and return its JSON."""
+        request = Request(method=method, path=f"/api/v1/admin/{path}", body=body)
+        with self._administrator.client() as client:
+            return client.perform(Call(request, parse_json_body))
+
+    @cached_property
+    def _administrator(self) -> Account:
+        return self.service("tenant:agents:write", "tenant:grants:write")
 
     def service(self, *scopes: str) -> Account:
         self._count += 1

@@ -10,6 +10,7 @@ from flask import Flask, request
 
 from restante.webhooks.challenge import new_challenge
 from restante.webhooks.secrets import compute_challenge_response
+from restante_agent.handler_context import get_handler_context
 from restante_agent.webhook import Delivery, Receiver
 from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
 from tests.sdk.test_webhook import BODY, JWKS, NEW, NOW, SECONDS, fields
@@ -102,3 +103,26 @@ def test_asgi_receiver_handles_deliveries_replays_and_challenges() -> None:
     assert asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL), repeated_header)[0] == 401
     behind_proxy = AsgiReceiver(receiver(), lambda _: None, origin="https://other.example.com")
     assert asgi(behind_proxy, BODY, fields(URL))[0] == 401
+
+
+def test_handlers_of_both_adapters_run_with_the_event_as_the_cause() -> None:
+    causes = []
+
+    def handle(_: Delivery) -> None:
+        causes.append(get_handler_context().causation_id)
+
+    async def handle_async(delivery: Delivery) -> None:
+        await asyncio.sleep(0)
+        handle(delivery)
+
+    with Flask("receiver").test_request_context(
+        method="POST",
+        base_url="https://hooks.example.com",
+        environ_overrides={"RAW_URI": "/hook/%7e?from=restante"},
+        data=BODY,
+        headers=fields(URL),
+    ):
+        handle_flask_request(receiver(), request, handle)
+    asgi(AsgiReceiver(receiver(), handle_async), BODY, fields(URL))
+    assert causes == ["evt_1", "evt_1"]
+    assert get_handler_context().causation_id is None

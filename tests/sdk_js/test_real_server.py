@@ -62,6 +62,10 @@ def test_node_tests_pass_against_a_real_server(
             name: credentials(server.agent(*ACTIONS))
             for name in ("plain", "backlog", "poisoned", "lastChance", "released")
         },
+        **{
+            name: credentials(server.named_agent(name, capabilities=["sum"]))
+            for name in ("left", "right")
+        },
         "strict": credentials(strict.agent(*ACTIONS)),
         "p256": credentials(strict.agent(*ACTIONS)),
     }

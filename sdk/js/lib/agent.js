@@ -38,13 +38,16 @@ export class Agent {
   constructor(client, handler, options = {}) {
     const { concurrency = 1, leaseSeconds = 60, drainSeconds = 20, stream = true, prefetch = true } = options;
     checkRange("concurrency", concurrency, 1, 1000);
+    const { maxWaiting = 32 } = options;
+    checkRange("maxWaiting", maxWaiting, 0, 1000);
     checkRange("leaseSeconds", leaseSeconds, 1, 43_200);
     checkRange("drainSeconds", drainSeconds, 0);
     this.client = client;
     this.handler = handler;
     this.log = options.log ?? CONSOLE_LOG;
     const { projects, consumer, recovery } = options;
-    this.#options = { concurrency, leaseSeconds, drainSeconds, stream, prefetch, projects, consumer, recovery };
+    const limits = { concurrency, maxWaiting, leaseSeconds, drainSeconds };
+    this.#options = { ...limits, stream, prefetch, projects, consumer, recovery };
   }
 
   /** Handle events until stopped, or until the inbox is empty. Resolves to the number of events by outcome. */
@@ -101,6 +104,8 @@ export class Worker {
   #changed = null;
   #limit;
   #busySlots = 0;
+  /** The deliveries whose handlers wait for another agent. */
+  #asking = new Set();
   /** The prefetched deliveries that wait for a slot, and the time at which they are released. */
   #waiting = [];
   #waitingUntil = Infinity;
@@ -151,9 +156,17 @@ export class Worker {
       const claim = await this.fetcher.claim(this.#limit.next(free));
       if (claim === null) continue;
       this.#limit.recordClaim(claim.events);
-      await this.#dispatch(claim);
+      await this.#dispatch(claim, free);
       if (this.options.untilEmpty && wasIdle && !(claim.events.length || claim.claimable || claim.spent)) return;
     }
+  }
+
+  /**
+   * The number of handlers that may be running. A handler that waits for another agent adds a slot for that time, or
+   * two agents that ask each other would both wait forever.
+   */
+  get #slots() {
+    return this.options.concurrency + Math.min(this.#asking.size, this.options.maxWaiting);
   }
 
   /** Wait until a claim is due and a handler slot is free. Return the number of free slots, or 0 after stop(). */
@@ -161,7 +174,7 @@ export class Worker {
     let hasLingered = false;
     while (this.#stoppedAt === null) {
       // An event whose outcome is being sent counts as a slot, so that claims cannot outrun a slow or failing settle.
-      const free = this.options.concurrency - Math.max(this.#busySlots, this.leases.size - this.settler.queued);
+      const free = this.#slots - Math.max(this.#busySlots, this.leases.size - this.settler.queued);
       const delay = this.schedule.dueAt() - this.clock.now();
       if (free > 0 && delay <= 0) {
         if (hasLingered || this.#busySlots === 0) return free;
@@ -176,10 +189,10 @@ export class Worker {
   }
 
   /** Start a handler in each free slot, and let the other events of a claim wait. */
-  async #dispatch({ events, sent_at: sentAt }) {
+  async #dispatch({ events, sent_at: sentAt }, claimedFor) {
     const deliveries = events.map((event) => new Delivery(event, this.clock));
     for (const delivery of deliveries) this.leases.add(delivery, sentAt, delivery.event.lease_remaining_ms / 1000);
-    const prefetched = deliveries.splice(this.options.concurrency - this.#busySlots);
+    const prefetched = deliveries.splice(Math.max(claimedFor, this.#slots - this.#busySlots));
     // The release must be committed before a handler can crash the process.
     if (prefetched.length && events.some(isAtRisk)) await this.#release(prefetched.splice(0));
     if (this.#stoppedAt !== null) prefetched.push(...deliveries.splice(0));
@@ -271,12 +284,21 @@ export class Worker {
   async #callHandler(delivery) {
     if (delivery.leaseRemainingMs === 0) delivery.stop("lease_expired"); // The expiry timer may not have run yet.
     if (delivery.stopReason !== null) return outcomeOfStop(delivery);
+    let waits = 0;
+    delivery.onWait = (change) => {
+      waits += change;
+      if (waits) this.#asking.add(delivery);
+      else this.#asking.delete(delivery);
+      this.notify();
+    };
     try {
-      // Node tracks async context only once a value other than undefined is stored, and tracking slows every promise.
-      const result = await platform.traceContext.run(delivery.traceparent ?? undefined, () => this.handler(delivery));
+      const result = await platform.handlerContext.run(delivery, () => this.handler(delivery));
       return outcomeOfResult(delivery, result, this.log);
     } catch (error) {
       return outcomeOfError(delivery, error, this.log);
+    } finally {
+      delivery.onWait = null; // A call that the handler did not await can outlive it.
+      this.#asking.delete(delivery);
     }
   }
 

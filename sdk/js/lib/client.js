@@ -1,4 +1,5 @@
 /** The API client, with one method per endpoint. types/client.d.ts documents parameters, results and errors. */
+import { ask, waitForResult } from "./ask.js";
 import { ClientCore } from "./core.js";
 import { DoorbellStream } from "./doorbell.js";
 import { isObject, omitNulls, randomId } from "./encoding.js";
@@ -8,6 +9,9 @@ import { platform } from "./platform.js";
 import { syncMemory } from "./sync.js";
 
 const EVENTS_PATH = "/api/v1/events";
+const ASSIGNMENTS_PATH = "/api/v1/assignments";
+const ROOMS_PATH = "/api/v1/rooms";
+const LIST_PAGE_SIZE = 100;
 
 export class Client {
   constructor(options) {
@@ -142,7 +146,7 @@ export class Client {
   }
 
   async turn(parts, { projects = [], idempotencyKey } = {}) {
-    const body = parts.publish ? { ...parts, publish: await withDefaultProject(this.core, parts.publish) } : parts;
+    const body = parts.publish ? { ...parts, publish: await withDefaults(this.core, parts.publish) } : parts;
     const response = await this.core.request("POST", `${this.core.agentPath}/inbox/turn`, {
       body,
       headers: { "idempotency-key": idempotencyKey ?? randomId() },
@@ -172,8 +176,8 @@ export class Client {
     return sendPublish(this.core, `${agentPath(agentId)}/events`, publication, options);
   }
 
-  async receipt(eventId) {
-    return this.core.json("GET", `${EVENTS_PATH}/${segment(eventId, "event_id")}`);
+  async receipt(eventId, options) {
+    return getOutcome(this.core, `${EVENTS_PATH}/${segment(eventId, "event_id")}`, "status", options);
   }
 
   async receipts(query) {
@@ -181,8 +185,74 @@ export class Client {
   }
 
   async cancel(eventId, { reason, project }) {
-    const scope = project ? `agent:${project}:publish` : null;
+    const scope = publishScope(project);
     return this.core.json("POST", `${EVENTS_PATH}/${segment(eventId, "event_id")}/cancel`, { body: { reason }, scope });
+  }
+
+  // Asking other agents
+
+  async agents({ project, capability } = {}) {
+    const scope = await fetchPublishScope(this.core, project);
+    return listAll(this.core, "/api/v1/agents", "agents", { query: { project, capability }, scope });
+  }
+
+  async ask(to, payload, options) {
+    return ask(this, to, payload, options);
+  }
+
+  async waitForResult(eventId, options) {
+    segment(eventId, "event_id");
+    return waitForResult(this, eventId, options);
+  }
+
+  // Assignments
+
+  async assign(assignment, options) {
+    const [body] = await withDefaults(this.core, [assignment]);
+    return create(this.core, ASSIGNMENTS_PATH, body, "assignment_id", publishScope(body.project), options);
+  }
+
+  async assignment(assignmentId, options) {
+    return getOutcome(this.core, assignmentPath(assignmentId), "assignment_id", options);
+  }
+
+  async cancelAssignment(assignmentId, { reason, project }) {
+    const scope = await fetchPublishScope(this.core, project);
+    const path = `${assignmentPath(assignmentId)}/cancel`;
+    return this.core.json("POST", path, { body: { reason }, scope, expects: "assignment_id" });
+  }
+
+  // Rooms
+
+  async createRoom({ members = [], ...room }, options) {
+    const project = room.project ?? (await getDefaultProject(this.core));
+    return create(this.core, ROOMS_PATH, { ...room, project, members }, "room_id", publishScope(project), options);
+  }
+
+  async rooms() {
+    return listAll(this.core, ROOMS_PATH, "rooms");
+  }
+
+  async room(roomId) {
+    return this.core.json("GET", roomPath(roomId), { expects: "room_id" });
+  }
+
+  async addRoomMember(roomId, agent, options) {
+    return changeMember(this.core, "PUT", roomId, agent, options);
+  }
+
+  async removeRoomMember(roomId, agent, options) {
+    return changeMember(this.core, "DELETE", roomId, agent, options);
+  }
+
+  async post(roomId, content, { project, causation_id, ...options } = {}) {
+    const body = omitNulls({ content, causation_id: causation_id ?? this.core.causationId });
+    const scope = await fetchPublishScope(this.core, project);
+    return create(this.core, `${roomPath(roomId)}/posts`, body, "post_id", scope, options);
+  }
+
+  async posts(roomId, { after, limit } = {}) {
+    return this.core.json("GET", `${roomPath(roomId)}/posts`, { query: { after, limit }, expects: "posts" });
   }
 
   // Memory
@@ -248,50 +318,101 @@ const recoverLostResponse = (reason, response) => (error) => {
   throw error;
 };
 
-/** Return the publications, with `project` set on those that name none. */
-export const fillInProject = (publications, project) =>
-  publications.map((item) => (isObject(item) ? { ...item, project: item.project ?? project } : item));
+/** Return the publications, with the field `name` set to `value` on those that lack it. */
+export const fillIn = (publications, name, value) =>
+  publications.map((item) => (isObject(item) && value !== null ? { ...item, [name]: item[name] ?? value } : item));
 
-async function withDefaultProject(core, publications) {
-  if (publications.every(({ project }) => project != null)) return publications;
-  core.defaultProject ??= await fetchDefaultProject(core);
-  return fillInProject(publications, core.defaultProject);
+/** Return the publications or assignments with the default `causation_id` and `project`. */
+async function withDefaults(core, publications) {
+  const withCause = fillIn(publications, "causation_id", core.causationId);
+  if (publications.every(({ project }) => project != null)) return withCause;
+  return fillIn(withCause, "project", await getDefaultProject(core));
 }
 
-/** Return the only project in which the client may publish. */
-async function fetchDefaultProject(core) {
+/** Return the only project in which the client may publish. The server is asked only once. */
+async function getDefaultProject(core) {
+  if (core.server.defaultProject !== null) return core.server.defaultProject;
   const remedy = "Set `project` on the publication.";
-  const { projects } = await core.json("GET", "/api/v1/publishable-projects").catch((error) => {
+  const projects = await fetchPublishableProjects(core, "The event does not name a project.", remedy);
+  if (projects.length === 1) return (core.server.defaultProject = projects[0]);
+  throw new ConfigurationError(
+    `The event does not name a project, and ${core.credentials.principalId} is allowed to publish in several projects: ${projects.slice(0, 10).join(", ")}. ${remedy}`,
+  );
+}
+
+const publishScope = (project) => (project ? `agent:${project}:publish` : null);
+
+/** Return the publish scope of `project`, or else of all projects in which the client may publish. */
+async function fetchPublishScope(core, project) {
+  if (project || !core.requestsScopes) return publishScope(project);
+  const projects = await fetchPublishableProjects(core, "No project was given.", "Pass the `project` option.");
+  return joinScopes(projects.map(publishScope));
+}
+
+/** Return the projects in which the client may publish. `reason` and `remedy` enclose an error's message. */
+async function fetchPublishableProjects(core, reason, remedy) {
+  const { projects } = await core.json("GET", "/api/v1/publishable-projects", { expects: "projects" }).catch((error) => {
     if (!(error instanceof InvalidScope)) throw error;
     throw new ConfigurationError(
-      `The event does not name a project. The default project cannot be looked up, because this agent has no read or claim scope. ${remedy}`,
+      `${reason} The default project cannot be looked up, because this agent has no read or claim scope. ${remedy}`,
     );
   });
-  if (projects.length === 1) return projects[0];
-  const clientId = core.credentials.principalId;
+  if (projects.length) return projects;
   throw new ConfigurationError(
-    projects.length
-      ? `The event does not name a project, and ${clientId} is allowed to publish in several projects: ${projects.slice(0, 10).join(", ")}. ${remedy}`
-      : `${clientId} may not publish in any project. Ask an administrator for the publish scope.`,
+    `${core.credentials.principalId} may not publish in any project. Ask an administrator for the publish scope.`,
   );
 }
 
 async function sendPublish(core, path, content, { idempotencyKey } = {}) {
   const key = idempotencyKey ?? randomId();
-  const publications = await withDefaultProject(core, [content].flat());
+  // The header's key compares the whole body. The field ignores `causation_id`, so the handlers of two events can still
+  // publish the same message only once.
+  const getsCause = core.causationId !== null && !Array.isArray(content) && content.causation_id == null;
+  const usesField = getsCause && idempotencyKey != null && content.idempotency_key == null;
+  const publications = await withDefaults(core, usesField ? [{ ...content, idempotency_key: key }] : [content].flat());
   const response = await core.request("POST", path, {
     body: Array.isArray(content) ? { events: publications } : publications[0],
-    headers: { "idempotency-key": key },
+    headers: { "idempotency-key": usesField ? randomId() : key },
     scope: joinScopes(publications.map(({ project }) => `agent:${project}:publish`)), // Not in the default scope.
     expects: "events",
   });
   return { ...parseBody(response), replayed: isReplayed(response), idempotency_key: key };
 }
 
+function create(core, path, body, expects, scope, { idempotencyKey } = {}) {
+  return core.json("POST", path, { body, headers: { "idempotency-key": idempotencyKey ?? randomId() }, scope, expects });
+}
+
+/** Get a receipt or an assignment. The publish scope covers both, so an agent needs no read scope with `project`. */
+function getOutcome(core, path, expects, { wait_seconds, project, signal } = {}) {
+  const options = { query: { wait_seconds }, waitSeconds: wait_seconds ?? 0, scope: publishScope(project), expects };
+  return core.json("GET", path, { ...options, signal });
+}
+
+/** Return the items in the field `name` of all pages. */
+async function listAll(core, path, name, { query, scope } = {}) {
+  const items = [];
+  let page = {};
+  do {
+    const pageQuery = { ...query, limit: LIST_PAGE_SIZE, page_token: page.next_page_token };
+    page = await core.json("GET", path, { query: pageQuery, scope, expects: name });
+    items.push(...page[name]);
+  } while (page.next_page_token);
+  return items;
+}
+
+async function changeMember(core, method, roomId, agent, { project } = {}) {
+  const path = `${roomPath(roomId)}/members/${segment(agent, "agent")}`;
+  return core.json(method, path, { scope: await fetchPublishScope(core, project), expects: "room_id" });
+}
+
+const assignmentPath = (assignmentId) => `${ASSIGNMENTS_PATH}/${segment(assignmentId, "assignment_id")}`;
+const roomPath = (roomId) => `${ROOMS_PATH}/${segment(roomId, "room_id")}`;
+
 const isReplayed = (response) => response.headers.get("idempotency-replayed")?.toLowerCase() === "true";
 
 function writeMemory(core, method, project, key, body, { if_version: version, agent_id: agentId, notify } = {}) {
-  const isOwnMemory = (agentId ?? core.agentId) === core.credentials.principalId;
+  const isOwnMemory = ["me", core.credentials.principalId].includes(agentId ?? core.agentId);
   const condition = version ? { "if-match": `"${version}"` } : { "if-none-match": "*" };
   return core.json(method, memoryPath(core, project, key, agentId), {
     query: notify ? { notify: "true" } : {},

@@ -45,6 +45,7 @@ export class ClientCore {
       isAgent,
       agentId: agentId ?? (isAgent ? principalId : null),
       traceparent: checkTraceparent(options.traceparent ?? null),
+      causedBy: undefined,
       retry: options.retry ?? DEFAULT_RETRY,
       readSeconds: options.readSeconds ?? 15,
       random: options.random ?? Math.random,
@@ -53,13 +54,33 @@ export class ClientCore {
       tokens: new TokenCache(),
       signer: new RequestSigner(isAgent ? (options.sign ?? null) : false), // Only agents have signing keys.
       store: new LazyState(options.state, { origin: baseUrl, agentId: principalId, stateDir: options.stateDir }),
-      server: { version: null },
+      server: { version: null, defaultProject: null },
     });
   }
 
   with(overrides) {
     checkTraceparent(overrides.traceparent ?? null);
+    const { causedBy = null } = overrides;
+    if (causedBy !== null && typeof causedBy !== "string" && !causedBy.event) {
+      throw new errors.ConfigurationError("causedBy must be a handler's delivery, an event ID or null.");
+    }
     return new ClientCore({ ...this, ...overrides });
+  }
+
+  /** The Delivery whose handler uses this client, if it is known. */
+  get delivery() {
+    return this.causedBy?.event ? this.causedBy : platform.handlerContext.getStore();
+  }
+
+  /** The default causation_id of new events, or null. `restante-agent listen --exec` sets the variable. */
+  get causationId() {
+    if (this.causedBy === null || typeof this.causedBy === "string") return this.causedBy;
+    return this.delivery?.event.event_id ?? (platform.environment().RESTANTE_EVENT_ID || null);
+  }
+
+  /** Whether a request gets a token for its own scopes. A service's token has all its scopes. */
+  get requestsScopes() {
+    return this.isAgent && this.credentials.scope === null;
   }
 
   /** Return the agent's state store, opening it on first use. */
@@ -94,8 +115,7 @@ export class ClientCore {
    */
   async request(method, path, options = {}) {
     const request = this.#buildRequest(method, path, options);
-    // A service's token has all its scopes, and a client with a configured scope always uses that one.
-    const scope = this.isAgent && this.credentials.scope === null ? (options.scope ?? null) : null;
+    const scope = this.requestsScopes ? (options.scope ?? null) : null;
     const backOff = this.#createBackoff();
     let rejectedToken = null;
     let signatureRetries = 0;
@@ -183,7 +203,7 @@ export class ClientCore {
     return true;
   }
 
-  #buildRequest(method, path, { query = {}, body, headers: extraHeaders, waitSeconds = 0, stream, signal }) {
+  #buildRequest(method, path, { query = {}, body, headers: extraHeaders, waitSeconds = 0, stream, signal = this.signal }) {
     const search = new URLSearchParams(omitNulls(query)).toString(); // Arrays become comma-separated values.
     const url = this.baseUrl + path + (search && `${path.includes("?") ? "&" : "?"}${search}`);
     const json = body === undefined ? undefined : JSON.stringify(toJsonValue(body, "body", MAX_DEPTH + ENVELOPE_DEPTH));
@@ -193,7 +213,7 @@ export class ClientCore {
       ...extraHeaders,
       "user-agent": platform.userAgent,
       "content-type": json && "application/json",
-      traceparent: [ownTrace, platform.traceContext.getStore()].find(isTraceparent),
+      traceparent: [ownTrace, this.delivery?.traceparent].find(isTraceparent),
     });
     return { method, url, headers, body: json, timeoutSeconds: this.readSeconds + waitSeconds, stream, signal };
   }

@@ -31,6 +31,21 @@ export class Unreachable extends RestanteError {
 
 export class TimedOut extends Unreachable {}
 
+export class AskTimedOut extends RestanteError {
+  constructor(message, { eventId, assignmentId }) {
+    super(message);
+    Object.assign(this, { eventId, assignmentId });
+  }
+}
+
+export class AskFailed extends RestanteError {
+  constructor(status, reason, { eventId, assignmentId }) {
+    // The reason is quoted, because another agent may have written it.
+    super(`${assignmentId ?? eventId} is ${status} and has no result.${reason && ` Reason: ${JSON.stringify(reason)}`}`);
+    Object.assign(this, { status, reason, eventId, assignmentId });
+  }
+}
+
 export class OAuthError extends RestanteError {
   constructor(error, description = "", status = 400) {
     super(description ? `${description} [${error}]` : error);

@@ -5,8 +5,8 @@ export const platform = {
   userAgent: null,
   /** The default state store, as {open(location), hasKey(location)}. Null selects IndexedDB. */
   stateBackend: null,
-  /** Carries the current event's traceparent through a handler's calls. Browsers have no AsyncLocalStorage. */
-  traceContext: { run: (_traceparent, callback) => callback(), getStore: () => undefined },
+  /** Carries the current Delivery through a handler's calls. Browsers have no AsyncLocalStorage. */
+  handlerContext: { run: (_delivery, callback) => callback(), getStore: () => undefined },
   environment: () => ({}),
   /** Return the fetch function for an origin. A browser applies its own proxy settings. */
   createFetch:

@@ -2,7 +2,7 @@
  * Settling an event. An outcome is an Ack, Release, Reject or Turn. outcomeOfResult() and outcomeOfError() derive it
  * from what a handler returned or threw, and the Settler sends it to the server, in a batch if possible.
  */
-import { fillInProject, parseResults } from "./client.js";
+import { fillIn, parseResults } from "./client.js";
 import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import { PROXY_LIMIT } from "./http.js";
@@ -424,8 +424,8 @@ function normalizeTurn(delivery, turn, log) {
   if (others.length) return failAttempt("handler_result", "A Turn takes only one of ack, release and reject.");
   const settlement = outcomeOfResult(delivery, turn[name] ?? new Ack(), log);
   if (settlement instanceof Reject && name !== "reject") return settlement; // An invalid result cancels the whole turn.
-  const { project } = delivery.event;
-  const publish = fillInProject(turn.publish ?? [], project);
+  const { project, event_id: eventId } = delivery.event;
+  const publish = fillIn(fillIn(turn.publish ?? [], "project", project), "causation_id", eventId);
   const memory = Array.isArray(turn.memory)
     ? turn.memory
     : Object.entries(turn.memory ?? {}).map(([key, value]) => ({ project, key, value: value ?? null }));

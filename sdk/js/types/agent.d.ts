@@ -110,6 +110,11 @@ export interface AgentOptions {
   /** How many handlers run at once, from 1 to 1,000. Default: 1. */
   concurrency?: number;
   /**
+   * How many handlers may wait in ask() without counting towards `concurrency`, from 0 to 1,000. Other events start
+   * meanwhile. With 0, two agents that ask each other wait until a timeout. Default: 32.
+   */
+  maxWaiting?: number;
+  /**
    * Whether to claim up to 100 events ahead while the handler is fast. An event that has not started after 0.1 seconds
    * is released. With false, the agent claims only as many events as it can start. Default: true.
    */

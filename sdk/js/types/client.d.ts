@@ -143,7 +143,7 @@ interface ReadOptions {
 interface WriteOptions {
   /** Write only if the key has this version, where 0 means that it must not exist. Otherwise throws VersionConflict. */
   if_version?: number;
-  /** Write to this agent's memory instead of the client's own. */
+  /** The name or ID of an agent whose memory to write instead of the client's own. */
   agent_id?: string;
   /** Send the agent an event about its own write. It always gets one about other writers. */
   notify?: boolean;
@@ -152,6 +152,19 @@ interface WriteOptions {
 type SettleResult = { event_id: string; status?: wire.EventStatus; error: import("./errors.js").ApiError | null };
 /** `idempotencyKey` has at most 128 characters. Default: a random key, which covers the retries of one call. */
 type Idempotent = { idempotencyKey?: string };
+/** The project of an event, assignment or room. Only an agent without the read scope needs it. */
+type InProject = { project?: string };
+interface LongPollOptions extends InProject {
+  /** Wait up to this long (at most 30) for the event or assignment to end. */
+  wait_seconds?: number;
+  signal?: AbortSignal;
+}
+export interface WaitOptions {
+  /** The seconds to wait, which can be exceeded by up to a second. It may be Infinity. Default: 60. */
+  timeout?: number;
+  /** Ends the wait, and the call rejects with the signal's reason. The question is not cancelled. */
+  signal?: AbortSignal;
+}
 
 /**
  * The client for Restante's HTTP API. It fetches tokens, signs requests and retries temporary failures. Every request
@@ -162,8 +175,13 @@ export class Client {
   constructor(options: SecretOptions | TokenOptions);
   /** Create a client from RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET. All three are required. */
   static fromEnvironment(options?: CommonOptions): Client;
-  /** Return a client with different options that shares this client's tokens, keys and state. */
-  with(options: { retry?: RetryPolicy; readSeconds?: number; traceparent?: Traceparent }): Client;
+  /**
+   * Return a client with different options that shares this client's tokens, keys and state.
+   * @param options.causedBy The default `causation_id`, as a handler's delivery or an event ID. Null starts a new chain
+   *   of events. In Node, a client finds the current delivery by itself. In a browser, pass it, which also lets other
+   *   handlers start during ask().
+   */
+  with(options: { retry?: RetryPolicy; readSeconds?: number; traceparent?: Traceparent; causedBy?: import("./agent.js").Delivery | string | null }): Client;
   /** The agent whose inbox this client uses, or null for a service. */
   readonly agentId: string | null;
   /** The Restante-Version header of the latest response, or null before the first. */
@@ -226,14 +244,51 @@ export class Client {
    * @throws {InboxFull} If a recipient's inbox is at its limit.
    */
   publish(publications: wire.Publication | wire.Publication[], options?: Idempotent): Promise<wire.PublishResult>;
-  /** Publish to one agent. The publication must not have `recipients`. */
+  /** Publish to one agent, by name or ID. The publication must not have `recipients`. */
   publishTo(agentId: string, publication: wire.Publication, options?: Idempotent): Promise<wire.PublishResult>;
   /** Return the status and result of an event that this client published. Throws NotFound. */
-  receipt(eventId: string): Promise<wire.Receipt>;
+  receipt(eventId: string, options?: LongPollOptions): Promise<wire.Receipt>;
   /** Return a page of the receipts of this client's events, by correlation ID or by recipient. */
   receipts(query: { correlation_id?: string; recipient?: string; limit?: number; page_token?: string }): Promise<{ events: wire.Receipt[]; next_page_token?: string | null }>;
   /** Cancel an event that this client published. An agent must pass `project` to get a token with the right scope. */
   cancel(eventId: string, options: { reason: string; project?: string }): Promise<{ status: "cancelled" | "cancel_requested" }>;
+
+  /** Return the agents that this client may publish to, from all pages of the directory. */
+  agents(query?: { project?: string; capability?: string }): Promise<wire.DirectoryEntry[]>;
+  /**
+   * Send a question to an agent, by name or ID, and return its result, or null if it returned none. Outages are retried
+   * until the timeout. The type defaults to `payload.type`, or else "request". While a handler waits here, its agent
+   * renews the lease and starts other events.
+   * @throws {AskTimedOut} If no result arrives in time.
+   * @throws {AskFailed} If the event is quarantined, cancelled or expired.
+   */
+  ask(to: string, payload: wire.JsonObject, options?: WaitOptions & Idempotent & Omit<wire.Publication, "recipients" | "payload">): Promise<any>;
+  /** Ask any agent that has a capability, through an assignment. Throws AskFailed if it is unroutable. */
+  ask(to: { capability: string }, payload: wire.JsonObject, options?: WaitOptions & Idempotent & Omit<wire.AssignmentRequest, "capability" | "payload">): Promise<any>;
+  /** Wait like ask() for an event or an assignment, by its ID. It follows an assignment that moves to another agent. */
+  waitForResult(eventId: string, options?: WaitOptions & InProject): Promise<any>;
+
+  /** Send a task to one suitable agent. The state is unroutable if there is none. Throws RecipientRefused or InboxFull. */
+  assign(assignment: wire.AssignmentRequest, options?: Idempotent): Promise<wire.Assignment>;
+  /** Return an assignment with its routing history and result. Throws NotFound. */
+  assignment(assignmentId: string, options?: LongPollOptions): Promise<wire.Assignment>;
+  /** Cancel an assignment. If an agent holds it, the state stays assigned until it stops. Throws EventFinal. */
+  cancelAssignment(assignmentId: string, options: { reason: string } & InProject): Promise<wire.Assignment>;
+
+  /** Create a room. `members` are names or IDs, and an agent that creates a room joins it. Throws RecipientRefused. */
+  createRoom(room: { name: string; members?: string[]; project?: string }, options?: Idempotent): Promise<wire.Room>;
+  /** Return all rooms that this client may read, oldest first. */
+  rooms(): Promise<wire.RoomSummary[]>;
+  /** Return a room with its members. Throws NotFound, also if the agent is not a member. */
+  room(roomId: string): Promise<wire.Room>;
+  /** Add an agent to a room, by name or ID. */
+  addRoomMember(roomId: string, agent: string, options?: InProject): Promise<wire.Room>;
+  /** Remove an agent from a room, by name or ID. */
+  removeRoomMember(roomId: string, agent: string, options?: InProject): Promise<wire.Room>;
+  /** Post to a room. Every other member gets a meeting_room_post event. Throws NotFound or InboxFull. */
+  post(roomId: string, content: string | wire.JsonObject, options?: Idempotent & InProject & { causation_id?: string }): Promise<wire.Post>;
+  /** Return a page of the posts after the number `after`, and mark those up to it as read. */
+  posts(roomId: string, query?: { after?: number; limit?: number }): Promise<{ posts: wire.Post[]; has_more: boolean }>;
 
   /** Return one entry of the agent's memory. Throws NotFound. */
   memoryGet(project: string, key: string): Promise<wire.MemoryEntry>;
@@ -246,6 +301,9 @@ export class Client {
   /** Return the entries that changed after a revision, including deletions. Throws RevisionGone. */
   memoryList(query?: { after_revision?: number; limit?: number; projects?: string[] }): Promise<wire.MemoryChanges>;
 }
+
+/** Return whether an event is a delivery report, which says how an event that this agent published has ended. */
+export function isDeliveryReport(event: wire.Event<unknown>): event is wire.Event<wire.DeliveryReport> & { type: "delivery_report" };
 
 /** A local copy of an agent's memory. Keep it current with client.catchUp(). */
 export class MemoryView {

@@ -23,6 +23,22 @@ export class Unreachable extends RestanteError {
 }
 /** The server did not respond within the timeout, or a stream went silent. */
 export class TimedOut extends Unreachable {}
+/** No result arrived in time. The question stays open, so pass `eventId` to waitForResult() later. */
+export class AskTimedOut extends RestanteError {
+  /** The question's event. It is null only for an assignment that was never fetched. */
+  eventId: string | null;
+  /** The assignment, if the question was sent by capability. */
+  assignmentId: string | null;
+}
+/** A question ended without a result. */
+export class AskFailed extends RestanteError {
+  status: "quarantined" | "cancelled" | "expired" | "unroutable";
+  /** Why it ended. For quarantine, it is the last error's code and message. Another agent may have written it. */
+  reason: string;
+  /** The question's event, or null if no agent was eligible. */
+  eventId: string | null;
+  assignmentId: string | null;
+}
 /** The token endpoint rejected the request. `error` is the error code from RFC 6749 5.2. */
 export class OAuthError extends RestanteError {
   error: string;

@@ -23,6 +23,8 @@ export interface Event<Payload = any> {
   priority: number;
   correlation_id: string | null;
   causation_id: string | null;
+  /** The length of the chain of events that caused this one. */
+  hops: number;
   reply_to: string | null;
   ordering_key: string | null;
   ordering_sequence: number | null;
@@ -121,6 +123,7 @@ export interface Publication {
   payload: JsonObject;
   priority?: number;
   correlation_id?: string;
+  /** Default: the event that is being handled. */
   causation_id?: string;
   reply_to?: string;
   ordering_key?: string;
@@ -133,15 +136,32 @@ export interface Publication {
   corrects?: string;
   idempotency_key?: string;
   supersedes_key?: string;
-  report?: ("quarantined" | "expired" | "cancelled")[];
+  /** The statuses that send the publishing agent a delivery_report event. */
+  report?: DeliveryReport["status"][];
 }
+
+/** The payload of a delivery_report event, which only the server can send. */
+export interface DeliveryReport {
+  type: "delivery_report";
+  /** The event that the report is about. */
+  event_id: string;
+  recipient_id: string;
+  status: "completed" | "quarantined" | "expired" | "cancelled";
+  /** The recipient's result, if the status is completed. */
+  result?: Json;
+  reason?: string | null;
+  at: string;
+}
+
+export type Presence = "stream" | "poll" | "callback" | "away";
 
 export interface PublishedEvent {
   event_id: string;
   recipient_id: string;
   sequence_number: number | null;
+  /** It is quarantined if the event exceeds its project's hop limit. */
   status: EventStatus;
-  reachability?: { mode: "stream" | "poll" | "callback" | "away"; last_seen_at: string | null; pending: number };
+  reachability?: { mode: Presence; last_seen_at: string | null; pending: number };
   existing?: boolean;
 }
 
@@ -156,10 +176,90 @@ export interface Receipt {
   event_id: string;
   status: string;
   recipient_id: string;
+  type: string;
+  correlation_id: string | null;
+  hops: number;
+  cancel_reason: string | null;
+  expiry_reason: "expires_at" | "retention" | null;
   result: Json;
   progress: JsonObject | null;
   attempts: number;
   last_error: JsonObject | null;
+}
+
+/** An agent that the client may publish to. */
+export interface DirectoryEntry {
+  agent_id: string;
+  name: string;
+  description: string | null;
+  capabilities: string[];
+  /** The projects in which the client may publish to the agent. */
+  projects: string[];
+  reachability: { mode: Presence; last_seen_at: string | null };
+}
+
+/** A task, and the rules for choosing its agent. */
+export interface AssignmentRequest {
+  payload: JsonObject;
+  capability?: string;
+  /** The names or IDs of the agents to choose from. */
+  candidates?: string[];
+  /** Default: the only project in which the client may publish. */
+  project?: string;
+  policy?: "least_loaded" | "sticky" | "in_order";
+  sticky_key?: string;
+  deadline_seconds?: number;
+  unread_timeout_seconds?: number;
+  max_candidates?: number;
+  /** Default: the event that is being handled. */
+  causation_id?: string;
+}
+
+export interface Assignment {
+  assignment_id: string;
+  project: string;
+  state: "assigned" | "completed" | "unroutable" | "cancelled" | "expired";
+  /** The current or most recent agent, and its work_assignment event. */
+  agent_id: string | null;
+  event_id: string | null;
+  policy: "least_loaded" | "sticky" | "in_order";
+  capability: string | null;
+  routing: {
+    at: string;
+    chosen: string | null;
+    reason: string;
+    candidates: { agent_id: string; presence: Presence; pending: number; eligible: boolean; why: string | null }[];
+  }[];
+  result: Json;
+  /** Why the assignment ended without being completed. */
+  reason: string | null;
+  created_by: string;
+  created_at: string;
+  deadline_at: string | null;
+  ended_at: string | null;
+}
+
+export interface RoomSummary {
+  room_id: string;
+  project: string;
+  name: string;
+  created_by: string;
+  created_at: string;
+  /** The number of the latest post, or 0. */
+  last_number: number;
+}
+
+export interface Room extends RoomSummary {
+  members: string[];
+  read: { agent_id: string; joined_at: string; read_number: number }[];
+}
+
+export interface Post {
+  post_id: string;
+  number: number;
+  author: string;
+  content: string | JsonObject;
+  created_at: string;
 }
 
 export interface MemoryEntry {

@@ -6,9 +6,12 @@ from restante_agent import _safe_path  # noqa: F401 - must run before any librar
 from restante_agent.api_types import (
     Ack,
     ActiveClaims,
+    Assignment,
     Claim,
     ClaimedEvent,
     CommitResult,
+    DeliveryReport,
+    DirectoryEntry,
     Event,
     EventDetail,
     EventStatus,
@@ -21,6 +24,8 @@ from restante_agent.api_types import (
     MemoryEntry,
     MemoryWrite,
     Page,
+    Post,
+    PostPage,
     Publication,
     PublishedEvent,
     PublishResult,
@@ -31,6 +36,7 @@ from restante_agent.api_types import (
     Release,
     Renew,
     Revoked,
+    Room,
     Settlement,
     SettleResult,
     State,
@@ -44,6 +50,8 @@ from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.client import AsyncClient, Client
 from restante_agent.errors import (
     ApiError,
+    AskFailed,
+    AskTimedOut,
     BadRequest,
     ConfigurationError,
     Conflict,
@@ -80,6 +88,7 @@ from restante_agent.errors import (
     ValidationFailed,
     VersionConflict,
 )
+from restante_agent.handler_context import caused_by
 from restante_agent.memory import MemoryView, catch_up, catch_up_async
 from restante_agent.protocol.messages import NO_RETRY, RetryPolicy
 from restante_agent.reader import Reader
@@ -95,6 +104,9 @@ __all__ = [
     "ActiveClaims",
     "Agent",
     "ApiError",
+    "AskFailed",
+    "AskTimedOut",
+    "Assignment",
     "AsyncAgent",
     "AsyncClient",
     "AttemptFailed",
@@ -107,6 +119,8 @@ __all__ = [
     "Conflict",
     "CursorGone",
     "Delivery",
+    "DeliveryReport",
+    "DirectoryEntry",
     "Event",
     "EventDetail",
     "EventFinal",
@@ -137,6 +151,8 @@ __all__ = [
     "Overloaded",
     "Page",
     "PayloadTooLarge",
+    "Post",
+    "PostPage",
     "Problem",
     "Publication",
     "PublishResult",
@@ -154,6 +170,7 @@ __all__ = [
     "RetryPolicy",
     "RevisionGone",
     "Revoked",
+    "Room",
     "SavedLogin",
     "ServerError",
     "SettleResult",
@@ -178,6 +195,7 @@ __all__ = [
     "__version__",
     "catch_up",
     "catch_up_async",
+    "caused_by",
     "find_login",
     "render_untrusted",
 ]

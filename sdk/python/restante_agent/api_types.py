@@ -51,6 +51,26 @@ class Producer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DeliveryReport:
+    """How an event that this agent published has ended. Only the server can send a report.
+
+    Attributes:
+        event_id: The event that the report is about.
+        status: One of completed, quarantined, expired and cancelled.
+        result: The recipient's result, if the status is completed.
+        reason: Why the event ended without a result.
+
+    """
+
+    event_id: str
+    status: str
+    recipient_id: str | None = None
+    result: Any = None
+    reason: str | None = None
+    at: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
     """An immutable message in an inbox. `payload` is None once the event is final or archived."""
 
@@ -63,6 +83,8 @@ class Event:
     payload: Any = None
     correlation_id: str | None = None
     causation_id: str | None = None
+    hops: int = 0
+    """The length of the chain of events that caused this one."""
     reply_to: str | None = None
     ordering_key: str | None = None
     ordering_sequence: int | None = None
@@ -79,6 +101,13 @@ class Event:
     progress: Mapping[str, Any] | None = None
     """The last progress that a renewal reported. Set in claims and in `Client.event`."""
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+    @property
+    def delivery_report(self) -> DeliveryReport | None:
+        """The payload of an unfinished ``delivery_report`` event, or None for any other event."""
+        if self.type != "delivery_report" or self.payload is None:
+            return None
+        return decode(DeliveryReport, self.payload)
 
     def __str__(self) -> str:
         """Return one line for people, such as ``#2 greeting from builds: {"text": "Hello"}``."""
@@ -149,7 +178,7 @@ class Claim:
         results: One result for each of the request's settlements.
         claimable: How many more events can be claimed. With settlements, it is a lower bound.
         next_poll_ms: The minimum wait before the next poll.
-        reason: Why the server returned no events, such as ``paused``.
+        reason: Why the server returned no events, such as ``paused`` or ``throttled``.
         spent: This `claim_id` was used before, and all its leases have ended.
         sent_at: A `clock.elapsed_seconds` value that is no later than the start of the leases.
 
@@ -344,11 +373,14 @@ class Publication:
             handler returns, the default is the project of the event.
         recipients: The names or IDs of agents. A single string is one recipient.
         type: The event type. It may be omitted if the payload has a string field ``type``.
+        causation_id: The default is the event that is being handled.
         available_at: When the event becomes claimable. Give either this or `delay_seconds`.
         expires_at: When the event expires. Give either this or `expires_in_seconds`.
         backoff_base_seconds: With `backoff_max_seconds`, overrides the server's retry backoff.
         supersedes_key: Cancels this producer's older unclaimed events that have the same key,
             recipient and project.
+        report: The statuses that send the publishing agent a ``delivery_report`` event: completed,
+            quarantined, expired or cancelled.
 
     """
 
@@ -380,7 +412,9 @@ class Publication:
             recipients = self.recipients
             fields["recipients"] = [recipients] if isinstance(recipients, str) else list(recipients)
         if self.report:
-            fields["report"] = sorted(self.report)  # A set has a different order in each process.
+            # Sorted, because a set has a different order in each process.
+            report = self.report
+            fields["report"] = [report] if isinstance(report, str) else sorted(report)
         for name in _OPTIONAL_FIELDS:
             value = getattr(self, name)
             if value is not None:
@@ -425,7 +459,13 @@ class Reachability:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishedEvent:
-    """A published event. If `existing` is true, its idempotency key matched an earlier event."""
+    """A published event.
+
+    Attributes:
+        status: It is ``quarantined`` if the event exceeds its project's hop limit.
+        existing: Its idempotency key matched an earlier event.
+
+    """
 
     event_id: str
     recipient_id: str
@@ -452,6 +492,11 @@ class Receipt:
     event_id: str
     status: str
     recipient_id: str | None = None
+    type: str | None = None
+    correlation_id: str | None = None
+    hops: int = 0
+    cancel_reason: str | None = None
+    expiry_reason: str | None = None
     result: Any = None
     progress: Mapping[str, Any] | None = None
     attempts: int = 0
@@ -474,6 +519,104 @@ class CancelResult:
 
     status: str
     event_id: str | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DirectoryEntry:
+    """An agent that the client may publish to. `projects` lists the projects that allow it."""
+
+    agent_id: str
+    name: str
+    description: str | None = None
+    capabilities: tuple[str, ...] = ()
+    projects: tuple[str, ...] = ()
+    reachability: Reachability | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RoutingDecision:
+    """The choice of an agent for an assignment. `chosen` is None if no agent was eligible."""
+
+    reason: str
+    chosen: str | None = None
+    at: datetime | None = None
+    candidates: tuple[Mapping[str, Any], ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Assignment:
+    """A task that the server routes to one of several agents.
+
+    Attributes:
+        state: One of assigned, completed, unroutable, cancelled and expired.
+        agent_id: The current or most recent agent.
+        event_id: That agent's ``work_assignment`` event.
+        reason: Why the assignment ended without being completed.
+        routing: The routing decisions, oldest first.
+
+    """
+
+    assignment_id: str
+    state: str
+    project: str | None = None
+    agent_id: str | None = None
+    event_id: str | None = None
+    policy: str | None = None
+    capability: str | None = None
+    result: Any = None
+    reason: str | None = None
+    routing: tuple[RoutingDecision, ...] = ()
+    created_by: str | None = None
+    created_at: datetime | None = None
+    deadline_at: datetime | None = None
+    ended_at: datetime | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RoomMember:
+    """A member of a room, and the number of the last post that it has read."""
+
+    agent_id: str
+    read_number: int = 0
+    joined_at: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Room:
+    """A group of agents that all receive each post. `Client.rooms` omits `members` and `read`."""
+
+    room_id: str
+    project: str
+    name: str
+    members: tuple[str, ...] = ()
+    read: tuple[RoomMember, ...] = ()
+    last_number: int = 0
+    created_by: str | None = None
+    created_at: datetime | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Post:
+    """A message in a room. `number` starts at 1, and `content` is a string or a JSON object."""
+
+    post_id: str
+    number: int
+    author: str
+    content: Any = None
+    created_at: datetime | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PostPage:
+    """A page of posts, oldest first. If `has_more` is true, read on after the last `number`."""
+
+    posts: tuple[Post, ...]
+    has_more: bool = False
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 

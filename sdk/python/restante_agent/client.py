@@ -29,9 +29,12 @@ from restante_agent.auth.login import REFRESH_TIMEOUT_SECONDS, LoginCredentials
 from restante_agent.auth.signing import Signer, SigningKey, SigningKeyFile, SigningState
 from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.auth.tokens import ClientCredentials
-from restante_agent.errors import ConfigurationError
+from restante_agent.errors import ConfigurationError, RestanteError
+from restante_agent.handler_context import get_handler_context
+from restante_agent.protocol.ask import ask, wait_for_result
 from restante_agent.protocol.calls import Call, Calls
 from restante_agent.protocol.messages import (
+    NO_RETRY,
     Authorize,
     Exchange,
     Pause,
@@ -70,6 +73,37 @@ def _async(
         return await self.perform(build(Calls(self.session), *args, **kwargs))
 
     return method
+
+
+def _blocking_wait(
+    start: Callable[Concatenate[ApiSession, P], Exchange[T]],
+) -> Callable[Concatenate[Any, P], T]:
+    @wraps(start)
+    def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        client = self.with_options(retry=NO_RETRY)
+        exchange = start(client.session, *args, **kwargs)
+        with get_handler_context().waiting():
+            return client._run(exchange)  # noqa: SLF001 - this is a method of the client
+
+    return method
+
+
+def _async_wait(
+    start: Callable[Concatenate[ApiSession, P], Exchange[T]],
+) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
+    @wraps(start)
+    async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        client = self.with_options(retry=NO_RETRY)
+        exchange = start(client.session, *args, **kwargs)
+        with get_handler_context().waiting():
+            return await client._run(exchange)  # noqa: SLF001 - this is a method of the client
+
+    return method
+
+
+def _resume(exchange: Exchange[T], reply: Reply | RestanteError) -> Send | Pause | Authorize | Sign:
+    """Return the next step. A step's error is raised inside the exchange, which may retry it."""
+    return exchange.throw(reply) if isinstance(reply, RestanteError) else exchange.send(reply)
 
 
 class _BaseClient:
@@ -164,7 +198,7 @@ class Client(_BaseClient):
     ) -> None:
         credentials = _build_credentials(client_id, client_secret, scope, login, monotonic, wall)
         self.session = _build_session(
-            base_url, credentials, agent_id, sign, retry, read_seconds, random
+            base_url, credentials, agent_id, sign, retry, read_seconds, random, monotonic=monotonic
         )
         self._transport = Transport(transport, monotonic, base_url=self.session.base_url)
         self._key_file = _open_key_file(self.session, state_dir)
@@ -197,6 +231,19 @@ class Client(_BaseClient):
     receipt = _blocking(Calls.receipt)
     receipts = _blocking(Calls.receipts)
     cancel = _blocking(Calls.cancel)
+    agents = _blocking(Calls.agents)
+    assign = _blocking(Calls.assign)
+    assignment = _blocking(Calls.assignment)
+    cancel_assignment = _blocking(Calls.cancel_assignment)
+    create_room = _blocking(Calls.create_room)
+    rooms = _blocking(Calls.rooms)
+    room = _blocking(Calls.room)
+    add_room_member = _blocking(Calls.add_room_member)
+    remove_room_member = _blocking(Calls.remove_room_member)
+    post = _blocking(Calls.post)
+    posts = _blocking(Calls.posts)
+    ask = _blocking_wait(ask)
+    wait_for_result = _blocking_wait(wait_for_result)
 
     @contextmanager
     def subscribe(
@@ -237,11 +284,11 @@ class Client(_BaseClient):
         self.close()
 
     def _run(self, exchange: Exchange[T], streams: list[httpx2.Response] | None = None) -> T:
-        reply: Reply = None
+        reply: Reply | RestanteError = None
         with closing(exchange):
             while True:
                 try:
-                    step = exchange.send(reply)
+                    step = _resume(exchange, reply)
                 except StopIteration as stop:
                     result: T = stop.value
                     return result
@@ -251,10 +298,16 @@ class Client(_BaseClient):
                     case Pause():
                         self._sleep(step.seconds)
                         reply = None
-                    case Authorize():
-                        reply = self._get_token(step)
-                    case Sign():
-                        reply = self._get_signer(step)
+                    case Authorize() | Sign():
+                        reply = self._get_credential(step)
+
+    def _get_credential(self, step: Authorize | Sign) -> Reply | RestanteError:
+        try:
+            if isinstance(step, Sign):
+                return self._get_signer(step)
+            return self._get_token(step)
+        except RestanteError as error:
+            return error
 
     def _get_token(self, step: Authorize) -> str:
         if token := self.session.get_cached_token(step, self._monotonic()):
@@ -310,6 +363,17 @@ class AsyncApi(_BaseClient, ABC):
     receipt = _async(Calls.receipt)
     receipts = _async(Calls.receipts)
     cancel = _async(Calls.cancel)
+    agents = _async(Calls.agents)
+    assign = _async(Calls.assign)
+    assignment = _async(Calls.assignment)
+    cancel_assignment = _async(Calls.cancel_assignment)
+    create_room = _async(Calls.create_room)
+    rooms = _async(Calls.rooms)
+    room = _async(Calls.room)
+    add_room_member = _async(Calls.add_room_member)
+    remove_room_member = _async(Calls.remove_room_member)
+    post = _async(Calls.post)
+    posts = _async(Calls.posts)
 
     @abstractmethod
     async def perform(self, call: Call[T]) -> T:
@@ -346,12 +410,15 @@ class AsyncClient(AsyncApi):
     ) -> None:
         credentials = _build_credentials(client_id, client_secret, scope, login, monotonic, wall)
         self.session = _build_session(
-            base_url, credentials, agent_id, sign, retry, read_seconds, random
+            base_url, credentials, agent_id, sign, retry, read_seconds, random, monotonic=monotonic
         )
         self._transport = AsyncTransport(transport, monotonic, base_url=self.session.base_url)
         self._key_file = _open_key_file(self.session, state_dir)
         self._monotonic, self._wall, self._sleep = monotonic, wall, sleep
         self._token_lock, self._key_lock = anyio.Lock(), anyio.Lock()
+
+    ask = _async_wait(ask)
+    wait_for_result = _async_wait(wait_for_result)
 
     @asynccontextmanager
     async def subscribe(
@@ -384,11 +451,11 @@ class AsyncClient(AsyncApi):
         await self.aclose()
 
     async def _run(self, exchange: Exchange[T], streams: list[httpx2.Response] | None = None) -> T:
-        reply: Reply = None
+        reply: Reply | RestanteError = None
         with closing(exchange):
             while True:
                 try:
-                    step = exchange.send(reply)
+                    step = _resume(exchange, reply)
                 except StopIteration as stop:
                     result: T = stop.value
                     return result
@@ -398,10 +465,16 @@ class AsyncClient(AsyncApi):
                     case Pause():
                         await self._sleep(step.seconds)
                         reply = None
-                    case Authorize():
-                        reply = await self._get_token(step)
-                    case Sign():
-                        reply = await self._get_signer(step)
+                    case Authorize() | Sign():
+                        reply = await self._get_credential(step)
+
+    async def _get_credential(self, step: Authorize | Sign) -> Reply | RestanteError:
+        try:
+            if isinstance(step, Sign):
+                return await self._get_signer(step)
+            return await self._get_token(step)
+        except RestanteError as error:
+            return error
 
     async def _get_token(self, step: Authorize) -> str:
         if token := self.session.get_cached_token(step, self._monotonic()):
@@ -522,6 +595,8 @@ def _build_session(
     retry: RetryPolicy | None,
     read_seconds: float,
     random: Random | None,
+    *,
+    monotonic: Callable[[], float],
 ) -> ApiSession:
     base_url = validate_base_url(base_url)
     if isinstance(credentials, LoginCredentials) and credentials.store.base_url != base_url:
@@ -539,6 +614,7 @@ def _build_session(
         retry=retry or RetryPolicy(),
         read_seconds=read_seconds,
         random=random or Random(),  # noqa: S311 - only used for jitter
+        monotonic=monotonic,
         shared=SharedState(signing),
     )
 

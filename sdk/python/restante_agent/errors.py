@@ -70,6 +70,43 @@ class LoginBusy(Unreachable):
     """Another process has held the lock on the saved login for too long."""
 
 
+class AskTimedOut(RestanteError, TimeoutError):
+    """No result arrived in time. The question stays open, so call `wait_for_result` later.
+
+    Attributes:
+        event_id: The question's event. It is None only for an assignment that was never fetched.
+        assignment_id: The assignment, if the question was sent by capability.
+
+    """
+
+    def __init__(
+        self, message: str, *, event_id: str | None, assignment_id: str | None = None
+    ) -> None:
+        super().__init__(message)
+        self.event_id, self.assignment_id = event_id, assignment_id
+
+
+class AskFailed(RestanteError):
+    """A question ended without a result.
+
+    Attributes:
+        status: One of quarantined, cancelled, expired and unroutable.
+        reason: Why it ended. For quarantine, it is the last error's code and message, such as
+            ``rejected: No such file.`` or ``loop: …``. Another agent may have written this text.
+        event_id: The question's event, or None if no agent was eligible.
+        assignment_id: The assignment, if the question was sent by capability.
+
+    """
+
+    def __init__(
+        self, status: str, reason: str, *, event_id: str | None, assignment_id: str | None = None
+    ) -> None:
+        detail = f" Reason: {jsontext.escape_controls(reason)}" if reason else ""
+        super().__init__(f"{assignment_id or event_id} is {status} and has no result.{detail}")
+        self.status, self.reason = status, reason
+        self.event_id, self.assignment_id = event_id, assignment_id
+
+
 class OAuthError(RestanteError):
     """The token endpoint rejected the request. `error` is the code from RFC 6749, section 5.2."""
 

@@ -10,6 +10,7 @@ from urllib.parse import quote, urlsplit
 from restante_agent.api_types import ClaimedEvent, decode
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
+from restante_agent.handler_context import caused_by
 from restante_agent.webhook import (
     MAX_BODY_BYTES,
     ChallengeResponse,
@@ -66,7 +67,8 @@ def handle_flask_request(
         return b"", 401, {}
     if isinstance(received, ChallengeResponse):
         return received.body, 200, {"Content-Type": "application/json"}
-    returned = handle(received)
+    with caused_by(received.body.get("event_id")):
+        returned = handle(received)
     if (status := _as_status(returned)) is not None:
         return b"", status, {}
     if client is None:
@@ -122,9 +124,10 @@ class AsgiReceiver:
             return 401, b""
         if isinstance(received, ChallengeResponse):
             return 200, received.body
-        returned = self._handle(received)
-        if inspect.isawaitable(returned):
-            returned = await returned
+        with caused_by(received.body.get("event_id")):
+            returned = self._handle(received)
+            if inspect.isawaitable(returned):
+                returned = await returned
         if (status := _as_status(returned)) is not None:
             return status, b""
         if self._client is None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from threading import Condition
 from typing import Any
@@ -348,7 +348,7 @@ def test_turn_is_normalised_or_fails_the_attempt() -> None:
     )
     assert action == Turn(
         ack=Ack({"n": 1}),
-        publish=(publication,),
+        publish=(replace(publication, causation_id="evt_1"),),
         memory=(MemoryWrite("p", "k", 1), MemoryWrite("p", "gone", None)),
     )
     assert action_for_result(delivery, Turn()) == Turn(ack=Ack(None))

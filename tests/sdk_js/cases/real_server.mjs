@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { Agent, Client, MemoryView, NotFound, StaleClaim, Turn } from "restante-agent";
+import { Agent, Client, isDeliveryReport, MemoryView, NotFound, StaleClaim, Turn } from "restante-agent";
 
 import { importLib, recordingLog, withoutEd25519 } from "./support.mjs";
 
@@ -186,3 +186,59 @@ for (const [name, algorithm] of [
     await (name === "p256" ? withoutEd25519(runTwice) : runTwice());
   });
 }
+
+test("two agents that ask each other from their handlers both finish", async () => {
+  const clients = [createClient(ACCOUNTS.left), createClient(ACCOUNTS.right)];
+  const [producer] = clients;
+  const { events } = await producer.publish([
+    { recipients: ["left"], type: "task", payload: { peer: "right" } },
+    { recipients: ["right"], type: "task", payload: { peer: "left" } },
+  ]);
+  const handlerOf = (client) => ({ event }) => event.type === "task" ? client.ask(event.payload.peer, {}) : event.causation_id;
+  const agents = clients.map((client) => new Agent(client, handlerOf(client), { log: recordingLog() }));
+  const running = agents.map((agent) => agent.run({ handleSignals: false }));
+  try {
+    for (const { event_id } of events) assert.equal(await producer.waitForResult(event_id), event_id);
+  } finally {
+    for (const agent of agents) agent.stop();
+    await Promise.all(running);
+  }
+});
+
+test("the directory, assignments, reports and rooms accept names", async () => {
+  const [left, right] = [createClient(ACCOUNTS.left), createClient(ACCOUNTS.right)];
+  const claimOne = async (client) => (await client.claim({ limit: 1, wait_seconds: 30 })).events[0];
+  const answer = async (client, result) => {
+    const event = await claimOne(client);
+    await client.ack(event.event_id, event.claim_generation, { result });
+    return event;
+  };
+  assert.deepEqual((await left.agents({ capability: "sum" })).map(({ name }) => name), ["left", "right"]);
+  await assert.rejects(left.ask({ capability: "none" }, {}), { name: "AskFailed", status: "unroutable" });
+
+  const inOrder = { candidates: ["left", "right"], policy: "in_order", timeout: 0 };
+  const { eventId, assignmentId } = await left.ask({ capability: "sum" }, {}, inOrder).catch((error) => error);
+  await left.reject(eventId, (await claimOne(left)).claim_generation, { reason: "Cannot add." });
+  await answer(right, 5);
+  assert.deepEqual([await left.waitForResult(eventId), await left.waitForResult(assignmentId)], [5, 5]);
+  const { assignment_id } = await left.assign({ candidates: ["right"], payload: {} });
+  assert.equal((await left.cancelAssignment(assignment_id, { reason: "No." })).state, "cancelled");
+
+  await Promise.all([left.ask("right", {}, { report: ["completed"] }), answer(right, "late")]);
+  const report = await answer(left);
+  assert.deepEqual([isDeliveryReport(report), report.payload.result], [true, "late"]);
+
+  const { room_id } = await left.createRoom({ name: "team" });
+  await left.addRoomMember(room_id, "right");
+  await left.with({ causedBy: report.event_id }).post(room_id, "Hello");
+  const post = await answer(right);
+  assert.deepEqual([post.causation_id, post.hops], [report.event_id, 1]);
+  assert.equal((await right.posts(room_id)).posts[0].content, "Hello");
+  assert.deepEqual((await right.rooms()).map(({ name }) => name), ["team"]);
+  await left.removeRoomMember(room_id, "right");
+  await assert.rejects(right.room(room_id), NotFound);
+
+  const note = { recipients: ["right"], type: "note", payload: {} };
+  const publishOnce = (causedBy) => left.with({ causedBy }).publish(note, { idempotencyKey: "note" });
+  assert.equal((await publishOnce("a")).events[0].event_id, (await publishOnce("b")).events[0].event_id);
+});

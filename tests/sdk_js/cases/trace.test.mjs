@@ -101,15 +101,15 @@ test("an invalid traceparent option is rejected", () => {
 test("without AsyncLocalStorage a handler passes the trace on with client.with", async () => {
   const fixture = createFixture();
   fixture.inbox.publish({ traceparent: PUBLISHER });
-  const { traceContext } = platform;
-  platform.traceContext = { run: (_, callback) => callback(), getStore: () => undefined };
+  const { handlerContext } = platform;
+  platform.handlerContext = { run: (_, callback) => callback(), getStore: () => undefined };
   try {
     await runUntilEmpty(fixture, async ({ traceparent }) => {
       await sendRequest(fixture.client);
       await sendRequest(fixture.client.with({ traceparent }));
     });
   } finally {
-    platform.traceContext = traceContext;
+    platform.handlerContext = handlerContext;
   }
   assert.deepEqual(traces(fixture.inbox, "cancel"), [undefined, PUBLISHER]);
 });

@@ -12,28 +12,25 @@ from restante_agent import clock
 from restante_agent.api_types import Event, Failure, FailureOutcome, Page, Publication, Reject
 from restante_agent.cli.options import (
     Connection,
-    env_option,
+    causation_option,
+    idempotency_option,
     json_object,
     json_option,
     json_result,
     option_with_default,
     pass_connection,
     projects_option,
+    publish_project_option,
+    report_option,
     timestamp,
 )
-from restante_agent.cli.output import preview, print_json, print_table, print_text
+from restante_agent.cli.output import PRESENCE_LABELS, preview, print_json, print_table, print_text
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, CursorGone, RestanteError
 from restante_agent.worker.settle import ack_or_reject
 
 FOLLOW_WAIT_SECONDS = 30
 FOLLOW_RETRY_SECONDS = 5
-_PRESENCE_LABELS = {
-    "stream": "connected",
-    "poll": "polling",
-    "callback": "webhook",
-    "away": "offline",
-}
 
 generation_option = click.option(
     "--generation", type=int, required=True, help="The claim generation that `claim` printed."
@@ -51,11 +48,7 @@ generation_option = click.option(
     required=True,
     help="Name or ID of an agent. Can be repeated.",
 )
-@env_option(
-    "--project",
-    envvar="RESTANTE_PROJECT",
-    help="Project to publish in. Optional if you may publish in only one project.",
-)
+@publish_project_option
 @click.option("--type", help="Event type. Default: the payload's `type` field.")
 @click.option(
     "--priority", type=int, help="Priority, from -100 to 100. Higher priorities are claimed first."
@@ -67,7 +60,7 @@ generation_option = click.option(
     "--correlation-id",
     help="ID that groups related events. You can use this ID to list their receipts.",
 )
-@click.option("--causation-id", help="ID of the event or request that caused this event.")
+@causation_option
 @click.option("--reply-to", help="Name or ID of the agent that should receive replies.")
 @click.option(
     "--delay", "delay_seconds", type=float, help="Seconds until the event can be claimed."
@@ -93,17 +86,8 @@ generation_option = click.option(
     help="ID of an earlier event (evt_…) that the new event corrects. You must have published the "
     "earlier event. The correction does not cancel it.",
 )
-@click.option(
-    "--report",
-    multiple=True,
-    help="Receive a delivery_report event if the event reaches this status: quarantined, expired"
-    " or cancelled. Can be repeated. Only agents can receive reports.",
-)
-@click.option(
-    "--idempotency-key",
-    help="Key that prevents duplicates. If you publish the same event again with the same key, no "
-    "new event is created.",
-)
+@report_option
+@idempotency_option
 def publish(connection: Connection, idempotency_key: str | None, **fields: Any) -> None:
     """Publish an event to one or more agents.
 
@@ -121,7 +105,7 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
             event.event_id,
             event.recipient_id,
             event.status + (" (already published)" if event.existing else ""),
-            event.reachability and _PRESENCE_LABELS.get(event.reachability.mode),
+            event.reachability and PRESENCE_LABELS.get(event.reachability.mode),
         )
         for event in published.events
     )

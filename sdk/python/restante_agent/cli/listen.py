@@ -13,7 +13,7 @@ import subprocess
 import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import asdict, dataclass
 from threading import Thread, Timer
 from typing import IO, Any
@@ -31,12 +31,14 @@ from restante_agent.cli.options import (
     projects_option,
 )
 from restante_agent.cli.output import print_text
+from restante_agent.cli.wait_socket import WaitSocket
 from restante_agent.errors import ConfigurationError
+from restante_agent.handler_context import EVENT_ID_VARIABLE, WAIT_SOCKET_VARIABLE
 from restante_agent.jsontext import parse_result
 from restante_agent.untrusted import render_untrusted
 from restante_agent.worker.agent import Agent
 from restante_agent.worker.delivery import Delivery
-from restante_agent.worker.loop import GIVE_UP_SECONDS
+from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
 from restante_agent.worker.settle import Action, make_failure, reject_result
 
 log = logging.getLogger("restante_agent")
@@ -68,6 +70,13 @@ _PR_SET_PDEATHSIG = 1  # See prctl(2).
     type=click.IntRange(1, 1000),
     default=1,
     help="Maximum number of commands at once. Events with the same ordering key never overlap.",
+)
+@option_with_default(
+    "--max-waiting",
+    type=click.IntRange(0, 1000),
+    default=MAX_WAITING,
+    help="Number of commands that may wait in `restante-agent ask` without counting towards "
+    "--concurrency.",
 )
 @option_with_default(
     "--lease",
@@ -151,6 +160,7 @@ def listen(
 
     Your --exec command receives the event as JSON on stdin. Its environment has RESTANTE_EVENT_ID,
     RESTANTE_CLAIM_GENERATION, RESTANTE_FENCE (a fencing token) and other details of the event.
+    Events that it publishes with restante-agent name this event as their cause.
 
     Exit code 0 acknowledges the event, and stdout becomes the result. Output that is not JSON is
     stored as a string. Exit code 75 releases the event, which is delivered again after --delay
@@ -168,14 +178,15 @@ def listen(
     logging.basicConfig(stream=sys.stderr, level=level, format="%(asctime)s %(message)s")
     logging.getLogger("httpx2").setLevel(logging.WARNING)
     handler: Callable[[Delivery], Action] = _print_event
+    wait_socket = WaitSocket()
     if command is not None:
         argv = _parse_command(command)
         if shutil.which(argv[0]) is None:
             raise click.BadParameter(f"Cannot find the program {argv[0]!r}.", param_hint="--exec")
         environ = os.environ if pass_credentials else remove_secrets(os.environ)
-        handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced)
+        handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced, wait_socket)
     options |= {"projects": projects or None, "stream": not no_stream, "prefetch": not no_prefetch}
-    with connection.client() as client:
+    with connection.client() as client, wait_socket.listening() if command else nullcontext():
         agent = Agent(client, handler, state_dir=connection.state_dir, **options)
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
     summary = ", ".join(f"{name} {count}" for name, count in counts.items() if count)
@@ -215,11 +226,16 @@ class CommandHandler:
     delay_seconds: float
     timeout_seconds: float | None
     fenced: bool
+    wait_socket: WaitSocket
 
     def __call__(self, delivery: Delivery) -> Action:
+        with self.wait_socket.watching(delivery.event.event_id):
+            return self._run(delivery)
+
+    def _run(self, delivery: Delivery) -> Action:
         event = delivery.event
         text = render_untrusted(event).encode() if self.fenced else jsontext.dumps(event.raw)
-        environ = {**self.environ, **_event_variables(delivery)}
+        environ = {**self.environ, **_event_variables(delivery, self.wait_socket.path)}
         try:
             child = ChildProcess(self.argv, environ, stdin=text + b"\n")
         except OSError as error:  # The event is not at fault, so the attempt does not count.
@@ -354,11 +370,12 @@ def _make_parent_death_hook() -> Callable[[], None] | None:
     return hook
 
 
-def _event_variables(delivery: Delivery) -> dict[str, str]:
+def _event_variables(delivery: Delivery, wait_socket: str | None) -> dict[str, str]:
     """Return the event's environment variables, omitting values that are null or contain NUL."""
     event = delivery.event
     variables: dict[str, object] = {
-        "RESTANTE_EVENT_ID": event.event_id,
+        EVENT_ID_VARIABLE: event.event_id,
+        WAIT_SOCKET_VARIABLE: wait_socket,
         "RESTANTE_EVENT_TYPE": event.type,
         "RESTANTE_PROJECT": event.project,
         "RESTANTE_SEQUENCE_NUMBER": event.sequence_number,
@@ -369,6 +386,7 @@ def _event_variables(delivery: Delivery) -> dict[str, str]:
         "RESTANTE_ORDERING_KEY": event.ordering_key,
         "RESTANTE_ORDERING_SEQUENCE": event.ordering_sequence,
         "RESTANTE_CORRELATION_ID": event.correlation_id,
+        "RESTANTE_HOPS": event.hops,
         "RESTANTE_REPLY_TO": event.reply_to,
         "RESTANTE_TRACEPARENT": delivery.traceparent,
     }

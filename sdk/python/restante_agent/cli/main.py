@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import click
 
+from restante_agent.cli.ask import agents, ask, receipt
+from restante_agent.cli.assignments import assignment
 from restante_agent.cli.auth import login, logout, whoami
 from restante_agent.cli.events import ack, claim, publish, reject, release, renew, stats, tail
 from restante_agent.cli.listen import listen
 from restante_agent.cli.mcp import mcp
 from restante_agent.cli.memory import memory
 from restante_agent.cli.output import EXIT_CODES_HELP
+from restante_agent.cli.rooms import room
 from restante_agent.cli.webhook_serve import webhook_serve
 from restante_agent.version import __version__
 
@@ -29,4 +32,6 @@ def main() -> None:
 for command in (login, logout, whoami, listen, memory, mcp, webhook_serve):
     main.add_command(command)
 for command in (publish, claim, ack, release, reject, renew, tail, stats):
+    main.add_command(command)
+for command in (agents, ask, receipt, assignment, room):
     main.add_command(command)

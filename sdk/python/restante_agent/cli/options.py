@@ -39,6 +39,30 @@ projects_option = env_option(
     envvar="RESTANTE_PROJECT",
     help="Include only events in this project. Can be repeated. Default: all accessible projects.",
 )
+publish_project_option = env_option(
+    "--project",
+    envvar="RESTANTE_PROJECT",
+    help="Project to publish in. Optional if you may publish in only one project.",
+)
+own_project_option = click.option(
+    "--project", help="Project that it belongs to. Only agents without the read scope need this."
+)
+causation_option = click.option(
+    "--causation-id",
+    help="ID of the event that caused this one. Default: RESTANTE_EVENT_ID, which `listen --exec` "
+    "sets.",
+)
+report_option = click.option(
+    "--report",
+    multiple=True,
+    help="Receive a delivery_report event if the event reaches this status: completed, quarantined,"
+    " expired or cancelled. Can be repeated. Only agents can receive reports.",
+)
+idempotency_option = click.option(
+    "--idempotency-key",
+    help="Key that prevents duplicates. If you repeat the command with the same key, nothing new "
+    "is created.",
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Iterable, Sequence
 from typing import Any, NoReturn
@@ -15,6 +16,8 @@ from restante_agent import jsontext
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
     ApiError,
+    AskFailed,
+    AskTimedOut,
     ConfigurationError,
     CursorGone,
     Forbidden,
@@ -34,6 +37,8 @@ Exit codes:
   5  Authentication or authorization failed.
   6  The server or a proxy is unavailable or overloaded. Try again.
   7  The cursor is no longer valid (410 cursor-gone).
+  8  No result arrived in time. The question is still open.
+  9  The question was quarantined, cancelled, expired or unroutable.
 """
 _EXIT_CODES = (
     (ConfigurationError, 2),
@@ -41,8 +46,17 @@ _EXIT_CODES = (
     ((Unauthenticated, Forbidden, OAuthError), 5),
     (TRANSIENT_ERRORS, 6),
     (CursorGone, 7),
+    (AskTimedOut, 8),
+    (AskFailed, 9),
 )
 _PREVIEW_WIDTH = 60
+_BEYOND_ASCII = re.compile(r"[^\x00-\x7e]")
+PRESENCE_LABELS = {
+    "stream": "connected",
+    "poll": "polling",
+    "callback": "webhook",
+    "away": "offline",
+}
 
 
 def get_exit_code(error: RestanteError) -> int:
@@ -56,9 +70,15 @@ def exit_with_error(error: RestanteError, *, as_json: bool, hint: str = "") -> N
         fields: dict[str, Any] = {"kind": type(error).__name__, "message": text}
         if isinstance(error, ApiError):
             fields = {**error.problem.fields, **fields, "status": error.status, "slug": error.slug}
+        elif isinstance(error, AskTimedOut | AskFailed):
+            fields |= vars(error)
         print(json.dumps({"error": fields}))
     if isinstance(error, CursorGone):
         hint = f"Valid cursors are {error.oldest_cursor} to {error.head}."
+    elif isinstance(error, AskTimedOut):
+        command = "assignment show" if error.assignment_id else "receipt"
+        target = error.assignment_id or error.event_id
+        hint = f"To wait again, run `restante-agent {command} {target} --wait 60`."
     print_text(f"restante-agent: {text}", stderr=True)
     if hint:
         print_text(hint, stderr=True)
@@ -70,7 +90,12 @@ def print_text(text: str, *, stderr: bool = False) -> None:
 
 
 def print_json(value: Any) -> None:
-    print(jsontext.dumps(value).decode(), flush=True)
+    """Print one JSON value, with JSON escapes for the characters that could control a terminal."""
+
+    def escape(match: re.Match[str]) -> str:
+        return match[0] if match[0].isprintable() else json.dumps(match[0])[1:-1]
+
+    print(_BEYOND_ASCII.sub(escape, jsontext.dumps(value).decode()), flush=True)
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
@@ -88,3 +113,15 @@ def preview(value: Any) -> str:
     """Return a value as one short line of JSON."""
     text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
     return text if len(text) <= _PREVIEW_WIDTH else text[: _PREVIEW_WIDTH - 1] + "…"
+
+
+def print_fields(fields: dict[str, object]) -> None:
+    """Print one line for each field that is not None."""
+    width = max(map(len, fields))
+    for name, value in fields.items():
+        if value is not None:
+            print_text(f"{name:{width}}  {value}")
+
+
+def to_json_text(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False)

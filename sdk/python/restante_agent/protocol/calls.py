@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Generic, TypeVar
 from urllib.parse import quote
 
@@ -18,7 +19,6 @@ from restante_agent.api_types import (
     Renew,
     Settlement,
 )
-from restante_agent.auth.tokens import ClientCredentials
 from restante_agent.errors import (
     ApiError,
     ConfigurationError,
@@ -29,6 +29,7 @@ from restante_agent.errors import (
     build_api_error,
     parse_error,
 )
+from restante_agent.handler_context import get_handler_context
 from restante_agent.jsontext import to_json_value
 from restante_agent.protocol.messages import Exchange, Request, Response, parse_json_body
 from restante_agent.protocol.session import ApiSession
@@ -36,6 +37,9 @@ from restante_agent.protocol.session import ApiSession
 T = TypeVar("T")
 
 EVENTS_PATH = "/api/v1/events"
+ASSIGNMENTS_PATH = "/api/v1/assignments"
+ROOMS_PATH = "/api/v1/rooms"
+LIST_PAGE_SIZE = 100
 PROJECTS_PATH = "/api/v1/publishable-projects"
 _OPERATIONS = {Ack: "ack", Release: "release", Reject: "reject", Renew: "renew"}
 
@@ -49,6 +53,7 @@ class Call(Generic[T]):
             proves that it succeeded, or None.
         next_page: Given the result so far, returns the call for the next page, or None.
         in_project: Set if the request lacks a project. Builds the call for the default project.
+        needs_publish_scopes: The token must cover all projects in which the client may publish.
 
     """
 
@@ -57,23 +62,30 @@ class Call(Generic[T]):
     recover: Callable[[ApiError], T | None] | None = None
     next_page: Callable[[T], Call[T] | None] | None = None
     in_project: Callable[[str], Call[T]] | None = None
+    needs_publish_scopes: bool = False
 
     def exchange(self, session: ApiSession) -> Exchange[T]:
         """Send the request, follow its pages, and return the parsed result."""
         if self.in_project is not None:
             project = yield from _fetch_default_project(session)
             return (yield from self.in_project(project).exchange(session))
-        call = self
+        call, scope = self, self.request.scope
+        if self.needs_publish_scopes and session.requests_scopes:
+            projects = yield from _fetch_publishable_projects(session, "No project was given.")
+            scope = " ".join(f"agent:{project}:publish" for project in projects)
         while True:
-            result = yield from call._exchange_once(session)
+            result = yield from call._exchange_once(session, scope)
             following = call.next_page(result) if call.next_page else None
             if following is None:
                 return result
             call = following
 
-    def _exchange_once(self, session: ApiSession) -> Exchange[T]:
+    def _exchange_once(self, session: ApiSession, scope: str | None) -> Exchange[T]:
+        request = (
+            self.request if scope == self.request.scope else replace(self.request, scope=scope)
+        )
         try:
-            response = yield from session.exchange(self.request)
+            response = yield from session.exchange(request)
         except ApiError as error:
             result = self.recover(error) if self.recover and error.retried else None
             if result is None:
@@ -363,6 +375,7 @@ class Calls:
 
         """
         body = _group_by_operation(settlements)
+        publish = fill_in_cause(publish, get_handler_context().causation_id)
         if memory:
             body["memory"] = [write.as_json() for write in memory]
         if publish:
@@ -409,7 +422,7 @@ class Calls:
             key: The key.
             value: Any JSON value. None stores null and does not delete the key.
             if_version: Write only if the key is at this version. 0 means that it must not exist.
-            agent_id: Write to this agent's memory, which needs the ``peer_memory`` grant.
+            agent_id: The name or ID of another agent to write to, with the ``peer_memory`` grant.
             notify: Send the agent an event, even for a write to its own memory.
 
         Raises:
@@ -492,15 +505,24 @@ class Calls:
     def publish_to(
         self, agent_id: str, publication: Publication, *, idempotency_key: str | None = None
     ) -> Call[api_types.PublishResult]:
-        """Publish like `publish`, to one agent. Leave `publication.recipients` empty."""
+        """Publish like `publish`, to one agent by name or ID. Leave `publication.recipients` empty."""
         path = self._path("events", agent_id)
         return _publish(path, publication, idempotency_key)
 
-    def receipt(self, event_id: str) -> Call[api_types.Receipt]:
-        """Return the status and result of an event that this client published. Raises NotFound."""
-        return Call(
-            _get(f"{EVENTS_PATH}/{_segment(event_id, 'event_id')}"), _parser(api_types.Receipt)
-        )
+    def receipt(
+        self, event_id: str, *, wait_seconds: int | None = None, project: str | None = None
+    ) -> Call[api_types.Receipt]:
+        """Return the status and result of an event that this client published. Raises NotFound.
+
+        Args:
+            event_id: The event's ID.
+            wait_seconds: Wait up to this long (at most 30) for the event to be completed,
+                quarantined, cancelled or expired.
+            project: The event's project. Only an agent without the read scope needs it.
+
+        """
+        path = f"{EVENTS_PATH}/{_segment(event_id, 'event_id')}"
+        return Call(_get_outcome(path, wait_seconds, project), _parser(api_types.Receipt))
 
     def receipts(
         self,
@@ -510,7 +532,7 @@ class Calls:
         limit: int | None = None,
         page_token: str | None = None,
     ) -> Call[api_types.ReceiptPage]:
-        """Return a page of this client's receipts, selected by correlation ID or recipient ID."""
+        """Return a page of this client's receipts, selected by correlation ID or by recipient."""
         request = _get(
             EVENTS_PATH,
             correlation_id=correlation_id,
@@ -530,8 +552,172 @@ class Calls:
 
         """
         request = _post(f"{EVENTS_PATH}/{_segment(event_id, 'event_id')}/cancel", reason=reason)
-        scope = f"agent:{project}:publish" if project else None
+        scope = _get_publish_scope(project)
         return Call(replace(request, scope=scope), _parser(api_types.CancelResult))
+
+    def agents(
+        self, *, project: str | None = None, capability: str | None = None
+    ) -> Call[tuple[api_types.DirectoryEntry, ...]]:
+        """Return the agents that this client may publish to, from all pages of the directory.
+
+        Args:
+            project: Return only agents of this project.
+            capability: Return only agents that have this capability.
+
+        """
+        request = _get("/api/v1/agents", project=project, capability=capability)
+        return _with_publish_scope(_list_all(request, "agents", api_types.DirectoryEntry), project)
+
+    def assign(
+        self,
+        payload: Mapping[str, Any],
+        *,
+        capability: str | None = None,
+        candidates: Sequence[str] | None = None,
+        project: str | None = None,
+        policy: str | None = None,
+        sticky_key: str | None = None,
+        deadline_seconds: float | None = None,
+        unread_timeout_seconds: float | None = None,
+        max_candidates: int | None = None,
+        causation_id: str | None = None,
+        idempotency_key: str | None = None,
+    ) -> Call[api_types.Assignment]:
+        """Send a task to one suitable agent. The state is ``unroutable`` if there is none.
+
+        Args:
+            payload: A JSON object.
+            capability: A capability that the agent must have.
+            candidates: The names or IDs of the agents to choose from.
+            project: The default is the only project in which the client may publish.
+            policy: ``least_loaded`` (the default), ``sticky`` or ``in_order``.
+            sticky_key: With ``sticky``, tasks with the same key go to the same agent.
+            deadline_seconds: The assignment expires if it is still waiting after this time.
+            unread_timeout_seconds: The task moves on if its agent does not claim it in this time.
+            max_candidates: Give up after this many agents have failed. The default is 2.
+            causation_id: The default is the event that is being handled.
+            idempotency_key: A repeat with the same key returns the first assignment.
+
+        Raises:
+            RecipientRefused: A candidate is unknown or not in the project.
+            InboxFull: The chosen agent's inbox is at its limit.
+
+        """
+        body = _body(
+            payload=payload,
+            capability=capability,
+            candidates=None if candidates is None else _list_names(candidates),
+            policy=policy,
+            sticky_key=sticky_key,
+            deadline_seconds=deadline_seconds,
+            unread_timeout_seconds=unread_timeout_seconds,
+            max_candidates=max_candidates,
+            causation_id=causation_id or get_handler_context().causation_id,
+        )
+        request = _create(ASSIGNMENTS_PATH, body, idempotency_key)
+        return _in_project(Call(request, _parser(api_types.Assignment)), project)
+
+    def assignment(
+        self, assignment_id: str, *, wait_seconds: int | None = None, project: str | None = None
+    ) -> Call[api_types.Assignment]:
+        """Return an assignment. The options are those of `receipt`. Raises NotFound."""
+        path = f"{ASSIGNMENTS_PATH}/{_segment(assignment_id, 'assignment_id')}"
+        return Call(_get_outcome(path, wait_seconds, project), _parser(api_types.Assignment))
+
+    def cancel_assignment(
+        self, assignment_id: str, *, reason: str, project: str | None = None
+    ) -> Call[api_types.Assignment]:
+        """Cancel an assignment. If an agent holds it, the state stays ``assigned`` until it stops.
+
+        `project` is as for `post`.
+
+        Raises:
+            EventFinal: The assignment has already ended.
+
+        """
+        path = f"{ASSIGNMENTS_PATH}/{_segment(assignment_id, 'assignment_id')}/cancel"
+        call = Call(_post(path, reason=reason), _parser(api_types.Assignment))
+        return _with_publish_scope(call, project)
+
+    def create_room(
+        self,
+        name: str,
+        members: Sequence[str] = (),
+        *,
+        project: str | None = None,
+        idempotency_key: str | None = None,
+    ) -> Call[api_types.Room]:
+        """Create a room. `members` are names or IDs, and an agent that creates a room joins it.
+
+        Raises:
+            RecipientRefused: A member is unknown or not in the project.
+
+        """
+        body = {"name": name, "members": _list_names(members)}
+        request = _create(ROOMS_PATH, body, idempotency_key)
+        return _in_project(Call(request, _parser(api_types.Room)), project)
+
+    def rooms(self) -> Call[tuple[api_types.Room, ...]]:
+        """Return all rooms that this client may read, oldest first and without their members."""
+        return _list_all(_get(ROOMS_PATH), "rooms", api_types.Room)
+
+    def room(self, room_id: str) -> Call[api_types.Room]:
+        """Return a room with its members. Raises NotFound, also if the agent is not a member."""
+        return Call(_get(_room_path(room_id)), _parser(api_types.Room))
+
+    def add_room_member(
+        self, room_id: str, agent: str, *, project: str | None = None
+    ) -> Call[api_types.Room]:
+        """Add an agent to a room, by name or ID. `project` is as for `post`."""
+        return self._change_member("PUT", room_id, agent, project)
+
+    def remove_room_member(
+        self, room_id: str, agent: str, *, project: str | None = None
+    ) -> Call[api_types.Room]:
+        """Remove an agent from a room, by name or ID. `project` is as for `post`."""
+        return self._change_member("DELETE", room_id, agent, project)
+
+    def post(
+        self,
+        room_id: str,
+        content: str | Mapping[str, Any],
+        *,
+        project: str | None = None,
+        causation_id: str | None = None,
+        idempotency_key: str | None = None,
+    ) -> Call[api_types.Post]:
+        """Post to a room. Every other member gets a ``meeting_room_post`` event.
+
+        Args:
+            room_id: The room's ID.
+            content: A string or a JSON object. It must not be empty.
+            project: The room's project. Without it, an agent first looks up its projects.
+            causation_id: The default is the event that is being handled.
+            idempotency_key: A repeat with the same key returns the first post.
+
+        Raises:
+            NotFound: The room does not exist, or the agent is not a member.
+            InboxFull: A member's inbox is at its limit. Nothing was posted.
+
+        """
+        cause = causation_id or get_handler_context().causation_id
+        body = _body(content=content, causation_id=cause)
+        request = _create(f"{_room_path(room_id)}/posts", body, idempotency_key)
+        return _with_publish_scope(Call(request, _parser(api_types.Post)), project)
+
+    def posts(
+        self, room_id: str, after: int | None = None, *, limit: int | None = None
+    ) -> Call[api_types.PostPage]:
+        """Return a page of the posts after the number `after`, and mark those up to it as read."""
+        request = _get(f"{_room_path(room_id)}/posts", after=after, limit=limit)
+        return Call(request, _parser(api_types.PostPage))
+
+    def _change_member(
+        self, method: str, room_id: str, agent: str, project: str | None
+    ) -> Call[api_types.Room]:
+        path = f"{_room_path(room_id)}/members/{_segment(agent, 'agent')}"
+        call = Call(Request(method=method, path=path), _parser(api_types.Room))
+        return _with_publish_scope(call, project)
 
     def _path(self, suffix: str, agent_id: str | None = None) -> str:
         owner = (
@@ -569,7 +755,8 @@ class Calls:
         headers: dict[str, str] = {}
         if if_version is not None:
             headers = {"if-match": f'"{if_version}"'} if if_version else {"if-none-match": "*"}
-        is_own = (agent_id or self._session.agent_id) == self._session.credentials.principal_id
+        owner = agent_id or self._session.agent_id
+        is_own = owner in ("me", self._session.credentials.principal_id)
         # The response has the value only if the token may read it.
         own_scope = f"agent:{project}:memory agent:{project}:read?"
         request = Request(
@@ -603,24 +790,29 @@ def get_turn_scope(
 def _publish(
     path: str, content: Publication | Sequence[Publication], key: str | None
 ) -> Call[api_types.PublishResult]:
-    key = key or generate_key()
+    cause, header_key = get_handler_context().causation_id, key or generate_key()
     is_single = isinstance(content, Publication)
     publications = [content] if isinstance(content, Publication) else content
-    events = [publication.as_json() for publication in publications]
-    request = Request(
-        method="POST",
-        path=path,
-        body=events[0] if is_single else {"events": events},
-        headers={"idempotency-key": key},
-        scope=get_turn_scope((), publications, ()),
+    if key and cause and is_single:
+        (item,) = publications
+        if item.causation_id is None and item.idempotency_key is None:
+            # The header's key compares the whole body. The field ignores `causation_id`, so the
+            # handlers of two events can still publish the same message only once.
+            publications, header_key = [replace(item, idempotency_key=key)], generate_key()
+    publications = fill_in_cause(publications, cause)
+    parse = _parser(
+        api_types.PublishResult, replayed=_is_replayed, idempotency_key=lambda _: key or header_key
     )
-    parse = _parser(api_types.PublishResult, replayed=_is_replayed, idempotency_key=lambda _: key)
 
-    def in_project(project: str) -> Call[api_types.PublishResult]:
-        completed = fill_in_project(publications, project)
-        return _publish(path, completed[0] if is_single else completed, key)
+    def build(items: Sequence[Publication]) -> Call[api_types.PublishResult]:
+        events = [item.as_json() for item in items]
+        request = _create(path, events[0] if is_single else {"events": events}, header_key)
+        return Call(replace(request, scope=get_turn_scope((), items, ())), parse)
 
-    return Call(request, parse, in_project=in_project if _lacks_project(publications) else None)
+    call = build(publications)
+    if not _lacks_project(publications):
+        return call
+    return replace(call, in_project=lambda project: build(fill_in_project(publications, project)))
 
 
 def fill_in_project(publications: Sequence[Publication], project: str) -> list[Publication]:
@@ -630,6 +822,55 @@ def fill_in_project(publications: Sequence[Publication], project: str) -> list[P
     ]
 
 
+def fill_in_cause(publications: Sequence[Publication], event_id: str | None) -> list[Publication]:
+    """Return the publications, with `causation_id` set to `event_id` on those that have none."""
+    return [
+        replace(item, causation_id=event_id) if event_id and item.causation_id is None else item
+        for item in publications
+    ]
+
+
+def _in_project(call: Call[T], project: str | None) -> Call[T]:
+    """Return the call with `project`, or the default project, in its body and its token's scope."""
+    if project is None:
+        return replace(call, in_project=partial(_in_project, call))
+    body = {"project": project, **(call.request.body or {})}
+    request = replace(call.request, body=body, scope=_get_publish_scope(project))
+    return replace(call, request=request)
+
+
+def _with_publish_scope(call: Call[T], project: str | None) -> Call[T]:
+    """Return the call with the publish scope of `project`, or else of all the client's projects."""
+    request = replace(call.request, scope=_get_publish_scope(project))
+    return replace(call, request=request, needs_publish_scopes=not project)
+
+
+def _get_publish_scope(project: str | None) -> str | None:
+    return f"agent:{project}:publish" if project else None
+
+
+def _list_all(request: Request, name: str, kind: type[T]) -> Call[tuple[T, ...]]:
+    """Return a call that collects the items in the field `name` of all pages."""
+
+    def page_after(earlier: tuple[T, ...], token: str | None) -> Call[tuple[T, ...]]:
+        page: dict[str, Any] = {}
+
+        def parse(response: Response) -> tuple[T, ...]:
+            page.update(parse_json_body(response))
+            if not isinstance(page.get(name), list):
+                raise UnexpectedResponse(f"The response has no {name!r} list.")
+            return (*earlier, *(api_types.decode(kind, item) for item in page[name]))
+
+        def next_page(items: tuple[T, ...]) -> Call[tuple[T, ...]] | None:
+            following = page.get("next_page_token")
+            return page_after(items, following) if following else None
+
+        query = request.query + _query(limit=LIST_PAGE_SIZE, page_token=token)
+        return Call(replace(request, query=query), parse, next_page=next_page)
+
+    return page_after((), None)
+
+
 def _lacks_project(publications: Sequence[Publication]) -> bool:
     return any(publication.project is None for publication in publications)
 
@@ -637,31 +878,33 @@ def _lacks_project(publications: Sequence[Publication]) -> bool:
 def _fetch_default_project(session: ApiSession) -> Exchange[str]:
     """Return the only project in which the client may publish. The server is asked only once."""
     if session.shared.default_project is None:
-        try:
-            if isinstance(session.credentials, ClientCredentials):
-                yield from session.fetch_token(
-                    None
-                )  # Fetched here, so that its error can be caught.
-        except InvalidScope as error:
+        projects = yield from _fetch_publishable_projects(
+            session, "The event does not name a project."
+        )
+        if len(projects) > 1:
             raise ProjectRequired(
-                "The event does not name a project. The default project cannot be looked up, "
-                "because this agent has no read or claim scope."
-            ) from error
-        listed = yield from Call(_get(PROJECTS_PATH), _parser(_ProjectList)).exchange(session)
-        client_id = session.credentials.principal_id
-        if not listed.projects:
-            raise ConfigurationError(
-                f"{client_id} may not publish in any project. Ask an administrator for the publish"
-                " scope."
+                f"The event does not name a project, and {session.credentials.principal_id} is "
+                f"allowed to publish in several projects: {', '.join(projects[:10])}."
             )
-        if len(listed.projects) > 1:
-            raise ProjectRequired(
-                f"The event does not name a project, and {client_id} is allowed to publish "
-                "in several projects:"
-                f" {', '.join(listed.projects[:10])}."
-            )
-        session.shared.default_project = listed.projects[0]
+        session.shared.default_project = projects[0]
     return session.shared.default_project
+
+
+def _fetch_publishable_projects(session: ApiSession, reason: str) -> Exchange[tuple[str, ...]]:
+    """Return the projects in which the client may publish. `reason` starts an error's message."""
+    try:
+        listed = yield from Call(_get(PROJECTS_PATH), _parser(_ProjectList)).exchange(session)
+    except InvalidScope as error:
+        raise ProjectRequired(
+            f"{reason} The default project cannot be looked up, because this agent has no read or "
+            "claim scope."
+        ) from error
+    if not listed.projects:
+        raise ConfigurationError(
+            f"{session.credentials.principal_id} may not publish in any project. Ask an"
+            " administrator for the publish scope."
+        )
+    return listed.projects
 
 
 @dataclass(frozen=True, slots=True)
@@ -675,6 +918,29 @@ def _get(path: str, **parameters: object) -> Request:
 
 def _post(path: str, **fields: object) -> Request:
     return Request(method="POST", path=path, body=_body(**fields))
+
+
+def _create(path: str, body: Mapping[str, Any], idempotency_key: str | None) -> Request:
+    headers = {"idempotency-key": idempotency_key or generate_key()}
+    return Request(method="POST", path=path, body=body, headers=headers)
+
+
+def _get_outcome(path: str, wait_seconds: int | None, project: str | None) -> Request:
+    return Request(
+        method="GET",
+        path=path,
+        query=_query(wait_seconds=wait_seconds),
+        scope=_get_publish_scope(project),
+        hold_seconds=wait_seconds or 0.0,
+    )
+
+
+def _room_path(room_id: str) -> str:
+    return f"{ROOMS_PATH}/{_segment(room_id, 'room_id')}"
+
+
+def _list_names(names: Sequence[str]) -> list[str]:
+    return [names] if isinstance(names, str) else list(names)
 
 
 def _body(**fields: object) -> dict[str, Any]:

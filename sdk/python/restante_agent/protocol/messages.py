@@ -120,6 +120,7 @@ class Send:
     content: bytes | None
     read_seconds: float | None
     stream: bool = False
+    is_long_poll: bool = False
     signer: Signer | None = None
     on_response: Callable[[Response], None] | None = None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from random import Random
 from urllib.parse import urlencode, urlsplit
@@ -85,12 +86,23 @@ class ApiSession:
     retry: RetryPolicy
     read_seconds: float
     random: Random
+    monotonic: Callable[[], float]
     shared: SharedState
 
     @property
     def is_agent(self) -> bool:
         """Whether the credentials belong to an agent, not a service."""
         return self.credentials.principal_id.startswith("agt_")
+
+    @property
+    def requests_scopes(self) -> bool:
+        """Whether a call gets a token for its own scopes.
+
+        Services, logins and clients with an explicit scope use one token for all requests.
+        """
+        credentials = self.credentials
+        is_automatic = isinstance(credentials, ClientCredentials) and credentials.scope is None
+        return is_automatic and self.is_agent
 
     def require_agent_id(self) -> str:
         """Return the ID of the inbox's agent. Raises ConfigurationError if there is none."""
@@ -116,7 +128,7 @@ class ApiSession:
         rejected_token = rejected_key = None
         signature_retries, probed, retried = 0, False, False
         while True:
-            token = yield Authorize(self._get_token_scope(request), rejected_token)
+            token = yield Authorize(request.scope if self.requests_scopes else None, rejected_token)
             signer = yield from self._get_signer(rejected_key)
             headers = {**send.headers, "authorization": f"Bearer {token}"}
             reply = yield replace(send, headers=headers, signer=signer)
@@ -272,12 +284,6 @@ class ApiSession:
             pass  # A problem document proves that the request reached Restante.
         return True
 
-    def _get_token_scope(self, request: Request) -> str | None:
-        # Services, logins and clients with an explicit scope use one token for all requests.
-        if isinstance(self.credentials, LoginCredentials) or self.credentials.scope is not None:
-            return None
-        return request.scope if self.is_agent else None
-
     def _build_send(self, request: Request) -> Send:
         headers = {"accept": "application/json", "user-agent": USER_AGENT, **request.headers}
         if (traceparent := tracing.get_traceparent()) is not None:
@@ -293,6 +299,7 @@ class ApiSession:
             content=content,
             read_seconds=self.read_seconds + request.hold_seconds,
             stream=request.stream,
+            is_long_poll=request.hold_seconds > 0,
         )
 
     def _record_version(self, response: Response) -> None:

@@ -6,7 +6,9 @@ import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
-from typing import TypeVar
+from functools import partial
+from threading import Lock
+from typing import Generic, TypeVar
 from urllib.parse import urlsplit
 
 import anyio
@@ -27,11 +29,13 @@ from restante_agent.protocol.messages import (
 from restante_agent.urls import is_loopback
 
 T = TypeVar("T")
+Http = TypeVar("Http", httpx2.Client, httpx2.AsyncClient)
 
 CONNECT_SECONDS = 5.0
 WRITE_SECONDS = 15.0
 POOL_SECONDS = 30.0  # A worker may have more concurrent handlers than connections.
 LIMITS = httpx2.Limits(max_connections=100, max_keepalive_connections=20, keepalive_expiry=30.0)
+LONG_POLL_LIMITS = httpx2.Limits(max_keepalive_connections=20, keepalive_expiry=30.0)
 MAX_FRAME_BYTES = 65_536
 # These errors occur before the first byte of the request is sent.
 _NEVER_SENT = (
@@ -41,6 +45,26 @@ _NEVER_SENT = (
     httpx2.ProxyError,
     httpx2.UnsupportedProtocol,
 )
+
+
+class _Pools(Generic[Http]):
+    """Two connection pools, so that waiting handlers cannot starve the renewal of their leases.
+
+    The pool for long polls has no limit and is opened on first use.
+    """
+
+    def __init__(self, open_pool: Callable[[httpx2.Limits], Http]) -> None:
+        self._open_pool: Callable[[httpx2.Limits], Http] = open_pool
+        self._lock = Lock()
+        self.opened: list[Http] = [open_pool(LIMITS)]
+
+    def get(self, step: Send) -> Http:
+        if not step.is_long_poll:
+            return self.opened[0]
+        with self._lock:
+            if len(self.opened) == 1 and not self.opened[0].is_closed:
+                self.opened.append(self._open_pool(LONG_POLL_LIMITS))
+        return self.opened[-1]
 
 
 class Transport:
@@ -53,7 +77,7 @@ class Transport:
         *,
         base_url: str = "",
     ) -> None:
-        self._http = open_http(base_url, transport)
+        self._pools = _Pools(partial(open_http, base_url, transport))
         self._monotonic = monotonic
 
     def send(
@@ -85,13 +109,15 @@ class Transport:
                     raise TypeError(f"{step!r} needs a client with credentials.")
 
     def close(self) -> None:
-        self._http.close()
+        for http in self._pools.opened:
+            http.close()
 
     def _send(self, step: Send, streams: list[httpx2.Response] | None) -> Response | NoResponse:
-        request, sent_at, content = _build_request(self._http, step), self._monotonic(), b""
+        http = self._pools.get(step)
+        request, sent_at, content = _build_request(http, step), self._monotonic(), b""
         try:
             with _translate_errors():
-                response = self._http.send(request, stream=step.stream)
+                response = http.send(request, stream=step.stream)
                 if streams is not None and _opens_stream(step, response):
                     streams.append(response)
                 else:
@@ -112,12 +138,7 @@ class AsyncTransport:
         *,
         base_url: str,
     ) -> None:
-        if transport is None and _bypasses_proxy(base_url):
-            transport = httpx2.AsyncHTTPTransport(limits=LIMITS)
-        with _check_proxy_variables():
-            self._http = httpx2.AsyncClient(
-                transport=transport, limits=LIMITS, follow_redirects=False
-            )
+        self._pools = _Pools(partial(_open_async_http, base_url, transport))
         self._monotonic = monotonic
 
     async def send(
@@ -131,15 +152,17 @@ class AsyncTransport:
         return reply  # noqa: RET504 - type checkers assume that a cancel scope may swallow errors
 
     async def aclose(self) -> None:
-        await self._http.aclose()
+        for http in self._pools.opened:
+            await http.aclose()
 
     async def _send(
         self, step: Send, streams: list[httpx2.Response] | None
     ) -> Response | NoResponse:
-        request, sent_at, content = _build_request(self._http, step), self._monotonic(), b""
+        http = self._pools.get(step)
+        request, sent_at, content = _build_request(http, step), self._monotonic(), b""
         try:
             with _translate_errors():
-                response = await self._http.send(request, stream=step.stream)
+                response = await http.send(request, stream=step.stream)
                 if streams is not None and _opens_stream(step, response):
                     streams.append(response)
                 else:
@@ -213,7 +236,9 @@ class AsyncDoorbellStream(_Stream):
             self._read_scope.cancel()
 
 
-def open_http(base_url: str, transport: httpx2.BaseTransport | None) -> httpx2.Client:
+def open_http(
+    base_url: str, transport: httpx2.BaseTransport | None, limits: httpx2.Limits = LIMITS
+) -> httpx2.Client:
     """Return the HTTP client for a server. It uses the environment's proxy, except for loopback.
 
     Raises:
@@ -221,9 +246,18 @@ def open_http(base_url: str, transport: httpx2.BaseTransport | None) -> httpx2.C
 
     """
     if transport is None and _bypasses_proxy(base_url):
-        transport = httpx2.HTTPTransport(limits=LIMITS)  # An explicit transport turns proxies off.
+        transport = httpx2.HTTPTransport(limits=limits)  # An explicit transport turns proxies off.
     with _check_proxy_variables():
-        return httpx2.Client(transport=transport, limits=LIMITS, follow_redirects=False)
+        return httpx2.Client(transport=transport, limits=limits, follow_redirects=False)
+
+
+def _open_async_http(
+    base_url: str, transport: httpx2.AsyncBaseTransport | None, limits: httpx2.Limits
+) -> httpx2.AsyncClient:
+    if transport is None and _bypasses_proxy(base_url):
+        transport = httpx2.AsyncHTTPTransport(limits=limits)
+    with _check_proxy_variables():
+        return httpx2.AsyncClient(transport=transport, limits=limits, follow_redirects=False)
 
 
 def lowercase_headers(headers: httpx2.Headers) -> dict[str, str]:

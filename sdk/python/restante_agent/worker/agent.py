@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import types
 from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
@@ -16,6 +16,8 @@ from threading import Condition, Thread, current_thread, main_thread
 from typing import Any
 
 import anyio
+import anyio.from_thread
+import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
@@ -23,7 +25,15 @@ from restante_agent.clock import Clock, SystemClock
 from restante_agent.errors import ConfigurationError
 from restante_agent.storage import Journal, consumer_name, state_directory
 from restante_agent.worker.delivery import Delivery
-from restante_agent.worker.loop import GIVE_UP_SECONDS, Job, Recovery, Runtime, Worker, WorkerConfig
+from restante_agent.worker.loop import (
+    GIVE_UP_SECONDS,
+    MAX_WAITING,
+    Job,
+    Recovery,
+    Runtime,
+    Worker,
+    WorkerConfig,
+)
 from restante_agent.worker.state import AsyncCondition, Summary, WorkerState
 
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -97,6 +107,9 @@ class Agent(_BaseAgent):
             model, or None) to acknowledge the event, or an `Ack`, `Release`, `Reject` or `Turn`.
             An exception fails the attempt, and a result that cannot be stored rejects the event.
         concurrency: The number of handler threads, from 1 to 1,000.
+        max_waiting: How many handlers may wait in `Client.ask` without counting towards
+            `concurrency`, from 0 to 1,000. Other events start meanwhile, so a handler that asks
+            must be thread-safe. With 0, two agents that ask each other wait until a timeout.
         lease_seconds: The lease length, from 1 to 43,200. Leases are renewed in the background,
             so it has to cover outages, not the handler's running time.
         projects: Claim only events of these projects.
@@ -123,6 +136,7 @@ class Agent(_BaseAgent):
         handler: Callable[[Delivery], object],
         *,
         concurrency: int = 1,
+        max_waiting: int = MAX_WAITING,
         lease_seconds: int = 60,
         projects: Sequence[str] | None = None,
         consumer: str | None = None,
@@ -136,6 +150,7 @@ class Agent(_BaseAgent):
     ) -> None:
         config = WorkerConfig(
             concurrency=concurrency,
+            max_waiting=max_waiting,
             lease_seconds=lease_seconds,
             projects=projects,
             drain_seconds=drain_seconds,
@@ -209,6 +224,7 @@ class AsyncAgent(_BaseAgent):
         handler: Callable[[Delivery], Awaitable[object]],
         *,
         concurrency: int = 1,
+        max_waiting: int = MAX_WAITING,
         lease_seconds: int = 60,
         projects: Sequence[str] | None = None,
         consumer: str | None = None,
@@ -221,6 +237,7 @@ class AsyncAgent(_BaseAgent):
     ) -> None:
         config = WorkerConfig(
             concurrency=concurrency,
+            max_waiting=max_waiting,
             lease_seconds=lease_seconds,
             projects=projects,
             drain_seconds=drain_seconds,
@@ -305,8 +322,14 @@ class ThreadRuntime:
         thread.start()
         self._threads.append(thread)
 
-    def submit(self, job: Job) -> None:
+    def submit(self, job: Job, *, busy_slots: int) -> None:
+        while self._pool_size < busy_slots:  # Some handlers wait for other agents.
+            self._pool_size += 1
+            self.start(self._run_submitted_jobs)
         self._queue.put(job)
+
+    def call_from_anywhere(self, function: Callable[[], None]) -> None:
+        function()
 
     async def run_io(self, function: Callable[[], None]) -> None:
         function()
@@ -330,6 +353,7 @@ class TaskRuntime:
     def __init__(self, group: TaskGroup) -> None:
         self._group = group
         self._loops: list[anyio.CancelScope] = []
+        self._thread, self._token = current_thread(), anyio.lowlevel.current_token()
 
     def start(self, job: Job) -> None:
         # The loops outlive a cancellation of the run, because its shutdown still settles events.
@@ -346,8 +370,15 @@ class TaskRuntime:
         for scope in self._loops:
             scope.cancel()
 
-    def submit(self, job: Job) -> None:
+    def submit(self, job: Job, *, busy_slots: int) -> None:
         self._group.start_soon(job)
+
+    def call_from_anywhere(self, function: Callable[[], None]) -> None:
+        if current_thread() is self._thread:
+            function()
+        else:  # A handler uses a blocking client in a thread.
+            with suppress(anyio.RunFinishedError):
+                anyio.from_thread.run_sync(function, token=self._token)
 
     async def run_io(self, function: Callable[[], None]) -> None:
         await anyio.to_thread.run_sync(function)

@@ -5,14 +5,18 @@ thread, where every ``await`` simply blocks. `Runtime` is the only part that dif
 
 A claim starts one job for each free handler slot. Each job then works through the prefetched
 events, so a fast handler costs one request and one switch between threads for a whole batch.
+
+A handler that waits for another agent adds a slot for that time. Otherwise two agents that ask each
+other would both wait forever. It does not queue for a slot afterwards, because the handler in that
+slot may need a lock that the first one holds.
 """
 
 from __future__ import annotations
 
 import logging
 import sqlite3
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
@@ -31,6 +35,7 @@ from restante_agent.errors import (
     StaleClaim,
     UnexpectedResponse,
 )
+from restante_agent.handler_context import HandlerContext, current_handler
 from restante_agent.memory import fetch_consistent_state
 from restante_agent.protocol.calls import generate_key
 from restante_agent.protocol.messages import NO_RETRY, RetryPolicy
@@ -59,6 +64,8 @@ Job = Callable[[], Coroutine[Any, Any, None]]
 
 GIVE_UP_SECONDS = 60.0
 """How long a run with `until_empty` retries an unavailable server by default."""
+MAX_WAITING = 32
+"""How many handlers may wait for other agents without occupying a slot, by default."""
 STOP_GRACE_SECONDS = 5.0
 """How long handlers get to return after they are told to stop."""
 HEAD_REFRESH_SECONDS = 600.0
@@ -72,6 +79,7 @@ class WorkerConfig:
     """The validated options of one run. `Agent` and `Agent.run` describe them."""
 
     concurrency: int = 1
+    max_waiting: int = MAX_WAITING
     lease_seconds: int = 60
     projects: Sequence[str] | None = None
     drain_seconds: float = 20.0
@@ -85,6 +93,10 @@ class WorkerConfig:
         if not 1 <= self.concurrency <= 1000:
             raise ConfigurationError(
                 f"concurrency must be between 1 and 1000, but it is {self.concurrency}."
+            )
+        if not 0 <= self.max_waiting <= 1000:
+            raise ConfigurationError(
+                f"max_waiting must be between 0 and 1000, but it is {self.max_waiting}."
             )
         if not 1 <= self.lease_seconds <= 43_200:
             raise ConfigurationError(
@@ -108,8 +120,11 @@ class Runtime(Protocol):
     def start(self, job: Job) -> None:
         """Run a background loop."""
 
-    def submit(self, job: Job) -> None:
-        """Run a job in a handler slot."""
+    def submit(self, job: Job, *, busy_slots: int) -> None:
+        """Run a job in a handler slot. `busy_slots` is the number of slots in use, with this one."""
+
+    def call_from_anywhere(self, function: Callable[[], None]) -> None:
+        """Call a function that changes the worker's state. The caller may be any thread."""
 
     def run_io(self, function: Callable[[], None]) -> Awaitable[None]:
         """Call a function that blocks on disk I/O."""
@@ -144,6 +159,7 @@ class Worker:
         )
         self._prefetcher = Prefetcher(enabled=config.prefetch)
         self._busy_slots = 0
+        self._waits: dict[Delivery, int] = {}  # The open `ask` calls of each running handler.
         self._doorbell = DoorbellListener(client, state)
 
     async def run(self) -> Summary:
@@ -189,7 +205,7 @@ class Worker:
                 # After a claim with settlements, `claimable` is only a lower bound.
                 if claim.events and (claim.results or len(claim.events) >= free):
                     state.schedule.wake()
-            await self._start_handlers(self._accept(claim))
+            await self._start_handlers(self._accept(claim), free)
             # Only a claim made while no event was held proves that the inbox is empty, because
             # settling an event can make the next event of its ordering key claimable.
             is_empty = not (claim.events or claim.claimable or claim.spent)
@@ -209,7 +225,7 @@ class Worker:
                     continue
                 if claim_when_idle and not len(state.leases):
                     state.schedule.wake()
-                free = self._config.concurrency - self._busy_slots - self._settler.backlog
+                free = self._count_free_slots() - self._settler.backlog
                 delay = state.schedule.due_at() - now
                 if free > 0 and delay <= 0:
                     return free
@@ -217,6 +233,41 @@ class Worker:
                     self._settler.flush()  # No claim is coming that could carry them.
                 await state.wait(delay if free > 0 else None)
         return 0
+
+    def _count_free_slots(self) -> int:
+        """Return how many handlers may start. It is negative if handlers resumed after a wait."""
+        waiting = sum(map(bool, self._waits.values()))
+        return self._config.concurrency + min(waiting, self._config.max_waiting) - self._busy_slots
+
+    @contextmanager
+    def _waiting(self, delivery: Delivery) -> Iterator[None]:
+        """Let another handler start while the handler of `delivery` is in the block."""
+
+        def count(change: int) -> None:
+            with self._state.changed:
+                if delivery in self._waits:  # A task or thread can outlive its handler.
+                    self._waits[delivery] += change
+                    self._state.changed.notify_all()
+
+        self._runtime.call_from_anywhere(partial(count, 1))
+        try:
+            yield
+        finally:
+            self._runtime.call_from_anywhere(partial(count, -1))
+
+    @contextmanager
+    def _enter_handler(self, delivery: Delivery) -> Iterator[None]:
+        """Tell the clients that are used in the block which event is being handled."""
+        context = HandlerContext(delivery.event.event_id, partial(self._waiting, delivery))
+        token = current_handler.set(context)
+        with self._state.changed:
+            self._waits[delivery] = 0
+        try:
+            yield
+        finally:
+            with self._state.changed:
+                del self._waits[delivery]
+            current_handler.reset(token)
 
     def _accept(self, claim: Claim) -> list[Delivery]:
         """Return a claim's deliveries, with their journal entries, and track their leases."""
@@ -234,11 +285,11 @@ class Worker:
             delivery.completed = completed.get(delivery.event.event_id)
         return deliveries
 
-    async def _start_handlers(self, deliveries: list[Delivery]) -> None:
+    async def _start_handlers(self, deliveries: list[Delivery], claimed_for: int) -> None:
         """Start a claim's first events in the free slots, and let the others wait if they may."""
         state = self._state
         with state.changed:
-            free = self._config.concurrency - self._busy_slots
+            free = max(claimed_for, self._count_free_slots())
             first, rest = deliveries[:free], deliveries[free:]
             # The server must confirm these releases before a handler can crash the process.
             unsafe = [delivery for delivery in rest if not can_wait(delivery.event)]
@@ -249,9 +300,10 @@ class Worker:
             if unsafe and state.stopping:
                 self._settler.release_untried(first)
                 return
-            self._busy_slots += len(first)
+            busy_slots = self._busy_slots = self._busy_slots + len(first)
         for delivery in first:
-            self._runtime.submit(partial(self._guard, partial(self._run_slot, delivery)))
+            job = partial(self._guard, partial(self._run_slot, delivery))
+            self._runtime.submit(job, busy_slots=busy_slots)
 
     async def _run_slot(self, first: Delivery) -> None:
         """Process `first`, and then prefetched events until none is waiting."""
@@ -291,7 +343,10 @@ class Worker:
         if delivery.stop_reason is None:
             with self._runtime.cancel_on_stop(delivery):
                 try:
-                    with trace_handler(delivery.event) as delivery.traceparent:
+                    with (
+                        self._enter_handler(delivery),
+                        trace_handler(delivery.event) as delivery.traceparent,
+                    ):
                         result = self._handler(delivery)
                         if self._runtime.is_async:
                             result = await result

@@ -37,7 +37,7 @@ from restante_agent.errors import (
     ValidationFailed,
 )
 from restante_agent.jsontext import to_json_value
-from restante_agent.protocol.calls import fill_in_project
+from restante_agent.protocol.calls import fill_in_cause, fill_in_project
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
 from restante_agent.worker.state import Outcome
 
@@ -219,15 +219,14 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
     action = action_for_result(delivery, ending)
     if isinstance(action, Reject) and turn.reject is None:  # The result is invalid. Apply nothing.
         return action
-    memory = turn.memory
+    event, memory = delivery.event, turn.memory
     if isinstance(memory, Mapping):
-        project = delivery.event.project
-        memory = [MemoryWrite(project, str(key), value) for key, value in memory.items()]
+        memory = [MemoryWrite(event.project, str(key), value) for key, value in memory.items()]
     try:
         writes = [replace(item, value=to_json_value(item.value, "value")) for item in memory]
         publish = [
             replace(item, payload=to_json_value(item.payload, "payload"))
-            for item in fill_in_project(turn.publish, delivery.event.project)
+            for item in fill_in_cause(fill_in_project(turn.publish, event.project), event.event_id)
         ]
         jsontext.dumps([item.as_json() for item in writes] + [item.as_json() for item in publish])
     except (AttributeError, TypeError, ValueError) as error:

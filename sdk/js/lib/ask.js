@@ -1,0 +1,162 @@
+/** Request and reply: send a question, and long-poll for its result until a deadline. Times are in seconds. */
+import { isObject, randomId } from "./encoding.js";
+import * as errors from "./errors.js";
+import { NO_RETRY, uniform } from "./timing.js";
+
+const DEFAULT_TIMEOUT_SECONDS = 60;
+const DEFAULT_TYPE = "request";
+/** The longest long poll that the server allows. */
+const MAX_WAIT_SECONDS = 30;
+const MAX_PAUSE_SECONDS = 2;
+/** A response may take this long even if the deadline is nearer. */
+const MIN_READ_SECONDS = 5;
+const ENDED_STATUSES = ["completed", "quarantined", "cancelled", "expired"];
+
+/** Return whether an event is a delivery report that still has its payload. */
+export const isDeliveryReport = (event) => event.type === "delivery_report" && isObject(event.payload);
+
+/** Implement Client.ask(), which types/client.d.ts documents. */
+export function ask(client, to, payload, { timeout, signal, idempotencyKey = randomId(), ...fields } = {}) {
+  if (typeof to !== "string" && typeof to?.capability !== "string") {
+    throw new errors.ConfigurationError("The first argument must be an agent's name, or { capability }.");
+  }
+  if (!isObject(payload)) throw new errors.ConfigurationError('payload must be an object, such as { text: "Hello" }.');
+  const waiter = new Waiter(client, { timeout, signal });
+  return waiter.run(async () => {
+    if (typeof to !== "string") {
+      const task = { ...fields, ...to, payload };
+      const assignment = await waiter.send((sender) => sender.assign(task, { idempotencyKey }));
+      return waiter.follow(assignment, assignment.project);
+    }
+    const type = fields.type ?? (payload.type == null ? DEFAULT_TYPE : undefined);
+    const question = { ...fields, ...(type && { type }), recipients: [to], payload };
+    const { events } = await waiter.send((sender) => sender.publish(question, { idempotencyKey }));
+    // The token of the publish also covers the receipt, even without the read scope.
+    return waiter.follow({ event_id: events[0].event_id }, fields.project ?? client.core.server.defaultProject);
+  });
+}
+
+/** Implement Client.waitForResult(). */
+export function waitForResult(client, id, { project, ...options } = {}) {
+  const waiter = new Waiter(client, options);
+  const start = id.startsWith("asg_") ? { assignment_id: id, state: "assigned" } : { event_id: id };
+  return waiter.run(() => waiter.follow(start, project));
+}
+
+/** Sends the requests of one question, and retries them until its deadline. */
+class Waiter {
+  #client;
+  #clock;
+  #signal;
+  #timeout;
+  #deadline;
+  #pauses = 0;
+
+  constructor(client, { timeout = DEFAULT_TIMEOUT_SECONDS, signal }) {
+    if (typeof timeout !== "number" || !(timeout >= 0)) {
+      throw new errors.ConfigurationError(`timeout must be a number of seconds, at least 0, but it is ${timeout}.`);
+    }
+    this.#client = client;
+    this.#clock = client.core.clock;
+    this.#signal = signal;
+    this.#timeout = timeout;
+    this.#deadline = this.#clock.now() + timeout;
+  }
+
+  get #remaining() {
+    return Math.max(0, this.#deadline - this.#clock.now());
+  }
+
+  /** Run `operation` as a wait of the current handler. Rejects with the signal's reason as soon as it aborts. */
+  async run(operation) {
+    const signal = this.#signal;
+    signal?.throwIfAborted();
+    const { delivery } = this.#client.core;
+    let onAbort;
+    // A token request is shared with other calls, so the signal cannot abort it.
+    const aborted = new Promise((_, reject) => (onAbort = () => reject(signal.reason)));
+    signal?.addEventListener("abort", onAbort);
+    delivery?.onWait?.(1);
+    try {
+      return await Promise.race([aborted, operation()]);
+    } finally {
+      delivery?.onWait?.(-1);
+      signal?.removeEventListener("abort", onAbort);
+    }
+  }
+
+  /** Call `request` until it succeeds, or throw its last error. It must reuse its idempotency key. */
+  async send(request) {
+    for (;;) {
+      try {
+        return await request(this.#createSender(0));
+      } catch (error) {
+        if (!isRetried(error) || !this.#remaining) throw error;
+        await this.#pause(error);
+      }
+    }
+  }
+
+  /** Wait until an event or an assignment ends, and return its result. `latest` is its last known state. */
+  async follow(latest, project) {
+    let error = null;
+    for (let hasAsked = false; isOpen(latest); hasAsked = true) {
+      if (hasAsked && !this.#remaining) throw this.#createTimeoutError(latest, error);
+      const seconds = Math.ceil(Math.min(MAX_WAIT_SECONDS, this.#remaining));
+      const [sender, sentAt] = [this.#createSender(seconds), this.#clock.now()];
+      const options = { wait_seconds: seconds, project };
+      try {
+        latest = await (latest.assignment_id
+          ? sender.assignment(latest.assignment_id, options)
+          : sender.receipt(latest.event_id, options));
+        error = null;
+      } catch (caught) {
+        if (!isRetried(caught)) throw caught;
+        error = caught;
+      }
+      // A server that is stopping or busy responds without waiting.
+      const isEarly = this.#clock.now() - sentAt < seconds / 2;
+      if (error || (isEarly && isOpen(latest))) await this.#pause(error);
+    }
+    const status = latest.state ?? latest.status;
+    if (status === "completed") return latest.result ?? null;
+    if (latest.type === "work_assignment" && latest.correlation_id) {
+      return this.follow({ assignment_id: latest.correlation_id, state: "assigned", event_id: latest.event_id }, project);
+    }
+    throw new errors.AskFailed(status, describeFailure(latest), getIds(latest));
+  }
+
+  /** Return a client for one attempt, which the server may hold for `waitSeconds`. */
+  #createSender(waitSeconds) {
+    this.#signal?.throwIfAborted();
+    const readSeconds = Math.min(this.#client.core.readSeconds, Math.max(MIN_READ_SECONDS, this.#remaining - waitSeconds));
+    return this.#client.with({ retry: NO_RETRY, readSeconds, signal: this.#signal });
+  }
+
+  /** Sleep for the server's Retry-After, or else for a growing time, up to the deadline. */
+  #pause(error) {
+    this.#pauses += 1;
+    const seconds = error?.retryAfterSeconds || Math.min(MAX_PAUSE_SECONDS, 0.1 * this.#pauses ** 2);
+    const jitter = uniform(this.#client.core.random, 1, 1.25);
+    return this.#clock.sleep(Math.min(this.#remaining, seconds * jitter), this.#signal);
+  }
+
+  #createTimeoutError(latest, error) {
+    const message =
+      `${latest.event_id ?? latest.assignment_id} has no result after ${this.#timeout} s. ` +
+      `It was not cancelled, so you can fetch the result later.${error ? ` The last request failed: ${error.message}` : ""}`;
+    return new errors.AskTimedOut(message, getIds(latest));
+  }
+}
+
+const isRetried = (error) => errors.isTransientError(error) || error instanceof errors.IdempotencyInFlight;
+
+const isOpen = (latest) => (latest.assignment_id ? latest.state === "assigned" : !ENDED_STATUSES.includes(latest.status));
+
+const getIds = (latest) => ({ eventId: latest.event_id ?? null, assignmentId: latest.assignment_id ?? null });
+
+function describeFailure(ended) {
+  if (ended.assignment_id) return ended.reason ?? ended.routing?.at(-1)?.reason ?? "";
+  if (ended.status !== "quarantined") return ended.cancel_reason ?? ended.expiry_reason ?? "";
+  return [ended.last_error?.code, ended.last_error?.message].filter(Boolean).join(": ");
+}

@@ -1,0 +1,153 @@
+"""The commands that find an agent, ask it and read the answer."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+import click
+
+from restante_agent.cli.options import (
+    Connection,
+    causation_option,
+    env_option,
+    idempotency_option,
+    json_object,
+    json_option,
+    option_with_default,
+    own_project_option,
+    pass_connection,
+    publish_project_option,
+    report_option,
+)
+from restante_agent.cli.output import (
+    PRESENCE_LABELS,
+    print_fields,
+    print_json,
+    print_table,
+    print_text,
+    to_json_text,
+)
+from restante_agent.client import Client
+from restante_agent.errors import AskFailed, AskTimedOut
+from restante_agent.protocol.ask import DEFAULT_TIMEOUT_SECONDS
+
+wait_option = click.option(
+    "--wait",
+    "wait_seconds",
+    type=click.FloatRange(0),
+    metavar="SECONDS",
+    help="First wait up to this long for it to end.",
+)
+
+
+@click.command()
+@pass_connection
+@json_option
+@env_option("--project", envvar="RESTANTE_PROJECT", help="List only the agents of this project.")
+@click.option("--capability", help="List only the agents that have this capability.")
+def agents(connection: Connection, **filters: str | None) -> None:
+    """List the agents that you may publish to."""
+    with connection.client() as client:
+        entries = client.agents(**filters)
+    if connection.as_json:
+        print_json({"agents": [entry.raw for entry in entries], "next_page_token": None})
+        return
+    rows = [
+        (
+            entry.name,
+            entry.agent_id,
+            entry.reachability and PRESENCE_LABELS.get(entry.reachability.mode),
+            ", ".join(entry.projects),
+            ", ".join(entry.capabilities),
+            entry.description,
+        )
+        for entry in entries
+    ]
+    if rows:
+        print_table(["name", "agent", "presence", "projects", "capabilities", "description"], rows)
+    else:
+        print_text("No agents.")
+
+
+@click.command()
+@pass_connection
+@json_option
+@click.argument("payload", type=json_object, default="-", metavar="[PAYLOAD]")
+@click.option("--to", help="Name or ID of the agent.")
+@click.option("--capability", help="Instead of --to, ask any agent that has this capability.")
+@option_with_default(
+    "--timeout",
+    type=click.FloatRange(0),
+    default=DEFAULT_TIMEOUT_SECONDS,
+    metavar="SECONDS",
+    help="How long to wait for the result.",
+)
+@publish_project_option
+@click.option("--type", help="Event type. Default: the payload's `type` field, or else request.")
+@click.option(
+    "--priority", type=int, help="Priority, from -100 to 100. Higher priorities are claimed first."
+)
+@click.option("--correlation-id", help="ID that groups related events.")
+@causation_option
+@click.option(
+    "--expires-in", "expires_in_seconds", type=float, help="Seconds until the question expires."
+)
+@click.option("--max-attempts", type=int, help="Attempts before the question moves to quarantine.")
+@report_option
+@idempotency_option
+def ask(connection: Connection, **question: Any) -> None:
+    """Send a question to an agent, wait, and print its result as JSON.
+
+    PAYLOAD is a JSON object, @file, or - for stdin.
+
+    The exit code is 8 after a timeout. The question stays open, and `restante-agent receipt` shows
+    its result later. The exit code is 9 if the question ends without a result.
+    """
+    if (question["to"] is None) == (question["capability"] is None):
+        raise click.UsageError("Provide either --to NAME or --capability CAPABILITY.")
+    with connection.client() as client:
+        print_json(client.ask(**question))
+
+
+@click.command()
+@pass_connection
+@json_option
+@click.argument("event_id")
+@wait_option
+@own_project_option
+def receipt(
+    connection: Connection, event_id: str, wait_seconds: float | None, project: str | None
+) -> None:
+    """Show the status and result of an event that you published.
+
+    The exit code is 0 whatever the status is.
+    """
+    with connection.client() as client:
+        wait_until_ended(client, event_id, wait_seconds, project)
+        found = client.receipt(event_id, project=project)
+    if connection.as_json:
+        print_json(found.raw)
+        return
+    error = found.last_error
+    print_fields(
+        {
+            "event": found.event_id,
+            "recipient": found.recipient_id,
+            "status": found.status,
+            "reason": found.cancel_reason or found.expiry_reason,
+            "attempts": found.attempts,
+            "progress": found.progress and to_json_text(found.progress),
+            "last error": error and f"{error.get('code')}: {error.get('message')}",
+            "result": to_json_text(found.result) if found.status == "completed" else None,
+        }
+    )
+
+
+def wait_until_ended(
+    client: Client, target_id: str, seconds: float | None, project: str | None
+) -> None:
+    """Wait up to `seconds` for an event or an assignment to end in any way."""
+    if seconds:
+        with suppress(AskTimedOut, AskFailed):
+            client.wait_for_result(target_id, timeout=seconds, project=project)

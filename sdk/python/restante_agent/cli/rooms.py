@@ -1,0 +1,148 @@
+"""The `room` commands."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from restante_agent.api_types import Room
+from restante_agent.cli.options import (
+    Connection,
+    causation_option,
+    idempotency_option,
+    json_option,
+    json_value,
+    option_with_default,
+    own_project_option,
+    pass_connection,
+    publish_project_option,
+)
+from restante_agent.cli.output import (
+    print_fields,
+    print_json,
+    print_table,
+    print_text,
+    to_json_text,
+)
+
+
+@click.group()
+def room() -> None:
+    """Broadcast messages to a group of agents."""
+
+
+@room.command("create")
+@pass_connection
+@json_option
+@click.argument("name")
+@click.option("--member", "members", multiple=True, help="Name or ID of an agent. Can be repeated.")
+@publish_project_option
+@idempotency_option
+def create_room(connection: Connection, **options: Any) -> None:
+    """Create a room. An agent that creates a room becomes a member."""
+    with connection.client() as client:
+        _print_room(connection, client.create_room(**options))
+
+
+@room.command("ls")
+@pass_connection
+@json_option
+def list_rooms(connection: Connection) -> None:
+    """List the rooms that you may read."""
+    with connection.client() as client:
+        rooms = client.rooms()
+    if rooms and not connection.as_json:
+        rows = ((item.room_id, item.name, item.project, item.last_number) for item in rooms)
+        print_table(["room", "name", "project", "posts"], rows)
+    else:
+        listing = {"rooms": [item.raw for item in rooms], "next_page_token": None}
+        connection.print_result(listing, "No rooms.")
+
+
+@room.command("show")
+@pass_connection
+@json_option
+@click.argument("room_id")
+def show_room(connection: Connection, room_id: str) -> None:
+    """Show a room and its members."""
+    with connection.client() as client:
+        _print_room(connection, client.room(room_id))
+
+
+@room.command("add")
+@pass_connection
+@json_option
+@click.argument("room_id")
+@click.argument("agent")
+@own_project_option
+def add_member(connection: Connection, **options: Any) -> None:
+    """Add AGENT (a name or an ID) to a room."""
+    with connection.client() as client:
+        _print_room(connection, client.add_room_member(**options))
+
+
+@room.command("remove")
+@pass_connection
+@json_option
+@click.argument("room_id")
+@click.argument("agent")
+@own_project_option
+def remove_member(connection: Connection, **options: Any) -> None:
+    """Remove AGENT (a name or an ID) from a room."""
+    with connection.client() as client:
+        _print_room(connection, client.remove_room_member(**options))
+
+
+@room.command("post")
+@pass_connection
+@json_option
+@click.argument("room_id")
+@click.argument("content", type=json_value, default="-", metavar="[CONTENT]")
+@own_project_option
+@causation_option
+@idempotency_option
+def post(connection: Connection, **options: Any) -> None:
+    """Post to a room. Every other member receives an event.
+
+    CONTENT is a JSON string or object, @file, or - for stdin.
+    """
+    with connection.client() as client:
+        posted = client.post(**options)
+    connection.print_result(posted.raw, f"Posted {posted.post_id} as number {posted.number}.")
+
+
+@room.command("posts")
+@pass_connection
+@json_option
+@click.argument("room_id")
+@click.option(
+    "--after", type=int, help="Show the posts after this number, and mark those up to it as read."
+)
+@option_with_default("-n", "--limit", default=100, help="Maximum number of posts.")
+def list_posts(connection: Connection, **options: Any) -> None:
+    """Show a room's posts, oldest first."""
+    with connection.client() as client:
+        page = client.posts(**options)
+    if connection.as_json or not page.posts:
+        connection.print_result(page.raw, "No posts.")
+        return
+    rows = ((item.number, item.author, to_json_text(item.content)) for item in page.posts)
+    print_table(["number", "author", "content"], rows)
+    if page.has_more:
+        print_text(f"To see more, add --after {page.posts[-1].number}.", stderr=True)
+
+
+def _print_room(connection: Connection, found: Room) -> None:
+    if connection.as_json:
+        print_json(found.raw)
+        return
+    print_fields(
+        {
+            "room": found.room_id,
+            "name": found.name,
+            "project": found.project,
+            "members": ", ".join(found.members) or "none",
+            "posts": found.last_number,
+        }
+    )

@@ -1,0 +1,272 @@
+"""Request and reply: send a question, and long-poll for its result until a deadline.
+
+These exchanges retry by themselves until the deadline, so the clients run them without retries.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any, NoReturn, TypeVar
+
+from restante_agent.api_types import Assignment, EventStatus, Publication, Receipt
+from restante_agent.errors import (
+    TRANSIENT_ERRORS,
+    AskFailed,
+    AskTimedOut,
+    ConfigurationError,
+    IdempotencyInFlight,
+    RestanteError,
+    get_retry_after,
+)
+from restante_agent.protocol.calls import Call, Calls
+from restante_agent.protocol.messages import Exchange, Pause
+from restante_agent.protocol.session import ApiSession
+
+log = logging.getLogger("restante_agent")
+
+T = TypeVar("T")
+
+DEFAULT_TIMEOUT_SECONDS = 60.0
+DEFAULT_TYPE = "request"
+MAX_WAIT_SECONDS = 30
+"""The longest long poll that the server allows."""
+MAX_PAUSE_SECONDS = 2.0
+MIN_READ_SECONDS = 5.0
+"""A response may take this long even if the deadline is nearer."""
+_RETRIED_ERRORS = (*TRANSIENT_ERRORS, IdempotencyInFlight)
+_FAILED_STATUSES = (EventStatus.QUARANTINED, EventStatus.CANCELLED, EventStatus.EXPIRED)
+
+
+def ask(
+    session: ApiSession,
+    to: str | None = None,
+    payload: Mapping[str, Any] | None = None,
+    *,
+    capability: str | None = None,
+    timeout: float | None = DEFAULT_TIMEOUT_SECONDS,
+    project: str | None = None,
+    type: str | None = None,
+    priority: int | None = None,
+    correlation_id: str | None = None,
+    causation_id: str | None = None,
+    expires_in_seconds: float | None = None,
+    max_attempts: int | None = None,
+    report: Sequence[str] = (),
+    idempotency_key: str | None = None,
+) -> Exchange[Any]:
+    """Send a question to an agent, wait for it to finish, and return its result.
+
+    >>> client.ask("reviewer", {"diff": diff}, timeout=60)
+    >>> client.ask(capability="review", payload={"diff": diff})
+
+    Outages are retried until the timeout. While a handler waits here, its worker renews the lease
+    and starts other events.
+
+    Args:
+        session: Supplied by the client.
+        to: The name or ID of the agent. Give either this or `capability`.
+        payload: A JSON object.
+        capability: Create an assignment for any agent that has this capability.
+        timeout: The seconds to wait, which can be exceeded by up to a second. None waits forever.
+        project: The default is the only project in which the client may publish.
+        type: The default is the payload's ``type`` field, or else ``request``. Only with `to`.
+        priority: From -100 to 100. Only with `to`.
+        correlation_id: Groups related events. Only with `to`.
+        causation_id: The default is the event that is being handled.
+        expires_in_seconds: Withdraw the question if it is still waiting after this time.
+        max_attempts: The number of failed attempts before quarantine. Only with `to`.
+        report: The statuses that cause a ``delivery_report`` event. Only with `to`.
+        idempotency_key: A repeat with the same key waits for the first question's result.
+
+    Returns:
+        The agent's result, which is any JSON value, or None if it returned none.
+
+    Raises:
+        AskTimedOut: No result arrived in time. Pass its `event_id` to `wait_for_result` later.
+        AskFailed: The event was quarantined, cancelled or expired, or no agent could take it.
+        RestanteError: The question could not be sent. The errors are those of `publish`.
+
+    """
+    waiter, calls = _Waiter(session, timeout), Calls(session)
+    if (to is None) == (capability is None):
+        raise ConfigurationError("Provide either an agent's name or a capability, but not both.")
+    if not isinstance(payload, Mapping):
+        raise ConfigurationError("payload must be a JSON object, such as {'text': 'Hello'}.")
+    event_fields: dict[str, Any] = {
+        "type": type,
+        "priority": priority,
+        "correlation_id": correlation_id,
+        "max_attempts": max_attempts,
+        "report": report or None,
+    }
+    given = {name: value for name, value in event_fields.items() if value is not None}
+    if to is None:
+        if given:
+            raise ConfigurationError(
+                f"{', '.join(given)} cannot be combined with a capability. Ask an agent by name."
+            )
+        assign = calls.assign(
+            payload,
+            capability=capability,
+            project=project,
+            deadline_seconds=expires_in_seconds,
+            causation_id=causation_id,
+            idempotency_key=idempotency_key,
+        )
+        assignment = yield from waiter.send(assign)
+        return (yield from waiter.follow(assignment, assignment.project))
+    if payload.get("type") is None:
+        given.setdefault("type", DEFAULT_TYPE)
+    question = Publication(
+        recipients=[to],
+        payload=payload,
+        project=project,
+        causation_id=causation_id,
+        expires_in_seconds=expires_in_seconds,
+        **given,
+    )
+    published = yield from waiter.send(calls.publish(question, idempotency_key=idempotency_key))
+    event = published.events[0]
+    # The token of the publish also covers the receipt, even without the read scope.
+    project = project or session.shared.default_project
+    return (yield from waiter.follow(Receipt(event_id=event.event_id, status="pending"), project))
+
+
+def wait_for_result(
+    session: ApiSession,
+    event_id: str,
+    *,
+    timeout: float | None = DEFAULT_TIMEOUT_SECONDS,
+    project: str | None = None,
+) -> Exchange[Any]:
+    """Wait like `ask` for an event that this client published, and return its result.
+
+    Args:
+        session: Supplied by the client.
+        event_id: The ID of an event or an assignment. If the event belongs to an assignment that
+            moves to another agent, the call follows it.
+        timeout: The seconds to wait. 0 checks once, and None waits forever.
+        project: The event's project. Only an agent without the read scope needs it.
+
+    Raises:
+        AskTimedOut: No result arrived in time.
+        AskFailed: The event was quarantined, cancelled or expired, or no agent could take it.
+        NotFound: The event does not exist, or another client published it.
+
+    """
+    start: Assignment | Receipt = (
+        Assignment(assignment_id=event_id, state="assigned")
+        if event_id.startswith("asg_")
+        else Receipt(event_id=event_id, status="pending")
+    )
+    return (yield from _Waiter(session, timeout).follow(start, project))
+
+
+class _Waiter:
+    """Sends the requests of one question, and retries them until its deadline."""
+
+    def __init__(self, session: ApiSession, timeout: float | None) -> None:
+        self._timeout = math.inf if timeout is None else timeout
+        if not self._timeout >= 0:
+            raise ConfigurationError(f"timeout must be at least 0 seconds, but it is {timeout}.")
+        self._session, self._deadline = session, session.monotonic() + self._timeout
+        self._pauses = 0
+
+    @property
+    def _remaining(self) -> float:
+        return max(0.0, self._deadline - self._session.monotonic())
+
+    def send(self, call: Call[T]) -> Exchange[T]:
+        """Send a call with the same idempotency key until it succeeds, or raise its last error."""
+        while True:
+            try:
+                return (yield from self._send_once(call))
+            except _RETRIED_ERRORS as error:
+                if not self._remaining:
+                    raise
+                yield self._make_pause(error)
+
+    def follow(self, latest: Assignment | Receipt, project: str | None) -> Exchange[Any]:
+        """Wait until an event or an assignment ends. `latest` is its last known state."""
+        calls, error, has_asked = Calls(self._session), None, False
+        while _is_open(latest):
+            if has_asked and not self._remaining:
+                raise self._make_timeout_error(latest, error) from error
+            seconds = math.ceil(min(MAX_WAIT_SECONDS, self._remaining))
+            call: Call[Any] = (
+                calls.receipt(latest.event_id, wait_seconds=seconds, project=project)
+                if isinstance(latest, Receipt)
+                else calls.assignment(latest.assignment_id, wait_seconds=seconds, project=project)
+            )
+            sent_at, error, has_asked = self._session.monotonic(), None, True
+            try:
+                latest = yield from self._send_once(call)
+            except _RETRIED_ERRORS as caught:
+                error = caught
+            # A server that is stopping or busy responds without waiting.
+            is_early = self._session.monotonic() - sent_at < seconds / 2
+            if error or (is_early and _is_open(latest)):
+                yield self._make_pause(error)
+        if isinstance(latest, Assignment):
+            return latest.result if latest.state == "completed" else _fail_assignment(latest)
+        if latest.status == EventStatus.COMPLETED:
+            return latest.result
+        if latest.type == "work_assignment" and latest.correlation_id:
+            assignment = Assignment(
+                assignment_id=latest.correlation_id, state="assigned", event_id=latest.event_id
+            )
+            return (yield from self.follow(assignment, project))
+        return _fail_event(latest)
+
+    def _send_once(self, call: Call[T]) -> Exchange[T]:
+        left = max(MIN_READ_SECONDS, self._remaining - call.request.hold_seconds)
+        session = replace(self._session, read_seconds=min(self._session.read_seconds, left))
+        return call.exchange(session)
+
+    def _make_pause(self, error: RestanteError | None) -> Pause:
+        """Return the server's `Retry-After`, or else a growing pause, up to the deadline."""
+        if error is not None and not self._pauses:
+            log.warning("A request failed and will be retried until the timeout: %s", error)
+        self._pauses += 1
+        seconds = get_retry_after(error) or min(MAX_PAUSE_SECONDS, 0.1 * self._pauses**2)
+        return Pause(min(self._remaining, seconds * self._session.random.uniform(1.0, 1.25)))
+
+    def _make_timeout_error(
+        self, latest: Assignment | Receipt, error: RestanteError | None
+    ) -> AskTimedOut:
+        assignment_id = latest.assignment_id if isinstance(latest, Assignment) else None
+        message = (
+            f"{latest.event_id or assignment_id} has no result after {self._timeout:g} s."
+            " It was not cancelled, so you can fetch the result later."
+        )
+        if error is not None:
+            message += f" The last request failed: {error}"
+        return AskTimedOut(message, event_id=latest.event_id, assignment_id=assignment_id)
+
+
+def _is_open(latest: Assignment | Receipt) -> bool:
+    if isinstance(latest, Assignment):
+        return latest.state == "assigned"
+    return latest.status != EventStatus.COMPLETED and latest.status not in _FAILED_STATUSES
+
+
+def _fail_event(receipt: Receipt) -> NoReturn:
+    if receipt.status == EventStatus.QUARANTINED:
+        error = receipt.last_error or {}
+        reason = ": ".join(filter(None, (error.get("code"), error.get("message"))))
+    else:
+        reason = receipt.cancel_reason or receipt.expiry_reason or ""
+    raise AskFailed(receipt.status, reason, event_id=receipt.event_id)
+
+
+def _fail_assignment(assignment: Assignment) -> NoReturn:
+    reason = assignment.reason or (assignment.routing[-1].reason if assignment.routing else "")
+    raise AskFailed(
+        assignment.state,
+        reason,
+        event_id=assignment.event_id,
+        assignment_id=assignment.assignment_id,
+    )
