@@ -29,9 +29,10 @@ class Campaign:
     findings: list[str] = field(default_factory=list)
 
     def fuzz_api(self) -> None:
-        """Fuzz every endpoint that takes an access token."""
+        """Fuzz every endpoint that takes an access token, and every MCP tool."""
         for route in routes(self.targets.world.app):
             self._fuzz(str(route), partial(self.targets.api, route))
+        self._fuzz_group("mcp", self.targets.mcp_tools)
 
     def fuzz_pages(self) -> None:
         """Fuzz the OAuth endpoints, the public pages and the console."""

@@ -13,6 +13,8 @@ from urllib.parse import parse_qsl, urlsplit
 from werkzeug.routing import Rule
 
 from blueprints.api.auth import get_access
+from blueprints.mcp.tools import list_tools
+from blueprints.mcp.tools.context import Options
 from blueprints.public.openapi import get_document
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import SESSION, signed_in
@@ -85,6 +87,30 @@ class Targets:
             parameters=_parameters(operation),
             statuses=frozenset(map(int, operation["responses"])),
         )
+
+    def mcp_tools(self) -> Iterator[Target]:
+        """Yield a target for each MCP tool, with valid values for the arguments that it needs."""
+        ids = self.home.ids
+        values = {
+            **{name: getattr(ids, name) for name in ("event_id", "key", "project", "room_id")},
+            **{"lease": f"{ids.claimed}:1", "to": ids.other, "recipients": [ids.other]},
+            **{"payload": {"type": "t"}, "value": 1, "seconds": 0},
+        }
+        request = Request("POST", "/mcp", {"Authorization": f"Bearer {self.home.agent.token}"})
+        for tool in list_tools():
+            schema = tool["inputSchema"]
+            arguments = {name: values[name] for name in schema["properties"] if name in values}
+            arguments = dict.fromkeys(schema.get("required", ()), "x") | arguments
+            params = {"name": tool["name"], "arguments": arguments}
+            # Many values of `seconds` are valid, and would only make the fuzzer wait.
+            paths = [path for path in schema_paths(schema, schema) if path[:1] != ("seconds",)]
+            yield Target(
+                request,
+                body={"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params},
+                body_paths=tuple(("params", "arguments", *path) for path in paths if path),
+                parameters=tuple(Options.model_fields) if tool["name"] == "claim" else (),
+                statuses=frozenset(map(int, self._operation("POST", "/mcp")["responses"])),
+            )
 
     def oauth(self) -> Iterator[Target]:
         """Yield a target for each OAuth endpoint that takes a form."""

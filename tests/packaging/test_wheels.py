@@ -59,6 +59,7 @@ paths = ["/", "/api/docs", "/problems", "/api/v1/openapi.json", "/static/css/man
 paths.append("/static/vendor/scalar-LICENSE")
 for path in (*paths, "/docs", "/docs/get-started/quickstart", "/docs/images/overview.png"):
     assert client.get(path).status_code == 200, path
+assert client.post("/mcp", json={}).status_code == 401
 """
 PUBLISH = """
 import sys

@@ -168,6 +168,31 @@ def test_watchdog_works_with_a_device_login_and_signed_requests(
     wait_until(lambda: machine.json("stats")["claimable"], "the lease is released")
 
 
+def test_proxy_outlives_its_server(tmp_path: Path) -> None:
+    restante = Server(tmp_path)
+    try:
+        agent = restante.agent()
+        publish_note(agent)
+        restante.served.kill()
+        proxy = StdioServer(agent.environment(tmp_path))
+        with proxy.process:
+            assert "Check that the server is running" in proxy.call("claim")["error"]
+            restante.served.restart()
+            (lease,) = proxy.call("claim")["leases"]
+            restante.served.restart()
+            assert proxy.call("ack", lease=lease["lease"])["status"] == "completed"
+            proxy.process.stdin.close()
+            assert proxy.process.wait(30) == 0
+    finally:
+        restante.served.stop()
+
+
+def test_missing_login_is_explained_on_stderr(tmp_path: Path) -> None:
+    finished = Account("http://127.0.0.1:1", "", "").run("mcp", state=tmp_path)
+    assert (finished.returncode != 0, finished.stdout) == (True, "")
+    assert "restante-agent login" in finished.stderr
+
+
 def find_watchdog(state: Path) -> int:
     """Return the pid of the only process whose output goes to this directory's watchdog log."""
     (log,) = state.rglob("watchdog.log")
