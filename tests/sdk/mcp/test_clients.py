@@ -50,7 +50,7 @@ def converse(start: Start, agent: Account, home: Path, script: Script) -> None:
 
 def field(output: str, name: str) -> str:
     """Read a field the way a model does, from either JSON or text."""
-    found = re.search(rf'\b{name}\\?"?: ?\\?"?([\w-]+)', output)
+    found = re.search(rf'\b{name}\\?"?: ?\\?"?([\w:/=-]+)', output)
     assert found, f"the model was not shown {name}: {output}"
     return found[1]
 
@@ -88,7 +88,8 @@ def test_model_reads_payload_and_memory_and_acks(
         event = yield from read_content(claim_output)
         (entry,) = yield from read_content((yield "memory_get", {"key": "colour"}))
         error_text = yield "ack", {"lease": field(claim_output, "event_id")}
-        assert f"lease={field(claim_output, 'lease')}" in error_text
+        assert "is an event ID, not a lease" in error_text
+        assert field((yield "held", {}), "lease") == field(claim_output, "lease")
         result = [event["type"], event["payload"]["task"] == task, entry["value"]]
         yield "ack", {"lease": field(claim_output, "lease"), "result": result}
         assert field((yield "wait", {}), "claimable") == "0"

@@ -276,6 +276,17 @@ async def test_lease_of_a_cancelled_claim_is_released_at_exit(
     assert [event["attempts"] for event in alice.claim()] == [1]
 
 
+async def test_exit_does_not_wait_for_a_claim_and_leaves_it_to_the_watchdog(
+    connect: Callable[..., Any], network: Network
+) -> None:
+    async with connect() as harness:
+        network.hold = b'"claim"'
+        harness.send("tools/call", name="claim")
+        await until(lambda: count_with(network.attempted, b'"claim"'), "the claim is sent")
+    assert network.answered[-1].url.path.endswith("/inbox/release")
+    stdio.Watchdog.return_value.dismiss.assert_not_called()
+
+
 async def test_call_whose_response_was_lost_is_not_repeated(
     harness: Harness, network: Network, alice: Caller
 ) -> None:

@@ -110,7 +110,7 @@ class Proxy:
 
     async def _serve(self, message: Message, scope: anyio.CancelScope) -> None:
         # A cancelled claim runs to its end, because only its result names the leases to renew.
-        with scope, anyio.CancelScope(shield=message.tool == "claim"):
+        with nullcontext() if message.tool == "claim" else scope:
             try:
                 response = await self._forward(message)
             except RestanteError as error:
