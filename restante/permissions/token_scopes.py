@@ -54,7 +54,8 @@ def replace_granted(
     """
     if not requested or "granted" not in requested:
         return requested
-    granted, names = expand_grants(grants, slugs), []
+    granted = expand_grants(grants, slugs)
+    names: list[str] = []
     for name in split_scopes(requested):
         if name == "granted":
             names += map(str, granted)

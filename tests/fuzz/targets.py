@@ -93,8 +93,12 @@ class Targets:
         ids = self.home.ids
         values = {
             **{name: getattr(ids, name) for name in ("event_id", "key", "project", "room_id")},
-            **{"lease": f"{ids.claimed}:1", "to": ids.other, "recipients": [ids.other]},
-            **{"payload": {"type": "t"}, "value": 1, "seconds": 0},
+            "lease": f"{ids.claimed}:1",
+            "to": ids.other,
+            "recipients": [ids.other],
+            "payload": {"type": "t"},
+            "value": 1,
+            "seconds": 0,
         }
         request = Request("POST", "/mcp", {"Authorization": f"Bearer {self.home.agent.token}"})
         for tool in list_tools():

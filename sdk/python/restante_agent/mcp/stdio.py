@@ -11,7 +11,6 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from threading import Thread
 from typing import NoReturn
 
@@ -92,7 +91,11 @@ async def serve_stdio(connection: Connection, options: ProxyOptions) -> NoReturn
     """
     parent_pid, one_writer = os.getppid(), anyio.CapacityLimiter(1)
     lines: asyncio.Queue[bytes | None] = asyncio.Queue()  # None means that the client is gone.
-    put = partial(asyncio.get_running_loop().call_soon_threadsafe, lines.put_nowait)
+    loop = asyncio.get_running_loop()
+
+    def put(line: bytes | None) -> None:
+        loop.call_soon_threadsafe(lines.put_nowait, line)
+
     for name in ("SIGINT", "SIGTERM", "SIGHUP"):
         if hasattr(signal, name):
             signal.signal(getattr(signal, name), lambda *_: put(None))
