@@ -39,6 +39,7 @@ def test_settings_can_be_read_and_updated_individually(world: World, admin: Call
         "allowed_origins": [],
         "max_pending": None,
         "redacted_paths": [],
+        "protocols": ["mcp", "a2a"],
     }
     assert admin.get("admin/tenant").json == plain
     origins = ["https://b.example.com", ORIGIN, "http://localhost:3000"]

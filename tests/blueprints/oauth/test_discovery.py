@@ -36,6 +36,7 @@ def test_metadata_lists_exactly_the_supported_features(server: Server) -> None:
         "client_credentials",
         "refresh_token",
         "urn:ietf:params:oauth:grant-type:device_code",
+        "authorization_code",
     ]
     methods = ["client_secret_basic", "private_key_jwt", "none"]
     assert reported["token_endpoint_auth_methods_supported"] == methods
@@ -44,6 +45,7 @@ def test_metadata_lists_exactly_the_supported_features(server: Server) -> None:
     algorithms = [value for name, value in reported.items() if "_alg_" in name]
     assert algorithms == [["EdDSA", "ES256", "PS512"]] * 3
     endpoints = {name: url for name, url in reported.items() if name.endswith("_endpoint")}
+    assert endpoints.pop("authorization_endpoint") == f"{ISSUER}/oauth/authorize"
     assert len(endpoints) == 4
     for url in endpoints.values():
         response = server.client.post(

@@ -161,4 +161,6 @@ def test_every_sudo_form_has_a_label(world: World) -> None:
         labelled = {
             rule.rule for rule, _ in routes(world, "POST") if find_sudo_form(placeholder_url(rule))
         }
+    # A consent is not saved. The admin returns to the page that names the client and its hosts.
+    taking.remove("/consent/<draft_id>")
     assert taking | {"/account/sessions/revoke-others"} == labelled
