@@ -23,7 +23,8 @@ def test_lists_are_sorted_by_name_and_omit_secrets(here: RestanteCommand) -> Non
     here.create_tenant("other")
     project_id = here.create_project("acme", "mail")
     bob = here.create_agent("acme", "bob", grants=("agent:mail:read",))
-    ann = here.create_agent(tenant_id, "ann")
+    options = ("--tenant", tenant_id, "--name", "ann", "--description", "Sorts mail.")
+    ann = here.json("agent", "create", *options)
     here.create_agent("other", "foreign")
     ci = here.create_service("acme", "ci", scopes=("tenant:events:publish",))
     acme, other = here.json("tenant", "list")["tenants"]
@@ -42,8 +43,9 @@ def test_lists_are_sorted_by_name_and_omit_secrets(here: RestanteCommand) -> Non
     assert [a["agent_id"] for a in agents] == [ann["agent_id"], bob["agent_id"]]
     assert agents[0].keys() == {
         *("agent_id", "name", "status", "created_at"),
-        *("paused", "capabilities", "last_seen_at"),
+        *("description", "paused", "capabilities", "last_seen_at"),
     }
+    assert [a["description"] for a in agents] == ["Sorts mail.", None]
     (service,) = here.json("service", "list", "--tenant", "acme")["services"]
     assert (service["service_id"], service["name"]) == (ci["service_id"], "ci")
     removed = here.json("agent", "list", "--tenant", "acme", "--status", "removed")
