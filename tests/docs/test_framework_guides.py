@@ -141,9 +141,9 @@ def run_unattended(checkout: Checkout, page: str, variables: Mapping[str, str]) 
     home = checkout.folder / "home"
     (home / ".codex").mkdir(parents=True)
     offline = launch.Session(home, "", {}).environment(**variables)
-    _, add_server = read_section(page, "Add the MCP server")
-    (listen,) = read_section(page, "Handle events unattended")
-    steps = [add_server, EMPTY_INBOX, in_background(listen), *ask_and_expect("Done.")]
+    (connect,) = read_section(page, "Connect")
+    (listen,) = read_section(page, "Start a new process for each event")
+    steps = [connect, EMPTY_INBOX, in_background(listen), *ask_and_expect("Done.")]
     run(checkout, page, steps, offline)
 
 

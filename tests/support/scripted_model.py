@@ -1,7 +1,8 @@
 """A model API on loopback that follows a script, for tests with real MCP clients.
 
 The script is a generator. It yields a tool call and receives the tool's output exactly as the client
-sent it to the model. When the script returns, the model ends its turn.
+sent it to the model. When the script returns, the model ends its turn. To go on in the next turn, the
+script yields `END_TURN`.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Any
 ToolCall = tuple[str, dict[str, Any]]
 Script = Generator[ToolCall, str, None]
 Json = dict[str, Any]
+END_TURN: ToolCall = ("", {})
 
 
 @dataclass
@@ -26,6 +28,7 @@ class ScriptedModel:
     script: Script
     url: str = ""
     calls: int = 0
+    turns_ended: int = 0
     finished: bool = False
     failure: BaseException | None = None
     requests: list[Json] = field(default_factory=list)
@@ -36,10 +39,12 @@ class ScriptedModel:
             assert len(outputs) == self.calls, f"{self.calls} calls have the outputs {outputs}"
             call = self.script.send(outputs[-1]) if outputs else next(self.script)
         except StopIteration:
-            self.finished = True
-            return None
+            self.finished, call = True, END_TURN
         except Exception as error:  # noqa: BLE001 - raised again in the test's thread
             self.failure = self.failure or error
+            return None
+        if call is END_TURN:
+            self.turns_ended += 1
             return None
         self.calls += 1
         return call
@@ -76,10 +81,12 @@ class ScriptedModel:
 
     def openai_response(self, request: Json) -> Json:
         """Answer a request to the OpenAI Responses API."""
-        items = request["input"]
-        call = self.next_call(
-            [_text(item["output"]) for item in items if item.get("type") == "function_call_output"]
-        )
+        outputs = [
+            _text(item["output"])
+            for item in request["input"]
+            if item.get("type") == "function_call_output"
+        ]
+        call = self.next_call(outputs) if request.get("tools") else None
         text = {"type": "output_text", "text": "Done.", "annotations": []}
         item: Json = {"type": "message", "role": "assistant", "content": [text]}
         if call is not None:

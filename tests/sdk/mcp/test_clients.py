@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.sdk.logins import log_in_home
 from tests.sdk.mcp.mcp_client import ALL_GRANTS, HOSTILE, fence_body, publish_note
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.mcp_clients import launch
@@ -31,8 +32,9 @@ def start(request: pytest.FixtureRequest) -> Start:
     return had(request.param)
 
 
-def converse(start: Start, agent: Account, home: Path, script: Script) -> None:
+def converse(start: Start, server: Server, agent: Account, home: Path, script: Script) -> None:
     """Run the client until the script has ended and the client has exited."""
+    log_in_home(server, home, agent.client_id, *ALL_GRANTS)
     settings = {
         "RESTANTE_URL": agent.url,
         "RESTANTE_PROJECT": PROJECT,
@@ -97,7 +99,7 @@ def test_model_reads_payload_and_memory_and_acks(
         receipt = yield "receipt", {"event_id": field(sent, "event_id")}
         assert field(receipt, "status") == "pending"
 
-    converse(start, agent, tmp_path, script())
+    converse(start, real_server, agent, tmp_path, script())
     with agent.client() as client:
         receipt = client.receipt(event_id).raw
     assert (receipt["status"], receipt["result"]) == ("completed", ["note", True, "MEMORY-MARKER"])
@@ -113,7 +115,7 @@ def test_event_is_claimable_after_the_client_exits_with_its_lease(
     def script() -> Script:
         assert field((yield "claim", {}), "event_id") == event_id
 
-    converse(start, agent, tmp_path, script())
+    converse(start, real_server, agent, tmp_path, script())
     with agent.client() as client:
         # The lease lasts 120 seconds, and its expiry would count as an attempt.
         (event,) = wait_until(lambda: client.claim().events, "the event is claimable")

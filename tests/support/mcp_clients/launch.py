@@ -6,7 +6,6 @@ import hashlib
 import json
 import os
 import re
-import shlex
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -56,15 +55,11 @@ class Session:
         return Process(argv, log=self.home / "client.log", env=env, cwd=self.home)
 
     def run_documented(self, guide: str, program: Path, **variables: str) -> Process:
-        """Run the guide's commands that add the MCP server and send a prompt, exactly as written."""
+        """Run the guide's commands that connect and send a prompt. `home` must have a login."""
         commands = re.findall(
             r"```sh tested-by=tests/sdk/mcp/test_clients.py\n(.*?)```",
             (GUIDES / guide).read_text(),
             re.DOTALL,
-        )
-        (self.home / "instance").mkdir()
-        (self.home / "instance/demo-agent.env").write_text(
-            "".join(f"export {name}={shlex.quote(text)}\n" for name, text in self.settings.items())
         )
         path = os.pathsep.join([str(program.parent), str(Path(SERVER).parent), os.environ["PATH"]])
         env = self.environment(**variables, PATH=path)

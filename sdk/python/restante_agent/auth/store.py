@@ -191,6 +191,28 @@ def _read_login_file(path: Path) -> dict[str, Any] | None:
     return document
 
 
+def list_logins(
+    server: str | None,
+    agent: str | None,
+    *,
+    base: Path | None = None,
+    environ: Mapping[str, str] | None = None,
+) -> list[SavedLogin]:
+    """Return the saved logins for a validated base URL and an agent ID. None matches any."""
+    matches = []
+    for path in sorted(state_root(base).glob(f"*/{_FILE_NAME}")):
+        if (document := _read_login_file(path)) is None:
+            continue
+        login = SavedLogin(document["base_url"], document["agent_id"], base=base, environ=environ)
+        if (
+            login.path == path
+            and server in (None, login.base_url)
+            and agent in (None, login.agent_id)
+        ):
+            matches.append(login)
+    return matches
+
+
 def find_login(
     url: str | None,
     client_id: str | None,
@@ -216,17 +238,7 @@ def find_login(
         raise ConfigurationError(
             f"{agent} is a service, and only agents can log in. Set RESTANTE_CLIENT_SECRET."
         )
-    matches = []
-    for path in sorted(state_root(base).glob(f"*/{_FILE_NAME}")):
-        if (document := _read_login_file(path)) is None:
-            continue
-        login = SavedLogin(document["base_url"], document["agent_id"], base=base, environ=environ)
-        if (
-            login.path == path
-            and server in (None, login.base_url)
-            and agent in (None, login.agent_id)
-        ):
-            matches.append(login)
+    matches = list_logins(server, agent, base=base, environ=environ)
     if len(matches) == 1:
         return matches[0]
     if matches:

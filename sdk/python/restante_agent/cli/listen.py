@@ -180,7 +180,7 @@ def listen(
     handler: Callable[[Delivery], Action] = _print_event
     wait_socket = WaitSocket()
     if command is not None:
-        argv = _parse_command(command)
+        argv = parse_command(command)
         if shutil.which(argv[0]) is None:
             raise click.BadParameter(f"Cannot find the program {argv[0]!r}.", param_hint="--exec")
         environ = os.environ if pass_credentials else remove_secrets(os.environ)
@@ -204,7 +204,7 @@ def remove_secrets(environ: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in environ.items() if name not in secrets}
 
 
-def _parse_command(command: str) -> list[str]:
+def parse_command(command: str) -> list[str]:
     """Return the argv for a command. A shell is used only if the command has shell syntax."""
     if _SHELL_SYNTAX.search(_SINGLE_QUOTED.sub("", command)):
         return ["/bin/sh", "-c", command]

@@ -7,17 +7,23 @@ import click
 from restante_agent.cli.ask import agents, ask, receipt
 from restante_agent.cli.assignments import assignment
 from restante_agent.cli.auth import login, logout, whoami
+from restante_agent.cli.connect import connect
 from restante_agent.cli.events import ack, claim, publish, reject, release, renew, stats, tail
 from restante_agent.cli.listen import listen
 from restante_agent.cli.mcp import mcp
 from restante_agent.cli.memory import memory
 from restante_agent.cli.output import EXIT_CODES_HELP
 from restante_agent.cli.rooms import room
+from restante_agent.cli.wake import WakeSafeParsing, wake
 from restante_agent.cli.webhook_serve import webhook_serve
 from restante_agent.version import __version__
 
 
-@click.group(epilog=EXIT_CODES_HELP)
+class _Group(WakeSafeParsing, click.Group):
+    pass
+
+
+@click.group(cls=_Group, epilog=EXIT_CODES_HELP)
 @click.version_option(__version__, prog_name="restante-agent")
 def main() -> None:
     """Work with a Restante inbox from the command line.
@@ -29,7 +35,7 @@ def main() -> None:
     """
 
 
-for command in (login, logout, whoami, listen, memory, mcp, webhook_serve):
+for command in (login, logout, whoami, listen, memory, mcp, connect, wake, webhook_serve):
     main.add_command(command)
 for command in (publish, claim, ack, release, reject, renew, tail, stats):
     main.add_command(command)

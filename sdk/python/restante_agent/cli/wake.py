@@ -1,0 +1,240 @@
+"""The `wake` command, which starts a turn in an idle harness when events arrive.
+
+A harness gives this command's output to its model as trusted text. So nothing that came over the
+network is printed, except for a count.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import math
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import anyio
+import click
+
+from restante_agent import clock
+from restante_agent.cli.listen import parse_command, remove_secrets
+from restante_agent.cli.options import (
+    Connection,
+    option_with_default,
+    pass_connection,
+    projects_option,
+)
+from restante_agent.cli.output import print_text
+from restante_agent.errors import ACCESS_ERRORS, ConfigurationError, Forbidden
+from restante_agent.harness.pauses import MAX_PAUSE_SECONDS
+from restante_agent.harness.sessions import Caller, find_codex_thread, is_headless_claude
+from restante_agent.harness.watcher import WakeWatcher
+from restante_agent.storage import state_directory
+
+STOPPED, FAILED, FALLBACK = 1, 3, 4
+"""Exit codes. `FALLBACK` replaces either of the others if --exit-code has the same value."""
+CHECK_SECONDS = 0.2
+# Claude Code stops waking after eight turns in a row without a tool call, so this asks for one.
+RENEWAL_MESSAGE = (
+    "Restante is renewing its hook, so call the restante claim tool once, handle any events and"
+    " end your turn."
+)
+
+
+def describe_events(count: int) -> str:
+    """Return the sentence that wakes the model."""
+    events, them = ("event", "it") if count == 1 else ("events", "them")
+    return (
+        f"Your Restante inbox has {count:d} claimable {events}, so claim and handle {them} with the"
+        " restante tools."
+    )
+
+
+def _avoid(code: int, wake_code: int) -> int:
+    return FALLBACK if code == wake_code else code
+
+
+class WakeSafeParsing(click.Command):
+    """Keeps a usage error of `wake` from exiting with 2, which wakes Claude Code."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        is_wake, line = ctx.info_name == "wake" or "wake" in args, " ".join(args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            if not is_wake:
+                raise
+            error.show()
+            codes = map(int, re.findall(r"--exit-code[= ]+\+?(\d{1,9})", line))
+            ctx.exit(FALLBACK if FAILED in codes else FAILED)
+
+
+@click.command(cls=WakeSafeParsing)
+@pass_connection
+@projects_option
+@option_with_default(
+    "--exit-code", type=click.IntRange(0, 125), default=0, help="Exit code for a wake."
+)
+@click.option(
+    "--exec",
+    "command",
+    help="Run this command for each wake, and keep waiting. Shell syntax is allowed. Its"
+    " environment has the sentence in RESTANTE_WAKE_MESSAGE.",
+)
+@click.option(
+    "--pass-credentials",
+    is_flag=True,
+    help="Let the command inherit RESTANTE_CLIENT_SECRET and RESTANTE_AGENT_KEY.",
+)
+@click.option(
+    "--hook",
+    type=click.Choice(["claude", "codex"]),
+    help="Run as a hook of this harness, and do nothing in its non-interactive sessions. Codex is"
+    " woken with `codex queue`.",
+)
+@click.option(
+    "--renew-after",
+    "renew_seconds",
+    type=click.FloatRange(1),
+    help="Wake after this many seconds even if the inbox is empty, so that the harness restarts"
+    " the hook before its timeout.",
+)
+def wake(connection: Connection, *, exit_code: int, **options: Any) -> None:
+    """Wait until the inbox has a claimable event, then wake a harness such as Claude Code.
+
+    The command prints one fixed sentence with the number of events to stderr, and exits with
+    --exit-code. It claims nothing and marks nothing as read. `restante-agent connect` sets it up.
+
+    Every wake costs a model turn. While nothing is claimed, the pause between wakes doubles from 30
+    seconds to an hour, also across restarts.
+
+    The command exits with 1 if its caller exits, or if a newer `wake` starts for the same agent on
+    this machine. It exits with 3 after an error. If --exit-code is one of these, 4 takes its place.
+    An unreachable server is not an error: the command keeps trying.
+    """
+    # Log lines quote responses. Without a handler, Python would print the warnings.
+    logging.getLogger().addHandler(logging.NullHandler())
+    try:
+        is_woken = _run(connection, **options)
+    except Exception as error:  # noqa: BLE001 - a traceback could quote a response
+        with suppress(OSError):
+            print_text(f"restante-agent: {_describe_error(error)}", stderr=True)
+        sys.exit(_avoid(FAILED, exit_code))
+    gc.freeze()  # The wake is the exit, so spare it the final garbage collection.
+    if is_woken is not None:
+        sys.exit(exit_code if is_woken else _avoid(STOPPED, exit_code))
+
+
+def _run(
+    connection: Connection,
+    *,
+    projects: tuple[str, ...],
+    command: str | None,
+    pass_credentials: bool,
+    hook: str | None,
+    renew_seconds: float | None,
+) -> bool | None:
+    """Return True after a wake, False if the command was stopped, or None if it has no work."""
+    caller = Caller(is_parent=command is None)
+    environ = os.environ if pass_credentials else remove_secrets(os.environ)
+    action = None
+    if hook is not None and command is not None:
+        raise ConfigurationError("--hook cannot be combined with --exec.")
+    if hook == "claude" and is_headless_claude(os.environ):
+        return None
+    if hook == "codex":
+        if (thread := find_codex_thread(sys.stdin.buffer.read())) is None:
+            return None
+        # Messages would pile up during a long turn, and each would start another. The hook runs
+        # again after the turn, so this process repeats the wake only in case the turn fails.
+        queue = ["codex", "queue", "--thread", str(thread), "--message"]
+        action = _Command(lambda message: [*queue, message], environ, MAX_PAUSE_SECONDS)
+    elif command is not None:
+        argv = parse_command(command)
+        action = _Command(lambda _: argv, environ)
+    if action is not None and shutil.which(program := action.build_argv("")[0]) is None:
+        raise ConfigurationError(f"Cannot find the program {program!r}.")
+    return anyio.run(_watch, connection, projects, action, caller, renew_seconds or math.inf)
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class _Command:
+    """A program that wakes the harness. After it succeeds, no wake follows for `rest_seconds`."""
+
+    build_argv: Callable[[str], Sequence[str]]
+    environ: Mapping[str, str]
+    rest_seconds: float = 0.0
+
+    async def run(self, message: str) -> None:
+        """Run the program to its end. Cancelling leaves it running, because it may be a turn."""
+        process = subprocess.Popen(  # noqa: S603, ASYNC220 - the user's own command
+            self.build_argv(message),
+            stdin=subprocess.DEVNULL,
+            env={**self.environ, "RESTANTE_WAKE_MESSAGE": message},
+        )
+        while process.poll() is None:  # noqa: ASYNC110 - anyio's processes die with the loop
+            await anyio.sleep(0.05)
+        if process.returncode:
+            print_text(
+                f"restante-agent: The command exited with {process.returncode}.", stderr=True
+            )
+        else:
+            await clock.sleep_async(self.rest_seconds)
+
+
+async def _watch(
+    connection: Connection,
+    projects: Sequence[str],
+    action: _Command | None,
+    caller: Caller,
+    renew_seconds: float,
+) -> bool:
+    """Wake by `action` until stopped and return False. Without one, print and return True."""
+    signals: list[int] = []
+    for number in (signal.SIGINT, signal.SIGTERM):  # Let a token refresh finish, to keep the login.
+        signal.signal(number, lambda received, _: signals.append(received))
+    is_woken = False
+    async with connection.async_client() as client, anyio.create_task_group() as group:
+        directory = state_directory(client.session.base_url, client.agent_id, connection.state_dir)
+        watcher = WakeWatcher(client, directory, projects=projects)
+        await watcher.take_over()
+
+        async def stop_when_unwanted() -> None:
+            while not (signals or caller.is_gone() or watcher.is_replaced()):  # noqa: ASYNC110 - these have no common event
+                await anyio.sleep(CHECK_SECONDS)
+            group.cancel_scope.cancel()
+
+        group.start_soon(stop_when_unwanted)
+        group.start_soon(watcher.listen)
+        while not is_woken:
+            message = RENEWAL_MESSAGE
+            with anyio.move_on_after(renew_seconds):
+                message = describe_events(await watcher.wait())
+            if action is None:
+                print_text(message, stderr=True)
+                is_woken = True
+            else:
+                await action.run(message)
+        group.cancel_scope.cancel()
+    return is_woken
+
+
+def _describe_error(error: BaseException) -> str:
+    """Describe an error without any text from the network."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    if isinstance(error, ConfigurationError):
+        return str(error)
+    if isinstance(error, OSError) and error.filename:
+        return f"Cannot use {error.filename} ({error.strerror})."
+    cause = "The inbox cannot be watched"
+    if isinstance(error, (*ACCESS_ERRORS, Forbidden)):
+        cause = "The server rejected the credentials"
+    return f"{cause} ({type(error).__name__}). Run `restante-agent stats` for details."

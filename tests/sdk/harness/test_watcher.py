@@ -1,0 +1,212 @@
+"""When a wake is due, with a real server and a manual wall clock."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import anyio
+import pytest
+
+from restante_agent import AsyncClient, Client, Publication
+from restante_agent import clock as agent_clock
+from restante_agent.api_types import Stats
+from restante_agent.harness import watcher as watcher_module
+from restante_agent.harness.pauses import WakePauses
+from restante_agent.harness.watcher import WakeWatcher
+from restante_agent.protocol.calls import Call
+from restante_agent.protocol.messages import Request
+from tests.sdk.conftest import ManualClock
+from tests.sdk.real_server import PROJECT, Server
+
+pytestmark = [pytest.mark.slow, pytest.mark.anyio]
+
+
+@dataclass
+class Inbox:
+    client: Client
+    async_client: AsyncClient
+    directory: Path
+    clock: ManualClock
+
+    def publish(self, count: int = 1) -> str:
+        note = Publication(
+            recipients=[self.client.agent_id], project=PROJECT, payload={"type": "a"}
+        )
+        return [self.client.publish(note).events[0].event_id for _ in range(count)][-1]
+
+    def complete(self, count: int = 1) -> None:
+        for event in self.client.claim(limit=count).events:
+            self.client.ack(event.event_id, event.claim_generation)
+
+    async def start(self, *projects: str) -> WakeWatcher:
+        watcher = WakeWatcher(
+            self.async_client, self.directory, projects=projects, wall=self.clock.monotonic
+        )
+        await watcher.take_over()
+        return watcher
+
+    async def restart_and_check(self) -> int:
+        return await (await self.start()).check()
+
+
+@pytest.fixture
+async def mail(real_server: Server, tmp_path: Path, clock: ManualClock) -> AsyncIterator[Inbox]:
+    account = real_server.agent()
+    with account.client() as client:
+        async with account.async_client() as async_client:
+            yield Inbox(client, async_client, tmp_path, clock)
+
+
+@pytest.fixture
+def admin(real_server: Server) -> Iterator[Client]:
+    with real_server.service("tenant:agents:write").client() as client:
+        yield client
+
+
+async def test_burst_causes_one_wake_and_stays_unread(mail: Inbox) -> None:
+    watcher = await mail.start()
+    assert await watcher.check() == 0
+    first = mail.publish()
+    assert await watcher.check() == 1
+    for _ in range(7):
+        mail.publish(7)
+        assert await watcher.check() == 0
+    assert mail.client.stats().claimable == 50
+    assert mail.client.receipt(first).raw["read_at"] is None
+    for _ in range(5):  # The harness works through the burst.
+        mail.complete(10)
+        assert await watcher.check() == 0
+    mail.publish()
+    assert await watcher.check() == 1
+
+
+async def test_pauses_double_to_an_hour_across_restarts(mail: Inbox) -> None:
+    mail.publish()
+    assert await mail.restart_and_check() == 1
+    for pause in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
+        mail.clock.sleep(pause - 1)
+        assert await mail.restart_and_check() == 0
+        mail.clock.sleep(1)
+        assert await mail.restart_and_check() == 1
+    mail.complete()  # No watcher sees the empty inbox.
+    mail.publish()
+    assert await mail.restart_and_check() == 1
+    mail.clock.sleep(30)
+    assert await mail.restart_and_check() == 1
+
+
+async def test_retried_event_causes_a_wake(mail: Inbox) -> None:
+    watcher = await mail.start()
+    mail.publish()
+    assert await watcher.check() == 1
+    (event,) = mail.client.claim().events
+    assert await watcher.check() == 0
+    mail.client.release(event.event_id, event.claim_generation)
+    assert await watcher.check() == 1
+
+
+async def test_events_left_behind_cause_another_wake(
+    mail: Inbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    watcher = await mail.start()
+    mail.publish(3)
+    assert await watcher.check() == 3
+    mail.complete()
+    assert await watcher.check() == 0
+    monkeypatch.setattr(watcher_module, "QUIET_SECONDS", 0)
+    assert await watcher.check() == 2
+
+
+async def test_paused_or_throttled_agent_is_not_woken(mail: Inbox, admin: Client) -> None:
+    def call(method: str, action: str, **body: object) -> None:
+        path = f"/api/v1/admin/agents/{mail.client.agent_id}{action}"
+        admin.perform(Call(Request(method=method, path=path, body=body), lambda _: None))
+
+    watcher = await mail.start()
+    mail.publish(2)
+    call("POST", "/pause")
+    assert await watcher.check() == 0
+    call("POST", "/resume")
+    call("PATCH", "", max_claims_per_hour=1)
+    mail.complete()
+    assert await watcher.check() == 0
+    call("PATCH", "", max_claims_per_hour=None)
+    assert await watcher.check() == 1
+
+
+async def test_replaced_watcher_does_not_wake(mail: Inbox) -> None:
+    first, second = await mail.start(), await mail.start(PROJECT)
+    mail.publish()
+    assert (first.is_replaced(), await first.check()) == (True, 0)
+    assert (second.is_replaced(), await second.check()) == (False, 1)
+
+
+async def test_suspend_replaces_the_stream_and_the_token(
+    mail: Inbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("POLL_SECONDS", "STREAMING_POLL_SECONDS"):  # Only the doorbell can cause a wake.
+        monkeypatch.setattr(watcher_module, name, 1e9)
+    opened, subscribe = anyio.Semaphore(0), AsyncClient.subscribe
+
+    def count_streams(client: AsyncClient, **options: Any) -> Any:
+        opened.release()
+        return subscribe(client, **options)
+
+    monkeypatch.setattr(AsyncClient, "subscribe", count_streams)
+    watcher, tokens = await mail.start(), mail.async_client.session.shared.tokens
+    async with anyio.create_task_group() as group:
+        group.start_soon(watcher.listen)
+        mail.publish()
+        assert await watcher.wait() == 1
+        await opened.acquire()
+        before = dict(tokens)
+        # The wall clock gains an hour on the monotonic clock.
+        drift = agent_clock._drift
+        offset = drift.wall_minus_monotonic - 3600
+        monkeypatch.setattr(agent_clock, "_drift", drift._replace(wall_minus_monotonic=offset))
+        await opened.acquire()
+        mail.complete()
+        group.start_soon(anyio.to_thread.run_sync, mail.publish)
+        assert await watcher.wait() == 1
+        group.cancel_scope.cancel()
+    assert tokens != before
+
+
+STATS = Stats(pending=1, claimable=1, head=1, oldest_cursor=0, epoch="a")
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_claim"),
+    [
+        ({"head": 3, "pending": 3}, False),
+        ({"head": 3, "pending": 2, "quarantined": 1}, False),  # The loop limit stopped an event.
+        ({"head": 20_000, "pending": 10_000, "raw": {"capped": True}}, False),
+        ({"head": 2, "pending": 1, "quarantined": 1}, True),
+        ({"head": 3, "pending": 2}, True),
+        ({"epoch": "b"}, True),
+    ],
+)
+def test_claims_are_inferred_from_counts(
+    tmp_path: Path, changes: dict[str, Any], *, is_claim: bool
+) -> None:
+    pauses = WakePauses(tmp_path / "wake.json", lambda: 0.0)
+    # The second event arrived while the server was counting.
+    pauses.record_wake(replace(STATS, pending=2), head=2)
+    pauses.reset_if_claimed(replace(STATS, **{"head": 2, "pending": 2, **changes}), claimable=1)
+    assert pauses.seconds_left() == (0 if is_claim else 30)
+
+
+def test_clock_set_back_or_damaged_file_does_not_extend_a_pause(
+    tmp_path: Path, clock: ManualClock
+) -> None:
+    pauses = WakePauses(tmp_path / "wake.json", clock.monotonic)
+    pauses.record_wake(STATS, head=1)
+    clock.now -= 86_400
+    assert pauses.seconds_left() == 30
+    clock.sleep(30)
+    assert pauses.seconds_left() == 0
+    (tmp_path / "wake.json").write_text("[")
+    assert pauses.seconds_left() == 0

@@ -1,0 +1,42 @@
+"""Log a home directory in as an agent, without the pauses of `restante-agent login`."""
+
+from __future__ import annotations
+
+import sys
+import time
+from contextlib import closing
+from pathlib import Path
+from random import Random
+from uuid import uuid4
+
+from restante_agent.auth.login import log_in
+from restante_agent.auth.store import SavedLogin
+from restante_agent.protocol.transport import Transport
+from tests.sdk.cli.test_login import Operator
+from tests.sdk.real_server import PROJECT, Server
+
+_STATE = "Library/Application Support" if sys.platform == "darwin" else ".local/state"
+
+
+def get_state_dir(home: Path) -> Path:
+    return home / _STATE / "restante-agent"
+
+
+def log_in_home(server: Server, home: Path, agent_id: str, *actions: str) -> None:
+    """Run the device flow for these actions in the project (default: read, claim, publish)."""
+    url, operator = server.served.url, Operator(server, server.tenant, f"{uuid4()}@example.com")
+    exchange = log_in(
+        url,
+        agent_id,
+        scopes=[f"agent:{PROJECT}:{action}" for action in actions or ("read", "claim", "publish")],
+        host="laptop",
+        show_codes=lambda codes: operator.decide("/device/approve", codes.user_code),
+        open_store=lambda _: SavedLogin(url, agent_id, base=get_state_dir(home), environ={}),
+        wall=time.time,
+        random=Random(),
+    )
+    with (
+        closing(operator.http),
+        closing(Transport(None, time.monotonic, base_url=url)) as transport,
+    ):
+        transport.run(exchange, sleep=lambda _: None)
