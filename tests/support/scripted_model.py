@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
@@ -143,6 +143,10 @@ def scripted_model(script: Script) -> Iterator[ScriptedModel]:
             if isinstance(answer, list):
                 kind = "text/event-stream"
                 body = "".join(f"event: {e['type']}\ndata: {json.dumps(e)}\n\n" for e in answer)
+            with suppress(ConnectionError):  # A test may have killed the client.
+                self.send_body(kind, body)
+
+        def send_body(self, kind: str, body: str) -> None:
             self.send_response(200)
             self.send_header("Content-Type", kind)
             self.send_header("Content-Length", str(len(body)))

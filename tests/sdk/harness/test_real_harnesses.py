@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import subprocess
 from contextlib import suppress
@@ -17,7 +16,7 @@ from restante_agent.harness.configurations import HOOK_TIMEOUT_SECONDS, RENEW_SE
 from tests.sdk.logins import get_state_dir, log_in_home
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.mcp_clients import interactive, launch
-from tests.support.scripted_model import END_TURN, Script, ScriptedModel, scripted_model
+from tests.support.scripted_model import END_TURN, Script, scripted_model
 from tests.support.unavailable import had
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
@@ -75,10 +74,6 @@ def laptop(real_server: Server, tmp_path: Path) -> Laptop:
     return Laptop(tmp_path, agent)
 
 
-def read_conversation(model: ScriptedModel) -> str:
-    return json.dumps([request for request in model.requests if request.get("tools")][-1])
-
-
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_each_burst_causes_one_turn_and_the_hook_ends_with_the_harness(
     laptop: Laptop, harness: str
@@ -103,7 +98,7 @@ def test_each_burst_causes_one_turn_and_the_hook_ends_with_the_harness(
             laptop.publish(count)
             wait_until(lambda: laptop.read_owner() != owner, "the hook after the turn")  # noqa: B023 - called at once
             owner = laptop.read_owner()
-        conversation = read_conversation(model)
+        conversation = interactive.read_conversation(model)
         assert conversation.count("Your Restante inbox has ") == 2
         assert "has 50 claimable events" in conversation
         assert MARKER not in conversation
@@ -135,4 +130,4 @@ def test_claude_code_renews_its_hook_before_the_timeout(laptop: Laptop) -> None:
         interactive.claude_code(laptop.home, laptop.home, model.url),
     ):
         wait_until(lambda: model.turns_ended >= 2, "two renewals", timeout_seconds=90)
-        assert read_conversation(model).count(RENEWAL_MESSAGE) >= 2
+        assert interactive.read_conversation(model).count(RENEWAL_MESSAGE) >= 2

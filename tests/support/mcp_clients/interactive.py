@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from tests.support.mcp_clients import launch
 from tests.support.processes import Process
+from tests.support.scripted_model import ScriptedModel
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until
 
@@ -38,6 +39,11 @@ def build_environment(home: Path, model_url: str = "") -> dict[str, str]:
     path = os.pathsep.join([*(str(program.parent) for program in programs), os.environ["PATH"]])
     variables = launch.claude_code_variables(model_url)
     return launch.Session(home, model_url, {}).environment(**variables, PATH=path)
+
+
+def read_conversation(model: ScriptedModel) -> str:
+    """Return the latest request of the conversation as JSON. A request for a title has no tools."""
+    return json.dumps([request for request in model.requests if request.get("tools")][-1])
 
 
 @contextmanager

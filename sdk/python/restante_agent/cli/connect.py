@@ -6,6 +6,7 @@ import os
 import shlex
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -13,8 +14,10 @@ import click
 from restante_agent.auth.store import SavedLogin, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection, projects_option
 from restante_agent.cli.output import print_json, print_text
-from restante_agent.errors import ConfigurationError
+from restante_agent.client import Client
+from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.harness.configurations import HARNESSES, AgentCommands
+from restante_agent.protocol.messages import NO_RETRY
 from restante_agent.storage import state_root
 from restante_agent.urls import validate_base_url
 
@@ -41,7 +44,7 @@ def connect(
 
     The configuration has the MCP server and, for Claude Code and Codex, a hook that runs `wake`.
     It contains no secrets, because the commands use this machine's login. If the machine has
-    several logins, choose one with --agent. Each harness can be a different agent.
+    several logins, pass an agent's name or ID to --agent. Each harness can be a different agent.
 
     With --write, the command keeps your other settings, and you can run it again at any time. It
     respects CLAUDE_CONFIG_DIR, CODEX_HOME and GEMINI_CLI_HOME.
@@ -87,17 +90,36 @@ def connect(
 
 def _choose_login(url: str | None, agent: str | None, state_dir: Path | None) -> SavedLogin | None:
     """Return the only login that matches, or None if the user has yet to log in."""
-    if agent is not None and not agent.startswith("agt_"):
-        raise ConfigurationError(
-            f"{agent!r} is not an agent ID. Pass an ID that starts with agt_ to --agent."
-        )
-    logins = list_logins(url, agent, base=state_dir)
+    if agent is None or agent.startswith("agt_"):
+        logins = list_logins(url, agent, base=state_dir)
+    else:
+        logins = [
+            login
+            for login in list_logins(url, None, base=state_dir)
+            if _fetch_name(login, state_dir) == agent
+        ]
+        if not logins:
+            raise ConfigurationError(
+                f"No saved login was found for an agent named {agent!r}. Finding a name needs the"
+                " server and a login with a publish scope. Otherwise, pass the agent's ID (agt_…)"
+                " to --agent."
+            )
     if len(logins) > 1:
         names = ", ".join(f"{login.agent_id} at {login.base_url}" for login in logins)
         raise ConfigurationError(
             f"There is more than one saved login ({names}). Choose one with --agent and --url."
         )
     return logins[0] if logins else None
+
+
+def _fetch_name(login: SavedLogin, state_dir: Path | None) -> str | None:
+    """Return the name of a login's agent from the directory, or None if that is not possible."""
+    with (
+        suppress(RestanteError),
+        Client(login.base_url, login=login, state_dir=state_dir, retry=NO_RETRY) as client,
+    ):
+        return {entry.agent_id: entry.name for entry in client.agents()}.get(login.agent_id)
+    return None
 
 
 def _find_program() -> Sequence[str]:
