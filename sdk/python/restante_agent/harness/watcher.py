@@ -122,6 +122,8 @@ class WakeWatcher:
             self._pauses.reset_if_claimed(stats, claimable=claimable)
             if self._is_working(stats, claimable) or not claimable or self._pauses.seconds_left():
                 return 0
+        # An answer's report is claimable for a moment even if a waiting `ask` takes it.
+        await anyio.sleep(MIN_GAP_SECONDS)
         state = await self._client.state(limit=1)
         if state.claimable == 0:  # The statistics also count the events of a paused agent.
             return 0
