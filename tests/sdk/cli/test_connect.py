@@ -151,6 +151,11 @@ def test_each_harness_can_be_another_agent(home: Path, monkeypatch: pytest.Monke
     assert REVIEWER in (home / "b/hooks.json").read_text()
 
 
+def test_name_without_a_login_is_an_error() -> None:
+    result = connect("claude", "--url", "https://other.example", "--agent", "author", code=2)
+    assert "an agent named 'author'" in result.stderr
+
+
 def test_paths_are_quoted_and_a_missing_login_is_mentioned(home: Path) -> None:
     state = str(home / "it's my $state")
     for _ in range(2):

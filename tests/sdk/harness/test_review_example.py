@@ -43,7 +43,7 @@ def home(tmp_path: Path) -> Path:
 
 
 def tell(step: str) -> None:
-    print(step, flush=True)
+    print(step, flush=True)  # noqa: T201 - the README runs this test as a demonstration
 
 
 def create_agent(server: Server, home: Path, name: str, *options: str) -> Account:
