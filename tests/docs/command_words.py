@@ -38,7 +38,7 @@ def find_commands(page: Path) -> Iterator[tuple[str, list[str]]]:
 
 
 def _commands(line: str) -> Iterator[tuple[str, list[str]]]:
-    line = re.sub(r"\bmcp add .*? -- ", "", line)  # There, "restante" names a server.
+    line = re.sub(r"\bmcp add .*?( -- |$)", "", line)  # There, "restante" names a server.
     for program, rest in NAMED.findall(line):
         try:
             words = shlex.split(re.sub(r"[<>].*", "", rest))

@@ -100,7 +100,7 @@ def test_model_variable_selects_a_real_model(checkout: Checkout, page: str) -> N
 @pytest.mark.parametrize("page", FRAMEWORK_PAGES)
 def test_model_acks_an_event_with_mcp_tools(checkout: Checkout, page: str) -> None:
     def script() -> Script:
-        lease = re.search(r'\blease\\?"?: ?\\?"?([\w-]+)', (yield "claim", {}))
+        lease = re.search(r'\blease\\?"?: ?\\?"?([\w:]+)', (yield "claim", {}))
         assert lease is not None
         assert "completed" in (yield "ack", {"lease": lease[1], "result": "Hello."})
 
