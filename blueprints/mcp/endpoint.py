@@ -22,7 +22,7 @@ from blueprints.api.call import NO_STORE, ApiRequest, ApiResponse
 from blueprints.api.endpoint import LATENCY_START_KEY
 from blueprints.api.parsing import read_bytes
 from blueprints.api.problems import MalformedJson
-from blueprints.mcp import tools
+from blueprints.mcp import resources, tools
 from blueprints.mcp.auth import ACCESS, authenticate
 from blueprints.mcp.messages import (
     CURRENT_VERSION,
@@ -45,9 +45,9 @@ from restante_server.extensions import app_state
 blueprint = Blueprint("mcp", __name__)
 
 SERVER_INFO = {"name": "restante", "title": "Restante inbox", "version": __version__}
-CAPABILITIES: dict[str, Any] = {"tools": {}}
+CAPABILITIES: dict[str, Any] = {"tools": {}, "resources": {}}
 CACHE_MS = 300_000
-"""How long a client may reuse the list of tools, which changes only with an upgrade."""
+"""How long a client may reuse the lists of tools and resources, which change only with an upgrade."""
 _LOOPBACK = re.compile(r"http://(localhost|127\.0\.0\.1|\[::1\])(:[0-9]+)?")
 
 Result = dict[str, Any]
@@ -148,11 +148,19 @@ def _call_tool(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
     return tools.call_tool(req, params["name"], params.get("arguments") or {})
 
 
+def _read_resource(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
+    result = resources.read_resource(req, params["uri"])
+    return {**result, "ttlMs": 0} if version == CURRENT_VERSION else result
+
+
 METHODS: dict[str, Callable[[ApiRequest, dict[str, Any], str], Result]] = {
     "server/discover": _discover,
     "initialize": _initialize,
     "ping": lambda *_: {},
     "tools/list": _list_tools,
     "tools/call": _call_tool,
+    "resources/list": lambda *_: {"resources": [resources.PENDING]},
+    "resources/templates/list": lambda *_: {"resourceTemplates": []},
+    "resources/read": _read_resource,
 }
 """The handler of each method. It is served in the revisions that define the method."""

@@ -35,7 +35,7 @@ class Untrusted:
     offset: int = 0
 
     @classmethod
-    def of(cls, content: Any, *, author: str, source: tuple[str, str]) -> Untrusted:
+    def of(cls, content: Any, *, author: str, source: tuple[str, str] = ("", "")) -> Untrusted:
         """Encode a JSON value. The numbers in an `orjson.Fragment` keep their exact digits."""
         text = _LAYOUT.sub("", orjson.dumps(content).decode())
         text = _NOT_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], text)

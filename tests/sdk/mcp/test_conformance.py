@@ -29,11 +29,7 @@ SCENARIOS: dict[tuple[str, str], set[str]] = {
     ("2026-07-28", "tools-list"): set(),
     ("2026-07-28", "dns-rebinding-protection"): set(),
     ("2026-07-28", "server-sse-multiple-streams"): set(),
-    ("2026-07-28", "caching"): {
-        "sep-2549-prompts-list-caching-hints",
-        "sep-2549-resources-list-caching-hints",
-        "sep-2549-resources-templates-list-caching-hints",
-    },
+    ("2026-07-28", "caching"): {"sep-2549-prompts-list-caching-hints"},
     ("2025-11-25", "server-initialize"): set(),
     ("2025-11-25", "ping"): set(),
     ("2025-11-25", "tools-list"): set(),
