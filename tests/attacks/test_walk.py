@@ -53,13 +53,22 @@ def test_every_route_rejects_missing_invalid_and_foreign_tokens(
         "for another": ours.bent(aud="https://other.example"),
         "typ": ours.with_header(typ="JWT"),
     }
+    for_mcp = ours.bent(aud=f"{alice.arena.issuer}/mcp")
     absent, theirs = Ids(), Ids(agent_id=rival.id)
     walked = routes(application(tmp_path))
     for route in walked:
         for kind, token in bad.items():
             answer = send(route, ours, token, theirs)
             assert answer.problem == "401 unauthenticated", (str(route), kind)
-            assert answer.is_invalid_token == (token is not None), (str(route), kind)
+            if route.rule == "/mcp":
+                url = f"{alice.arena.issuer}/.well-known/oauth-protected-resource/mcp"
+                error = "" if token is None else ', error="invalid_token"'
+                challenge = f'Bearer resource_metadata="{url}"{error}'
+                assert answer.headers["WWW-Authenticate"] == challenge, kind
+            else:
+                assert answer.is_invalid_token == (token is not None), (str(route), kind)
+        is_refused = send(route, ours, for_mcp, theirs).status == 401
+        assert is_refused == (route.rule != "/mcp"), str(route)
         if route.access.own_agent_only:
             foreign, nobodys = (send(route, ours, ours.token, ids) for ids in (theirs, absent))
             assert foreign.problem == nobodys.problem == "404 not-found", str(route)

@@ -45,7 +45,10 @@ def test_every_route_rejects_invalid_tokens(world: World, home: Resources) -> No
                 response = route.call(caller, home.ids, headers=kind.headers)
             assert_problem(response, kind.status, kind.problem, what)
             if kind.status == 401:
-                assert kind.error in response.headers["WWW-Authenticate"], what
+                expected = kind.error
+                if route.rule == "/mcp" and expected.startswith("Bearer realm"):
+                    expected = "Bearer resource_metadata="
+                assert expected in response.headers["WWW-Authenticate"], what
                 assert (kind.name in ("none", "of another scheme")) == (
                     "error" not in response.headers["WWW-Authenticate"]
                 ), what
