@@ -212,7 +212,7 @@ def cancel_assignment(
 
 
 def _find(session: Session, administrator: Administrator, assignment_id: bytes | None) -> Any:
-    query = select(*_SUMMARY_COLUMNS).where(
+    query = select(*_SUMMARY_COLUMNS, assignment.c.report, assignment.c.envelope).where(
         assignment.c.tenant_id == administrator.tenant_id,
         assignment.c.assignment_id == assignment_id,
     )
