@@ -73,6 +73,6 @@ def test_every_route_rejects_missing_invalid_and_foreign_tokens(
             foreign, nobodys = (send(route, ours, ours.token, ids) for ids in (theirs, absent))
             assert foreign.problem == nobodys.problem == "404 not-found", str(route)
             assert foreign.without(rival.id) == nobodys.without(absent.agent_id), str(route)
-        elif route.administers:
+        elif route.administers and route.rule != "/mcp":  # Each MCP tool checks its own scopes.
             assert send(route, ours, ours.token, absent).problem == "403 insufficient-scope"
     assert len(walked) > 70
