@@ -1,6 +1,6 @@
 /** The package's entry point for browsers. Node loads node.js, which re-exports this file. */
 export { Agent } from "./lib/agent.js";
-export { isDeliveryReport } from "./lib/ask.js";
+export { getDeliveryReport } from "./lib/ask.js";
 export { Client } from "./lib/client.js";
 export * from "./lib/errors.js";
 export { Stopped } from "./lib/leases.js";

@@ -126,11 +126,14 @@ def test_ask_by_capability_follows_reassignment(server: Server, client: Client) 
     with pytest.raises(AskFailed, match=r"unroutable.*Reason"):
         client.ask(capability="sum", payload={})
     first = server.named_agent("first", capabilities=["sum"])
-    event_id = ask_without_waiting(client, capability="sum")
+    event_id = ask_without_waiting(client, capability="sum", report=["completed"])
     second = server.named_agent("second", capabilities=["sum"])
     answer_next(first, reject="Cannot add.")
     answer_next(second, 5)
     assert client.wait_for_result(event_id) == 5
+    report = client.claim(wait_seconds=30).events[0].delivery_report
+    assert report is not None
+    assert client.assignment(report.assignment_id or "").result == report.result == 5
     assert [entry.name for entry in client.agents(capability="sum")] == ["first", "second"]
 
 

@@ -118,11 +118,11 @@ def get_receipt(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
     elif status == "quarantined" and found["last_error"]["quarantine_reason"] == LOOP_REASON:
         step = LOOP_STOPPED.strip()
     else:
-        step = f"The event is {status} and has no result. See last_error in untrusted_content."
+        step = f"The event is {status} and has no result. Any reason is in untrusted_content."
     if is_ask and status not in OPEN_STATUSES:
         _dismiss_report(context, found["project"], event_id, status)
     facts = ("event_id", "status", "stage", "expiry_reason", "recipient_id", "project", "attempts")
-    written = ("type", "correlation_id", "result", "progress", "last_error")
+    written = ("type", "correlation_id", "result", "progress", "last_error", "cancel_reason")
     return {
         **{name: found[name] for name in facts},
         "untrusted_content": Untrusted.of(

@@ -12,8 +12,8 @@ const MAX_PAUSE_SECONDS = 2;
 const MIN_READ_SECONDS = 5;
 const ENDED_STATUSES = ["completed", "quarantined", "cancelled", "expired"];
 
-/** Return whether an event is a delivery report that still has its payload. */
-export const isDeliveryReport = (event) => event.type === "delivery_report" && isObject(event.payload);
+/** Return the payload of a delivery_report event, or null for any other event. */
+export const getDeliveryReport = (event) => (event.type === "delivery_report" ? event.payload : null);
 
 /** Implement Client.ask(), which types/client.d.ts documents. */
 export function ask(client, to, payload, { timeout, signal, idempotencyKey = randomId(), ...fields } = {}) {
@@ -158,5 +158,6 @@ const getIds = (latest) => ({ eventId: latest.event_id ?? null, assignmentId: la
 function describeFailure(ended) {
   if (ended.assignment_id) return ended.reason ?? ended.routing?.at(-1)?.reason ?? "";
   if (ended.status !== "quarantined") return ended.cancel_reason ?? ended.expiry_reason ?? "";
-  return [ended.last_error?.code, ended.last_error?.message].filter(Boolean).join(": ");
+  const { quarantine_reason, code, message } = ended.last_error ?? {};
+  return [...new Set([quarantine_reason, code, message])].filter(Boolean).join(": "); // The first two can be equal.
 }

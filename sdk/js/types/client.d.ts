@@ -302,8 +302,8 @@ export class Client {
   memoryList(query?: { after_revision?: number; limit?: number; projects?: string[] }): Promise<wire.MemoryChanges>;
 }
 
-/** Return whether an event is a delivery report, which says how an event that this agent published has ended. */
-export function isDeliveryReport(event: wire.Event<unknown>): event is wire.Event<wire.DeliveryReport> & { type: "delivery_report" };
+/** Return the payload of an unfinished delivery_report event, or null for any other event. */
+export function getDeliveryReport(event: wire.Event): wire.DeliveryReport | null;
 
 /** A local copy of an agent's memory. Keep it current with client.catchUp(). */
 export class MemoryView {

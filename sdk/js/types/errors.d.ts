@@ -33,7 +33,10 @@ export class AskTimedOut extends RestanteError {
 /** A question ended without a result. */
 export class AskFailed extends RestanteError {
   status: "quarantined" | "cancelled" | "expired" | "unroutable";
-  /** Why it ended. For quarantine, it is the last error's code and message. Another agent may have written it. */
+  /**
+   * Why it ended. For quarantine, it starts with rejected, attempts_exhausted, release_loop or loop. The rest is the
+   * last error, which the agent may have written.
+   */
   reason: string;
   /** The question's event, or null if no agent was eligible. */
   eventId: string | null;

@@ -137,7 +137,7 @@ export interface Publication {
   idempotency_key?: string;
   supersedes_key?: string;
   /** The statuses that send the publishing agent a delivery_report event. */
-  report?: DeliveryReport["status"][];
+  report?: ("completed" | "quarantined" | "expired" | "cancelled")[];
 }
 
 /** The payload of a delivery_report event, which only the server can send. */
@@ -146,7 +146,9 @@ export interface DeliveryReport {
   /** The event that the report is about. */
   event_id: string;
   recipient_id: string;
-  status: "completed" | "quarantined" | "expired" | "cancelled";
+  /** Set if the report is about an assignment. */
+  assignment_id?: string;
+  status: "completed" | "quarantined" | "expired" | "cancelled" | "unroutable";
   /** The recipient's result, if the status is completed. */
   result?: Json;
   reason?: string | null;
@@ -211,6 +213,8 @@ export interface AssignmentRequest {
   deadline_seconds?: number;
   unread_timeout_seconds?: number;
   max_candidates?: number;
+  /** The states that send the assigning agent a delivery_report event. */
+  report?: ("completed" | "unroutable" | "cancelled" | "expired")[];
   /** Default: the event that is being handled. */
   causation_id?: string;
 }

@@ -52,11 +52,12 @@ class Producer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeliveryReport:
-    """How an event that this agent published has ended. Only the server can send a report.
+    """How an event or assignment of this agent has ended. Only the server can send a report.
 
     Attributes:
         event_id: The event that the report is about.
-        status: One of completed, quarantined, expired and cancelled.
+        status: One of completed, quarantined, expired, cancelled and unroutable.
+        assignment_id: Set if the report is about an assignment.
         result: The recipient's result, if the status is completed.
         reason: Why the event ended without a result.
 
@@ -65,6 +66,7 @@ class DeliveryReport:
     event_id: str
     status: str
     recipient_id: str | None = None
+    assignment_id: str | None = None
     result: Any = None
     reason: str | None = None
     at: datetime | None = None

@@ -91,8 +91,8 @@ class AskFailed(RestanteError):
 
     Attributes:
         status: One of quarantined, cancelled, expired and unroutable.
-        reason: Why it ended. For quarantine, it is the last error's code and message, such as
-            ``rejected: No such file.`` or ``loop: …``. Another agent may have written this text.
+        reason: Why it ended. For quarantine, it starts with ``rejected``, ``attempts_exhausted``,
+            ``release_loop`` or ``loop``. The rest is the last error, which the agent may have written.
         event_id: The question's event, or None if no agent was eligible.
         assignment_id: The assignment, if the question was sent by capability.
 

@@ -26,6 +26,7 @@ from tests.sdk.fake_server import ConnectionBroken
 EVENT = f"evt_{1:032x}"
 PENDING = {"event_id": EVENT, "status": "pending"}
 HELD = "held"
+LAST_ERROR = {"quarantine_reason": "attempts_exhausted", "code": "KeyError", "message": "\x1b[2J"}
 
 
 class ScriptedInbox(FakeInbox):
@@ -152,8 +153,8 @@ def test_other_errors_are_raised_at_once(inbox: ScriptedInbox, client: Client) -
     ("fields", "reason"),
     [
         (
-            {"status": "quarantined", "last_error": {"code": "a", "message": "\x1b[2J"}},
-            "a: \x1b[2J",
+            {"status": "quarantined", "last_error": LAST_ERROR},
+            "attempts_exhausted: KeyError: \x1b[2J",
         ),
         ({"status": "cancelled", "cancel_reason": "superseded"}, "superseded"),
         ({"status": "expired", "expiry_reason": "retention"}, "retention"),

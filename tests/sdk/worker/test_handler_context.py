@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextvars import Context, copy_context
 from pathlib import Path
-from threading import Barrier, Event
+from threading import Barrier, Event, Thread
 
 import anyio
 import pytest
@@ -117,6 +117,26 @@ async def test_async_handler_can_wait_in_a_thread(server: FakeServer, tmp_path: 
     async with AsyncClient(server.url, AGENT, SECRET) as client:
         await AsyncAgent(client, handle, state_dir=tmp_path).run(until_empty=True)
     assert server.inbox.rows[first].result is True
+
+
+@pytest.mark.anyio
+async def test_async_handler_can_block_on_a_thread_that_waits(
+    server: FakeServer, tmp_path: Path
+) -> None:
+    def wait() -> None:
+        with get_handler_context().waiting():
+            pass
+
+    async def handle(_: Delivery) -> bool:
+        thread = Thread(target=copy_context().run, args=(wait,))
+        thread.start()
+        thread.join(PATIENCE_SECONDS)
+        return thread.is_alive()
+
+    event_id = server.inbox.publish()
+    async with AsyncClient(server.url, AGENT, SECRET) as client:
+        await AsyncAgent(client, handle, state_dir=tmp_path).run(until_empty=True)
+    assert server.inbox.rows[event_id].result is False
 
 
 @pytest.mark.usefixtures("handlers_count_as_fast")

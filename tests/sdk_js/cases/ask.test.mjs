@@ -69,7 +69,7 @@ test("a server that does not wait is not polled in a busy loop", async () => {
 
 test("an event that ends without a result throws with the reason", async () => {
   for (const [fields, reason] of [
-    [{ status: "quarantined", last_error: { code: "loop", message: "Too far." } }, "loop: Too far."],
+    [{ status: "quarantined", last_error: { quarantine_reason: "loop", code: "loop", message: "Too far." } }, "loop: Too far."],
     [{ status: "cancelled", cancel_reason: "superseded" }, "superseded"],
     [{ status: "expired", expiry_reason: "retention" }, "retention"],
   ]) {

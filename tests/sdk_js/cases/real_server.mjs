@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { Agent, Client, isDeliveryReport, MemoryView, NotFound, StaleClaim, Turn } from "restante-agent";
+import { Agent, Client, getDeliveryReport, MemoryView, NotFound, StaleClaim, Turn } from "restante-agent";
 
 import { importLib, recordingLog, withoutEd25519 } from "./support.mjs";
 
@@ -226,13 +226,13 @@ test("the directory, assignments, reports and rooms accept names", async () => {
 
   await Promise.all([left.ask("right", {}, { report: ["completed"] }), answer(right, "late")]);
   const report = await answer(left);
-  assert.deepEqual([isDeliveryReport(report), report.payload.result], [true, "late"]);
+  assert.equal(getDeliveryReport(report).result, "late");
 
   const { room_id } = await left.createRoom({ name: "team" });
   await left.addRoomMember(room_id, "right");
   await left.with({ causedBy: report.event_id }).post(room_id, "Hello");
   const post = await answer(right);
-  assert.deepEqual([post.causation_id, post.hops], [report.event_id, 1]);
+  assert.deepEqual([post.causation_id, post.hops, getDeliveryReport(post)], [report.event_id, 1, null]);
   assert.equal((await right.posts(room_id)).posts[0].content, "Hello");
   assert.deepEqual((await right.rooms()).map(({ name }) => name), ["team"]);
   await left.removeRoomMember(room_id, "right");

@@ -17,6 +17,7 @@ from restante_agent.cli.options import (
     own_project_option,
     pass_connection,
     publish_project_option,
+    report_option,
 )
 from restante_agent.cli.output import print_fields, print_json, to_json_text
 
@@ -55,6 +56,7 @@ def assignment() -> None:
     "--max-candidates", type=int, help="Give up after this many agents have failed. Default: 2."
 )
 @causation_option
+@report_option
 @idempotency_option
 def create_assignment(connection: Connection, candidates: tuple[str, ...], **task: Any) -> None:
     """Assign a task. The state is unroutable if no agent is eligible.

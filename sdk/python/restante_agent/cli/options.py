@@ -56,7 +56,8 @@ report_option = click.option(
     "--report",
     multiple=True,
     help="Receive a delivery_report event if the event reaches this status: completed, quarantined,"
-    " expired or cancelled. Can be repeated. Only agents can receive reports.",
+    " expired or cancelled. An assignment has unroutable instead of quarantined. Can be repeated."
+    " Only agents can receive reports.",
 )
 idempotency_option = click.option(
     "--idempotency-key",

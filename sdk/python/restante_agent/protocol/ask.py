@@ -78,7 +78,7 @@ def ask(
         causation_id: The default is the event that is being handled.
         expires_in_seconds: Withdraw the question if it is still waiting after this time.
         max_attempts: The number of failed attempts before quarantine. Only with `to`.
-        report: The statuses that cause a ``delivery_report`` event. Only with `to`.
+        report: The statuses that cause a ``delivery_report`` event in the asking agent's inbox.
         idempotency_key: A repeat with the same key waits for the first question's result.
 
     Returns:
@@ -100,7 +100,6 @@ def ask(
         "priority": priority,
         "correlation_id": correlation_id,
         "max_attempts": max_attempts,
-        "report": report or None,
     }
     given = {name: value for name, value in event_fields.items() if value is not None}
     if to is None:
@@ -114,6 +113,7 @@ def ask(
             project=project,
             deadline_seconds=expires_in_seconds,
             causation_id=causation_id,
+            report=report,
             idempotency_key=idempotency_key,
         )
         assignment = yield from waiter.send(assign)
@@ -126,6 +126,7 @@ def ask(
         project=project,
         causation_id=causation_id,
         expires_in_seconds=expires_in_seconds,
+        report=report,
         **given,
     )
     published = yield from waiter.send(calls.publish(question, idempotency_key=idempotency_key))
@@ -256,7 +257,8 @@ def _is_open(latest: Assignment | Receipt) -> bool:
 def _fail_event(receipt: Receipt) -> NoReturn:
     if receipt.status == EventStatus.QUARANTINED:
         error = receipt.last_error or {}
-        reason = ": ".join(filter(None, (error.get("code"), error.get("message"))))
+        parts = (error.get(name) for name in ("quarantine_reason", "code", "message"))
+        reason = ": ".join(dict.fromkeys(filter(None, parts)))  # The first two can be equal.
     else:
         reason = receipt.cancel_reason or receipt.expiry_reason or ""
     raise AskFailed(receipt.status, reason, event_id=receipt.event_id)

@@ -581,6 +581,7 @@ class Calls:
         unread_timeout_seconds: float | None = None,
         max_candidates: int | None = None,
         causation_id: str | None = None,
+        report: Sequence[str] = (),
         idempotency_key: str | None = None,
     ) -> Call[api_types.Assignment]:
         """Send a task to one suitable agent. The state is ``unroutable`` if there is none.
@@ -596,6 +597,8 @@ class Calls:
             unread_timeout_seconds: The task moves on if its agent does not claim it in this time.
             max_candidates: Give up after this many agents have failed. The default is 2.
             causation_id: The default is the event that is being handled.
+            report: The states that send the assigning agent a ``delivery_report`` event: completed,
+                unroutable, cancelled or expired.
             idempotency_key: A repeat with the same key returns the first assignment.
 
         Raises:
@@ -612,6 +615,7 @@ class Calls:
             deadline_seconds=deadline_seconds,
             unread_timeout_seconds=unread_timeout_seconds,
             max_candidates=max_candidates,
+            report=sorted(_list_names(report)) or None,
             causation_id=causation_id or get_handler_context().causation_id,
         )
         request = _create(ASSIGNMENTS_PATH, body, idempotency_key)

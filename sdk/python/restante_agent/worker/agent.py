@@ -16,7 +16,6 @@ from threading import Condition, Thread, current_thread, main_thread
 from typing import Any
 
 import anyio
-import anyio.from_thread
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
@@ -353,7 +352,9 @@ class TaskRuntime:
     def __init__(self, group: TaskGroup) -> None:
         self._group = group
         self._loops: list[anyio.CancelScope] = []
-        self._thread, self._token = current_thread(), anyio.lowlevel.current_token()
+        # Unlike `anyio.from_thread`, these do not block. The loop may be waiting for the caller.
+        loop: Any = anyio.lowlevel.current_token().native_token  # of asyncio or Trio
+        self._call_soon = getattr(loop, "call_soon_threadsafe", None) or loop.run_sync_soon
 
     def start(self, job: Job) -> None:
         # The loops outlive a cancellation of the run, because its shutdown still settles events.
@@ -374,11 +375,8 @@ class TaskRuntime:
         self._group.start_soon(job)
 
     def call_from_anywhere(self, function: Callable[[], None]) -> None:
-        if current_thread() is self._thread:
-            function()
-        else:  # A handler uses a blocking client in a thread.
-            with suppress(anyio.RunFinishedError):
-                anyio.from_thread.run_sync(function, token=self._token)
+        with suppress(RuntimeError):  # The event loop has ended.
+            self._call_soon(function)
 
     async def run_io(self, function: Callable[[], None]) -> None:
         await anyio.to_thread.run_sync(function)
