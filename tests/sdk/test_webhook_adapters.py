@@ -6,6 +6,7 @@ import asyncio
 import json
 from typing import Any
 
+import anyio.lowlevel
 from flask import Flask, request
 
 from restante.webhooks.challenge import new_challenge
@@ -112,7 +113,7 @@ def test_handlers_of_both_adapters_run_with_the_event_as_the_cause() -> None:
         causes.append(get_handler_context().causation_id)
 
     async def handle_async(delivery: Delivery) -> None:
-        await asyncio.sleep(0)
+        await anyio.lowlevel.checkpoint()
         handle(delivery)
 
     with Flask("receiver").test_request_context(

@@ -109,3 +109,15 @@ def test_inbox_reads_and_claims_filter_by_project(world: World) -> None:
     assert ([e["project"] for e in page["events"]], page["next_cursor"]) == (["other"], 2)
     assert [e["project"] for e in both.claim(projects=["main", "main"])] == ["main"]
     assert both.get("A/inbox?projects=main,other").json["claimable"] == 1
+
+
+def test_receipt_gives_the_reason_once_the_event_is_cancelled(alice: Caller, bob: Caller) -> None:
+    event_id = bob.publish(alice)[0]["event_id"]
+    alice.post("A/inbox/claim", {})
+    bob.post(f"events/{event_id}/cancel", {"reason": "Too late."})
+    assert bob.get(f"events/{event_id}").json["cancel_reason"] is None
+    alice.post(f"A/inbox/{event_id}/release", {"claim_generation": 1})
+    assert bob.get(f"events/{event_id}").json["cancel_reason"] == "Too late."
+
+    older, _ = (bob.publish(alice, supersedes_key="k")[0]["event_id"] for _ in range(2))
+    assert bob.get(f"events/{older}").json["cancel_reason"] == "superseded"
