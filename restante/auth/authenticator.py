@@ -23,6 +23,7 @@ from joserfc.jwk import OKPKey
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
+from restante.accounts.approved_logins import DEVICE
 from restante.accounts.projects import load_projects
 from restante.auth.access_tokens import (
     ISSUED_LATER,
@@ -298,6 +299,8 @@ class Authenticator:
             snapshot.projects_revisions[claims.credential_id],
         )
         projects = self._get_projects(session, account.tenant_id, revision)
+        # A token from client credentials may be older than the tenant's rule that agents must sign.
+        is_browser_login = claims.audience is not Audience.API and account.credential_kind == DEVICE
         principal = Principal(
             tenant_id=account.tenant_id,
             kind=claims.kind,
@@ -311,7 +314,7 @@ class Authenticator:
             projects=projects,
             must_sign=bool(account.require_signatures)
             and claims.kind is PrincipalKind.AGENT
-            and claims.audience is Audience.API,
+            and not is_browser_login,
             protocols=select_protocols(account.protocols.split()),
         )
         return _Assumption(state, revision, principal, principal.as_signer())

@@ -57,6 +57,7 @@ class Account(NamedTuple):
     kind: str
     status: str
     unrevoked: bool
+    credential_kind: str
     require_signatures: bool
     protocols: str
 
@@ -214,6 +215,7 @@ _ACCOUNTS = (
         principal.c.kind,
         principal.c.status,
         IS_UNREVOKED.label("unrevoked"),
+        credential.c.kind.label("credential_kind"),
         tenant.c.require_signatures,
         tenant.c.protocols,
         tenant.c.projects_revision,

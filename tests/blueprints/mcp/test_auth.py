@@ -70,10 +70,13 @@ def test_other_resources_are_invalid_targets(world: World, alice: Caller, resour
 def test_only_a_browser_login_frees_an_agent_from_signing(
     world: World, alice: Caller, ci: Caller, resource: str
 ) -> None:
+    earlier = replace(alice, token=request_token(alice, resource).json["access_token"])
+    assert mcp.send(earlier, "tools/list").status_code == 200
     world.house.database.run(
         lambda s: s.connection().execute(tenant.update().values(require_signatures=True))
     )
-    assert problem(mcp.send(alice, "tools/list")) == (401, "signature-missing")
+    for caller in (alice, earlier):
+        assert problem(mcp.send(caller, "tools/list")) == (401, "signature-missing")
     response = request_token(alice, resource)
     assert (response.status_code, response.json["error"]) == (400, "invalid_target")
     assert request_token(ci, resource).status_code == 200
