@@ -59,6 +59,7 @@ from restante.errors import (
     Unauthenticated,
     ValidationFailed,
 )
+from restante.inbox.json_text import iter_members
 from restante.inbox.publishing.idempotency import (
     RequestKey,
     replay_or_reserve,
@@ -484,13 +485,16 @@ def reject_idempotency_key(req: ApiRequest) -> None:
         )
 
 
-def hash_request(req: ApiRequest) -> bytes:
+def hash_request(req: ApiRequest, ignored_field: str | None = None) -> bytes:
     """Return the hash that tells a retry from another request. `me` counts as the caller's id."""
-    path = req.http_request.path
+    path, body = req.http_request.path, req.raw_body
+    if ignored_field is not None:
+        fields = (field for field in iter_members(body) if field.name != ignored_field)
+        body = b",".join(field.name.encode() + b":" + field.text for field in fields)
     if (agent_id := req.path.get("agent_id")) is not None:
         as_sent = (req.http_request.view_args or {}).get("agent_id", agent_id)
         path = path.replace(f"/agents/{as_sent}/", f"/agents/{agent_id}/", 1)
-    return request_hash(req.http_request.method, path, req.raw_body)
+    return request_hash(req.http_request.method, path, body)
 
 
 def get_request_key(req: ApiRequest) -> RequestKey | None:
@@ -507,6 +511,7 @@ def idempotent(
     render: Callable[[Any], Any],
     last_available_at: Callable[[], datetime | None] = lambda: None,
     status: int = 201,
+    ignored_field: str | None = None,
 ) -> ApiResponse:
     """Run `create` at most once per Idempotency-Key, and replay its result for a retry.
 
@@ -518,11 +523,12 @@ def idempotent(
         last_available_at: Returns when the last scheduled event becomes available, or None.
             The key is retained until well after that time.
         status: The status of both the first and a replayed response.
+        ignored_field: A field of the body in which a retry may differ.
     """
     key = idempotency_key(req.http_request)
     if key is None:
         return ApiResponse(render(create()), status)
-    result = replay_or_reserve(session, req.principal, key, hash_request(req))
+    result = replay_or_reserve(session, req.principal, key, hash_request(req, ignored_field))
     if result is not None:
         return ApiResponse(render(result), status, REPLAY_HEADERS)
     result = create()

@@ -310,6 +310,7 @@ def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
             render=lambda hex_id: render_assignment(
                 session, request.principal, bytes.fromhex(hex_id)
             ),
+            ignored_field="causation_id",
         )
 
 

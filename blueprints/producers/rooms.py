@@ -391,7 +391,7 @@ def create_room_post(session: Session, request: ApiRequest) -> ApiResponse:
     def render(number: int) -> dict[str, Any]:
         return _serialize_post(posts.read_post(session, room_id or b"", number))
 
-    return idempotent(session, request, create, render=render)
+    return idempotent(session, request, create, render=render, ignored_field="causation_id")
 
 
 @Endpoint(

@@ -74,6 +74,22 @@ def test_room_post_counts_hops(
     assert [e["hops"] for e in list_quarantine(admin)] == [2]
 
 
+def test_repeated_post_or_assignment_may_have_another_cause(
+    alice: Caller, bob: Caller, causes: list[str]
+) -> None:
+    room = alice.post("rooms", {"project": "main", "name": "r", "members": [alice.id, bob.id]}).json
+    for path, body, field in (
+        (f"rooms/{room['room_id']}/posts", {}, "content"),
+        ("assignments", {"project": "main", "candidates": ["bob"]}, "payload"),
+    ):
+        headers = {"Idempotency-Key": field}
+        for cause in ({"causation_id": causes[0]}, {"causation_id": causes[1]}, {}):
+            response = alice.post(path, body | cause | {field: {"n": 1}}, headers=headers)
+            assert response.status_code == 201, response.text
+        assert alice.post(path, body | {field: {"n": 2}}, headers=headers).status_code == 422
+        assert [event["hops"] for event in bob.claim(limit=10)] == [1]
+
+
 def test_rerouted_assignment_keeps_its_hops(
     world: World, alice: Caller, bob: Caller, causes: list[str]
 ) -> None:
