@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
@@ -38,7 +37,7 @@ _NOTHING_CLAIMED = {
     "paused": "An operator has paused this agent. Stop and tell your user.",
     "in_flight": "This agent holds its maximum number of events. Call held and end those leases.",
     "throttled": "This agent has reached its limit of claims per hour. No event is lost. You can "
-    "claim again in about {minutes} minutes. Stop and tell your user.",
+    "claim again within an hour. Stop and tell your user.",
 }
 
 
@@ -87,14 +86,12 @@ def claim(
     claimed = context.call("agents.claim_events", body=body).content
     events = [parse_event(event) for event in claimed["events"]]
     context.leases |= {str(Lease.of(event)): True for event in events}
-    reason, minutes = claimed.get("reason"), math.ceil(claimed["next_poll_ms"] / 60_000)
+    reason = claimed.get("reason")
     return {
         "leases": describe_leases(events),
         "claimable": claimed["claimable"],
         **({"reason": reason} if reason else {}),
-        "next": choose_next_step(events)
-        if events
-        else _NOTHING_CLAIMED[reason].format(minutes=minutes),
+        "next": choose_next_step(events) if events else _NOTHING_CLAIMED[reason],
     }
 
 

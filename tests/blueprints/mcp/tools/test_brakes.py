@@ -45,4 +45,5 @@ def test_throttled_claim_says_when_to_return(model: Model, alice: Caller, admin:
     throttled = model.ok("claim")
     assert (throttled["leases"], throttled["reason"]) == ([], "throttled")
     assert "claims per hour" in throttled["next"]
+    assert "within an hour" in throttled["next"]
     assert model.ok("wait", seconds=0)["claimable"] == 0
