@@ -120,6 +120,20 @@ async def test_events_left_behind_cause_another_wake(
     assert await watcher.check() == 2
 
 
+async def test_held_lease_delays_the_next_wake_for_a_limited_time(
+    mail: Inbox, monkeypatch: pytest.MonkeyPatch, clock: ManualClock
+) -> None:
+    monkeypatch.setattr(agent_clock, "elapsed_seconds", clock.monotonic)
+    watcher = await mail.start()
+    mail.publish(2)
+    assert await watcher.check() == 2
+    mail.client.claim(limit=1, lease_seconds=600)
+    for _ in range(2):
+        assert await watcher.check() == 0
+        clock.sleep(watcher_module.STALLED_SECONDS / 2)
+    assert await watcher.check() == 1
+
+
 async def test_paused_or_throttled_agent_is_not_woken(mail: Inbox, admin: Client) -> None:
     def call(method: str, action: str, **body: object) -> None:
         path = f"/api/v1/admin/agents/{mail.client.agent_id}{action}"

@@ -29,6 +29,8 @@ STREAMING_POLL_SECONDS = 30.0
 MIN_GAP_SECONDS = 0.1
 QUIET_SECONDS = 5.0
 """An agent that has held no lease for this long has stopped working through its inbox."""
+STALLED_SECONDS = 600.0
+"""So has an agent that has claimed nothing for this long, even if it holds a lease."""
 _READ_SECONDS = 10.0
 
 
@@ -65,7 +67,7 @@ class WakeWatcher:
         self._has_rung = False
         self._previous: tuple[int, int] | None = None  # The head and the claimable count.
         self._has_new_events = True
-        self._busy_at = -math.inf
+        self._claimed_at = self._busy_at = -math.inf
 
     async def take_over(self) -> None:
         """Replace the agent's previous watcher. Call this first."""
@@ -139,7 +141,9 @@ class WakeWatcher:
         now = clock.elapsed_seconds()
         head, count = self._previous or (stats.head, claimable)
         self._previous = stats.head, claimable
-        if stats.claimed or claimable < count:
+        if claimable < count:
+            self._claimed_at = self._busy_at = now
+        elif stats.claimed and now < self._claimed_at + STALLED_SECONDS:
             self._busy_at = now
         if self._pauses.pause_seconds:
             return False
