@@ -71,9 +71,18 @@ def codex(home: Path, folder: Path, model_url: str) -> Iterator[Terminal]:
         ui = Terminal(["codex", CODEX_PROMPT], log=home / "codex.log", env=environment, cwd=folder)
         stack.enter_context(_killing(ui))
         if not is_trusted:
-            wait_until(lambda: ui.has_shown("Trust all and continue"), "the review of the hook")
-            ui.type("2\r")
+            _trust_hook(ui)
         yield ui
+
+
+def _trust_hook(ui: Terminal) -> None:
+    def select() -> bool:
+        ui.type("2")  # Codex discards keys for a moment after it draws the dialog.
+        return ui.has_shown("\N{SINGLE RIGHT-POINTING ANGLE QUOTATION MARK} 2. Trust all")
+
+    wait_until(lambda: ui.has_shown("Trust all and continue"), "the review of the hook")
+    wait_until(select, "the selection")
+    ui.type("\r")
 
 
 @contextmanager
