@@ -39,8 +39,9 @@ from blueprints.api.fields import (
     WaitSeconds,
 )
 from blueprints.api.parsing import traceparent
-from blueprints.api.schemas import ClaimedEvent
+from blueprints.api.schemas import ClaimedEvent, TimestampText
 from restante.errors import CursorGone, PageTokenInvalid, ValidationFailed
+from restante.inbox.envelope import format_timestamp
 from restante.inbox.leasing.claim import ClaimRequest as EngineClaimRequest
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
@@ -110,6 +111,9 @@ class ClaimResponse(ResponseModel):
         default=None,
         description="Present if the agent is paused (`paused`), has reached its "
         "`max_claims_per_hour` (`throttled`) or holds its maximum number of events (`in_flight`).",
+    )
+    throttled_until: TimestampText | None = Field(
+        default=None, description="Present if `reason` is `throttled`. The time when the hour ends."
     )
     spent: bool = Field(
         default=False,
@@ -242,6 +246,8 @@ def claim_events(call: ApiRequest) -> ApiResponse:
         content["results"] = results
     if result.reason is not None:
         content["reason"] = result.reason
+    if result.throttled_until is not None:
+        content["throttled_until"] = format_timestamp(result.throttled_until)
     if result.spent:
         content["spent"] = True
     return ApiResponse(content, empty=not (result.events or result.spent or result.reason))

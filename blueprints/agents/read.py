@@ -181,6 +181,11 @@ class InboxStats(ResponseModel):
     streams: int = Field(description="The number of notification streams that the agent has open.")
     last_seen_at: TimestampText | None
     capped: bool | None = Field(default=None, description="Present if a count stopped at 10,000.")
+    throttled_until: TimestampText | None = Field(
+        default=None,
+        description="Present if the agent has reached its `max_claims_per_hour`. It can claim "
+        "again at this time.",
+    )
 
 
 @Endpoint(

@@ -38,6 +38,7 @@ from restante.inbox import failures
 from restante.inbox.cancel import withdraw
 from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.hops import LOOP_REASON
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.reports import append_before_commit
 from restante.inbox.transitions import FinishedEvent
@@ -77,7 +78,7 @@ def handle_finished_events(session: Session, finished_events: Sequence[FinishedE
             ):
                 _end_assignment(session, row, AssignmentState.COMPLETED, result=finished.result)
             case State.QUARANTINED if row.state == AssignmentState.ASSIGNED:
-                _handle_quarantined(session, row)
+                _handle_quarantined(session, row, finished.reason)
             case State.CANCELLED if row.state == AssignmentState.ASSIGNED:
                 _end_assignment(
                     session, row, AssignmentState.CANCELLED, reason=row.reason or finished.reason
@@ -130,9 +131,13 @@ def run_timer(session: Session, assignment_id: bytes) -> bool:
     return True
 
 
-def _handle_quarantined(session: Session, row: AssignmentRow) -> None:
+def _handle_quarantined(session: Session, row: AssignmentRow, cause: str | None) -> None:
     failed = row.failed + 1
     _update_assignment(session, row, failed=failed)
+    if cause == LOOP_REASON:  # Every other candidate would run into the same limit.
+        record_decision(session, row.assignment_id, (), None, LOOP_REASON)
+        _end_assignment(session, row, AssignmentState.UNROUTABLE, reason=LOOP_REASON)
+        return
     if failed >= row.max_candidates:
         reason = f"{failed} candidate{'s' if failed != 1 else ''} failed (max_candidates reached)"
         record_decision(session, row.assignment_id, (), None, reason)

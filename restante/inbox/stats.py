@@ -73,6 +73,8 @@ def load_stats(
         result[name] = min(total, COUNT_CAP)
         if total > COUNT_CAP:
             result["capped"] = True
+    if summary.throttled_until is not None:
+        result["throttled_until"] = format_timestamp(summary.throttled_until)
     oldest = oldest_pending_at(session, agent.id, projects)
     streams, last_seen_at = _load_presence(session, agent.id, summary.now)
     return result | {

@@ -22,6 +22,7 @@ from restante.inbox import failures, ordering, reports
 from restante.inbox.envelope import EventOptions
 from restante.inbox.failures import Failure, TimelineKind
 from restante.inbox.ordering import OrderingKey, OrderingKeyId
+from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.inbox.rows import EndingEvent, LockedEvent, load_envelope, update_event
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import ClaimEnd, State, backoff_ceiling
@@ -173,7 +174,8 @@ def quarantine(
     if row.key_hash is not None and not _holds_key_on_quarantine(session, row.project_id):
         leave_ordering_keys(session, [row], keys)
     reports.send_report(session, row, State.QUARANTINED, now, reason=reason)
-    emit_finished(session, row, State.QUARANTINED, reason=reason)
+    is_loop = is_loop_rejection(failure.code, failure.message)
+    emit_finished(session, row, State.QUARANTINED, reason=LOOP_REASON if is_loop else reason)
     return TransitionResult(State.QUARANTINED)
 
 

@@ -217,6 +217,71 @@ def test_agent_that_always_asks_itself_stops_at_the_hop_limit(
     assert reasons == ["loop"]
 
 
+@pytest.mark.parametrize("kind", ["name", "capability", "exec"])
+def test_chain_of_questions_unwinds_without_retries(
+    server: Server, tmp_path: Path, kind: str
+) -> None:
+    name = f"chain-{kind}"
+    server.administer("POST", "projects", slug=name)
+    server.administer("PATCH", f"projects/{name}", max_hops=2)
+    account = server.named_agent(name, project=name, capabilities=[name])
+    target: dict[str, Any] = {"capability" if kind == "capability" else "to": name, "payload": {}}
+    with account.client() as own, ExitStack() as stack:
+        if kind == "exec":
+            script = shlex.join([*COMMAND, "ask", "--to", name, "{}"]) + " 2>/dev/null || exit 1"
+            arguments = ("listen", "--pass-credentials", "--exec", script)
+            stack.callback(account.start(*arguments, state=tmp_path, log=tmp_path / "log").stop)
+        else:
+            stack.enter_context(answering(account, lambda _: own.ask(**target), tmp_path))
+        with pytest.raises(AskFailed) as raised:
+            own.ask(**target, timeout=120)
+        assert own.stats().head == 4
+    expected = "loop" if kind == "capability" else "loop: The event has 3 hops, but"
+    assert raised.value.is_loop
+    assert raised.value.reason.startswith(expected)
+
+
+@pytest.mark.parametrize("target", ["to", "capability"])
+def test_retry_with_an_idempotency_key_waits_for_the_same_question(
+    server: Server, command: Callable[..., Result], target: str
+) -> None:
+    name = f"slow-{target}"
+    server.named_agent(name, capabilities=[name])
+    arguments = ("ask", f"--{target}", name, "--timeout", "0", "--idempotency-key", name, "{}")
+    first, second = (command(*arguments, code=8).stderr for _ in range(2))
+    assert first == second
+    assert first.count(first.split()[1]) == 2  # The error and the hint name the same ID.
+
+
+def test_commands_explain_wrong_ids_scopes_and_reports(
+    server: Server, command: Callable[..., Result], tmp_path: Path
+) -> None:
+    def run_as(account: Account, *arguments: str) -> Result:
+        return CliRunner().invoke(main, arguments, env=account.environment(tmp_path))
+
+    assert "room ls" in command("room", "post", "release", '"x"', code=2).stderr
+    assert "assignment show" in command("receipt", "asg_1", code=2).stderr
+    ask = ("ask", "--to", "reader", "--timeout", "0", "--report", "completed", "{}")
+    assert run_as(server.named_agent("reader", "read", "claim"), *ask).exit_code == 5
+    service = server.service("tenant:events:publish")
+    assert "a service has no inbox" in run_as(service, *ask, "--project", PROJECT).stderr
+    assert "Warning" not in command(*ask, code=8).stderr
+
+
+def test_worker_and_stats_explain_the_throttle(
+    server: Server, client: Client, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    account = server.named_agent("limited")
+    server.administer("PATCH", f"agents/{account.client_id}", max_claims_per_hour=1)
+    for _ in range(2):
+        ask_without_waiting(client, "limited")
+    with account.client() as own:
+        Agent(own, lambda _: None, state_dir=tmp_path).run(until_empty=True)
+    assert sum("is throttled until 2" in message for message in caplog.messages) == 1
+    stats = CliRunner().invoke(main, ["stats"], env=account.environment(tmp_path))
+    assert "is throttled until 2" in stats.stdout
+
+
 def test_posts_and_assignments_get_the_cause_and_keys_ignore_it(
     server: Server, client: Client
 ) -> None:

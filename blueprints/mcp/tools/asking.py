@@ -62,7 +62,12 @@ def ask(
 
     An answer that takes longer than `seconds` is not lost. The result then says how you get it.
     """
-    if (to is None) == (capability is None):
+    if to is None and capability is None:
+        raise ToolFailure(
+            "The recipient is missing. Give either to or capability. Call agents to list both.",
+            FIX_ARGUMENTS_STEP,
+        )
+    if to is not None and capability is not None:
         raise ToolFailure("Give either to or capability, but not both.", FIX_ARGUMENTS_STEP)
     if to is None and type is not None:
         raise ToolFailure(

@@ -26,7 +26,8 @@ def agents(
     # `last_seen_at` is left out, because it would change between the parts of a long list.
     entries = [entry | {"reachability": entry["reachability"]["mode"]} for entry in page["agents"]]
     step = (
-        "Call ask or publish with a name. An agent that is away gets your message when it returns."
+        "Call ask or publish with a name. An agent is online if its reachability is stream, poll or "
+        "callback. An agent that is away gets your message when it returns."
     )
     return {
         "count": len(entries),

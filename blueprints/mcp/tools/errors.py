@@ -35,8 +35,8 @@ _NEXT_STEPS: dict[type[RestanteError], str] = {
     errors.InboxFull: "Nothing was published, because a recipient's inbox is full. Publish later, "
     "or release the lease with delay_seconds.",
     errors.InsufficientScope: "Nothing was changed. Do not retry: only an operator can grant this "
-    "permission. Continue without the permission, or release the lease with an error that explains "
-    "what is missing.",
+    "permission, so tell your user. Continue without the permission, or release the lease with an "
+    "error that explains what is missing.",
     errors.NotFound: "Check the name or ID. The item does not exist, or you may not see it.",
     errors.CursorGone: "That revision is too old. Call memory_list with after_revision=0.",
     errors.TooManyKeys: "Nothing was changed. Call memory_delete for keys that you no longer need.",
@@ -84,6 +84,9 @@ def describe_error(error: RestanteError) -> str:
                 for item in error.members.get("errors", ())
             ]
         )
+    if isinstance(error, errors.InsufficientScope) and error.scopes:
+        # The API's message says to request another token, which a model cannot do.
+        return f"This connection lacks a permission. It needs {' and '.join(error.scopes)}."
     return error.detail
 
 

@@ -27,7 +27,7 @@ from blueprints.mcp.tools.results import Result, build_source
 from blueprints.mcp.tools.untrusted import Untrusted
 from restante.errors import InsufficientScope, OutcomeUnknown, Overloaded, RestanteError
 from restante.inbox.leasing.dismiss import dismiss_report
-from restante.inbox.publishing.hops import LOOP_REASON
+from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
@@ -37,6 +37,10 @@ ASK_PREFIX = "ask_"
 """The start of the correlation id of an event that `ask` has published."""
 OPEN_STATUSES = ("scheduled", "pending", "claimed", "assigned")
 _ANSWERED = "The answer is the result in untrusted_content."
+_LOOP_STEP = (
+    f"{LOOP_STOPPED}Do not ask again, and do not ask another agent. If you needed the answer for an "
+    f'event that you hold, call reject with its lease and the reason "{LOOP_REASON}". Do not release it.'
+)
 
 
 def receipt(
@@ -115,8 +119,8 @@ def get_receipt(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
         step = describe_pending(context, f"receipt with event_id={event_id}")
     elif status == "completed":
         step = _ANSWERED
-    elif status == "quarantined" and found["last_error"]["quarantine_reason"] == LOOP_REASON:
-        step = LOOP_STOPPED.strip()
+    elif status == "quarantined" and _is_loop(found["last_error"]):
+        step = _LOOP_STEP
     else:
         step = f"The event is {status} and has no result. Any reason is in untrusted_content."
     if is_ask and status not in OPEN_STATUSES:
@@ -153,7 +157,7 @@ def describe_assignment(context: ToolContext, found: dict[str, Any]) -> Result:
     elif state == "completed":
         step = _ANSWERED
     elif state == "unroutable" and found["reason"] == LOOP_REASON:
-        step = LOOP_STOPPED.strip()
+        step = _LOOP_STEP
     elif found["agent_id"] is None:
         step = "No agent can take this assignment. Call agents to see who has which capability."
     else:
@@ -180,6 +184,13 @@ def describe_pending(context: ToolContext, call: str) -> str:
             "agent may need your answer before it can give its own."
         )
     return step
+
+
+def _is_loop(error: dict[str, Any]) -> bool:
+    """Return whether the loop limit stopped an event, or a question that its agent then asked."""
+    return error["quarantine_reason"] == LOOP_REASON or is_loop_rejection(
+        error["code"], error["message"]
+    )
 
 
 def _count_own_work(context: ToolContext) -> int:

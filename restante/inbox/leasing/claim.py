@@ -96,6 +96,7 @@ class ClaimResult:
         events: The claimed events, each serialised as a JSON object.
         claimable: The number of events that are still claimable, up to `count_cap`.
         reason: Why the agent may not claim at the moment: `paused`, `throttled` or `in_flight`.
+        throttled_until: The end of the agent's hour, if `reason` is `throttled`.
         spent: True if the claim id was used before and none of its leases is still live.
     """
 
@@ -104,6 +105,7 @@ class ClaimResult:
     claimable: int = 0
     next_poll_ms: int = 0
     reason: str | None = None
+    throttled_until: datetime | None = None
     spent: bool = False
 
 
@@ -192,6 +194,7 @@ def _serve(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> None:
             result = item.result
             if result.reason == "in_flight" and summary.throttled_until is not None:
                 result.reason = "throttled"  # The claim found no room, and this limit lasts longer.
+                result.throttled_until = summary.throttled_until
             result.claim_id = item.id.text if result.events or result.spent else item.id.unused_text
             if not summary.paused:
                 result.claimable = min(summary.claimable(taken), item.request.count_cap)

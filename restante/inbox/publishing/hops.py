@@ -103,11 +103,15 @@ def check_hops(hops: int, project: Project) -> Failure | None:
         return None
     return Failure(
         LOOP_REASON,
-        f"Loop limit reached: The event has {hops} hops, and the project's max_hops is "
-        f"{project.max_hops}. Agents may be answering each other without end. An operator can "
-        "redrive or discard the event.",
+        f"The event has {hops} hops, but the project's max_hops is {project.max_hops}. Agents may "
+        "be answering each other without end. An operator can redrive or discard the event.",
         FailureOutcome.NONE,
     )
+
+
+def is_loop_rejection(code: str | None, message: str | None) -> bool:
+    """Return whether an agent rejected an event because the loop limit stopped its own question."""
+    return code == "rejected" and (message or "").partition(":")[0] == LOOP_REASON
 
 
 def _get_cause_id(publication: Publication) -> bytes | None:

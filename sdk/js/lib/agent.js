@@ -422,6 +422,7 @@ class Fetcher {
   #pendingClaimId = null;
   #cursorGone = null;
   #cursorGoneCount = 0;
+  #loggedThrottle = null;
   #hasSettledAbandoned = false;
   /** Events whose lease expired by the local clock. The server may still consider them leased. */
   #locallyExpired = [];
@@ -495,6 +496,13 @@ class Fetcher {
     worker.hasAuthenticated = worker.hasClaimed = true;
     worker.schedule.claimSucceeded(claim, { limit, now: worker.clock.now() });
     if (hasOutcomes && claim.events.length) worker.schedule.pollNow(); // `claimable` is only a lower bound.
+    if (claim.throttled_until && claim.throttled_until !== this.#loggedThrottle) {
+      this.#loggedThrottle = claim.throttled_until;
+      worker.log.warn(
+        `This agent is throttled until ${claim.throttled_until}, because it has reached its max_claims_per_hour. ` +
+          "Events wait in the inbox. An administrator can raise the limit.",
+      );
+    }
     const isEmpty = !(claim.events.length || claim.claimable || claim.reason || claim.spent);
     if (isEmpty && head !== null && !options.projects) {
       // Every event up to the head that was known before the request is now settled or leased.

@@ -143,7 +143,7 @@ class Waiter {
 
   #createTimeoutError(latest, error) {
     const message =
-      `${latest.event_id ?? latest.assignment_id} has no result after ${this.#timeout} s. ` +
+      `${latest.assignment_id ?? latest.event_id} has no result after ${this.#timeout} s. ` +
       `It was not cancelled, so you can fetch the result later.${error ? ` The last request failed: ${error.message}` : ""}`;
     return new errors.AskTimedOut(message, getIds(latest));
   }
@@ -159,5 +159,6 @@ function describeFailure(ended) {
   if (ended.assignment_id) return ended.reason ?? ended.routing?.at(-1)?.reason ?? "";
   if (ended.status !== "quarantined") return ended.cancel_reason ?? ended.expiry_reason ?? "";
   const { quarantine_reason, code, message } = ended.last_error ?? {};
-  return [...new Set([quarantine_reason, code, message])].filter(Boolean).join(": "); // The first two can be equal.
+  const reason = [...new Set([quarantine_reason, code, message])].filter(Boolean).join(": "); // The first two can be equal.
+  return reason.replace(/^rejected: (?=loop(:|$))/, ""); // The agent's own question was stopped.
 }

@@ -44,6 +44,10 @@ export class AskFailed extends RestanteError {
     super(`${assignmentId ?? eventId} is ${status} and has no result.${reason && ` Reason: ${JSON.stringify(reason)}`}`);
     Object.assign(this, { status, reason, eventId, assignmentId });
   }
+
+  get isLoop() {
+    return ["quarantined", "unroutable"].includes(this.status) && /^loop(:|$)/.test(this.reason);
+  }
 }
 
 export class OAuthError extends RestanteError {

@@ -407,10 +407,24 @@ function classifyThrown(delivery, error) {
   // An aborted fetch() throws either the signal's reason or an AbortError.
   const isAbort = error instanceof Stopped || error?.name === "AbortError";
   if (isAbort && delivery.stopReason !== null) return outcomeOfStop(delivery);
+  const loop = findLoopError(error);
+  // A retry would ask again, which multiplies the work at every level of the chain.
+  if (loop) return new Reject(truncateEnd(loop.reason, MAX_REASON_LENGTH));
   if (error instanceof AttemptFailed) return new Release({ delay_seconds: error.delay_seconds, error: error.failure });
   const operation = operationOf(error);
   if (operation) return failAttempt("handler_result", `An outcome (${operation}) must be returned, not thrown.`);
   return failAttempt(error?.name ?? "error", error?.message ?? safeString(error));
+}
+
+/** Return the AskFailed for the loop limit that `error` is or was caused by, or null. */
+function findLoopError(error) {
+  const found = new Set([error]);
+  for (const item of found) {
+    if (item instanceof errors.AskFailed && item.isLoop) return item;
+    if (item instanceof Error) found.add(item.cause);
+    if (item instanceof AggregateError) item.errors.forEach((member) => found.add(member));
+  }
+  return null;
 }
 
 /** Return the outcome for a handler that stopped on request: a Release if the lease is still held, otherwise null. */

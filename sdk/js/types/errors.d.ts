@@ -38,6 +38,8 @@ export class AskFailed extends RestanteError {
    * last error, which the agent may have written.
    */
   reason: string;
+  /** Whether the loop limit stopped this question, or one that was asked to answer it. */
+  readonly isLoop: boolean;
   /** The question's event, or null if no agent was eligible. */
   eventId: string | null;
   assignmentId: string | null;

@@ -77,6 +77,8 @@ export interface Claim {
   claimable: number;
   next_poll_ms: number;
   reason?: "paused" | "throttled" | "in_flight";
+  /** When a throttled agent can claim again. */
+  throttled_until?: string;
   /** The `claim_id` was used before, and none of its leases is still active. */
   spent?: boolean;
   /** The earliest time at which the leases can have started, in seconds on the client's monotonic clock. */
@@ -94,6 +96,7 @@ export interface Stats {
   oldest_cursor: number;
   epoch: string;
   streams: number;
+  throttled_until?: string;
   last_seen_at: string | null;
 }
 

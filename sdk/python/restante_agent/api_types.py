@@ -181,6 +181,7 @@ class Claim:
         claimable: How many more events can be claimed. With settlements, it is a lower bound.
         next_poll_ms: The minimum wait before the next poll.
         reason: Why the server returned no events, such as ``paused`` or ``throttled``.
+        throttled_until: When a throttled agent can claim again.
         spent: This `claim_id` was used before, and all its leases have ended.
         sent_at: A `clock.elapsed_seconds` value that is no later than the start of the leases.
 
@@ -191,6 +192,7 @@ class Claim:
     results: tuple[SettleResult, ...] = ()
     claimable: int = 0
     next_poll_ms: int | None = None
+    throttled_until: datetime | None = None
     reason: str | None = None
     spent: bool = False
     sent_at: float = 0.0
@@ -229,6 +231,7 @@ class Stats:
     quarantined: int = 0
     oldest_pending_age_seconds: float | None = None
     streams: int = 0
+    throttled_until: datetime | None = None
     last_seen_at: datetime | None = None
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 

@@ -32,6 +32,10 @@ class ProjectRequired(ConfigurationError):
         self.reason = reason
 
 
+class PublishScopeMissing(ConfigurationError):
+    """An event has no project, and the client may not publish in any."""
+
+
 class UnexpectedResponse(RestanteError):
     """The SDK cannot parse the response, for example because a required field is missing."""
 
@@ -105,6 +109,12 @@ class AskFailed(RestanteError):
         super().__init__(f"{assignment_id or event_id} is {status} and has no result.{detail}")
         self.status, self.reason = status, reason
         self.event_id, self.assignment_id = event_id, assignment_id
+
+    @property
+    def is_loop(self) -> bool:
+        """Whether the loop limit stopped this question, or one that was asked to answer it."""
+        is_stopped = self.status in ("quarantined", "unroutable")
+        return is_stopped and self.reason.partition(":")[0] == "loop"
 
 
 class OAuthError(RestanteError):

@@ -14,6 +14,8 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from contextvars import ContextVar
 from typing import NamedTuple
 
+from restante_agent.errors import AskFailed
+
 EVENT_ID_VARIABLE = "RESTANTE_EVENT_ID"
 WAIT_SOCKET_VARIABLE = "RESTANTE_WAIT_SOCKET"
 
@@ -62,10 +64,20 @@ def caused_by(event_id: str | None) -> Iterator[None]:
 def _tell_listener() -> Iterator[None]:
     """Stay connected to `listen` during the block. See `restante_agent.cli.wait_socket`."""
     with ExitStack() as stack:
+        connection = None
         if path := os.environ.get(WAIT_SOCKET_VARIABLE):
             with suppress(OSError):  # The listener has exited, or a sandbox hides its socket.
                 connection = stack.enter_context(socket.socket(socket.AF_UNIX))
                 connection.settimeout(1.0)
                 connection.connect(path)
                 connection.sendall(f"{os.environ.get(EVENT_ID_VARIABLE)}\n".encode())
-        yield
+        try:
+            yield
+        except AskFailed as error:
+            if connection is not None and error.is_loop:
+                with suppress(OSError):
+                    connection.settimeout(10.0)
+                    connection.sendall(error.reason.encode(errors="replace"))
+                    connection.shutdown(socket.SHUT_WR)
+                    connection.recv(1)  # Do not exit before the listener has the reason.
+            raise

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMappi
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-from restante_agent.api_types import ClaimedEvent, decode
+from restante_agent.api_types import ClaimedEvent, Reject, decode
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
 from restante_agent.handler_context import caused_by
@@ -19,7 +19,7 @@ from restante_agent.webhook import (
     VerificationError,
 )
 from restante_agent.worker.delivery import Delivery as ClaimedDelivery
-from restante_agent.worker.settle import action_for_result, settle_once
+from restante_agent.worker.settle import action_for_result, reject_for_loop, settle_once
 
 AsgiMessage = MutableMapping[str, Any]
 _NEEDS_CLIENT = (
@@ -46,6 +46,7 @@ def handle_flask_request(
             result, or a `Release`, `Reject` or `Turn`: `client` sends it and the response is 202.
             A result that cannot be stored rejects the event. Write ``Ack(200)`` for an integer
             result from 200 to 599. If `handle` raises, Flask responds with 500 and the server retries.
+            If the loop limit has stopped its `ask`, `client` rejects the event instead.
         origin: The public scheme and host of the webhook URL, if a proxy changes them.
         client: The client that settles events when `handle` returns a result.
 
@@ -68,7 +69,10 @@ def handle_flask_request(
     if isinstance(received, ChallengeResponse):
         return received.body, 200, {"Content-Type": "application/json"}
     with caused_by(received.body.get("event_id")):
-        returned = handle(received)
+        try:
+            returned = handle(received)
+        except Exception as error:  # noqa: BLE001 - other errors are raised again
+            returned = _reject_loop_or_raise(error, received, can_settle=client is not None)
     if (status := _as_status(returned)) is not None:
         return b"", status, {}
     if client is None:
@@ -125,9 +129,13 @@ class AsgiReceiver:
         if isinstance(received, ChallengeResponse):
             return 200, received.body
         with caused_by(received.body.get("event_id")):
-            returned = self._handle(received)
-            if inspect.isawaitable(returned):
-                returned = await returned
+            try:
+                returned = self._handle(received)
+                if inspect.isawaitable(returned):
+                    returned = await returned
+            except Exception as error:  # noqa: BLE001 - other errors are raised again
+                can_settle = self._client is not None
+                returned = _reject_loop_or_raise(error, received, can_settle=can_settle)
         if (status := _as_status(returned)) is not None:
             return status, b""
         if self._client is None:
@@ -149,6 +157,14 @@ def _as_status(returned: object) -> int | None:
     if returned is None:
         return 204
     return returned if isinstance(returned, int) and 200 <= returned <= 599 else None
+
+
+def _reject_loop_or_raise(error: Exception, delivery: Delivery, *, can_settle: bool) -> Reject:
+    """Return a Reject if the loop limit caused a handler's error. Raise any other error."""
+    reject = reject_for_loop(error)
+    if reject is None or not can_settle or delivery.body.get("claim_generation") is None:
+        raise error
+    return reject
 
 
 async def _settle(client: AsyncApi, delivery: Delivery, returned: object) -> int:

@@ -10,6 +10,7 @@ import pytest
 
 from restante_agent import (
     Ack,
+    AskFailed,
     AttemptFailed,
     Delivery,
     Failure,
@@ -159,6 +160,18 @@ def test_handler_outcomes_reach_the_server(
         assert row.last_error["code"] == error[0]
         assert row.last_error["outcome"] == error[2]
         assert error[1] is None or row.last_error["message"] == error[1]
+
+
+def test_error_caused_by_the_loop_limit_rejects_the_event(
+    server: FakeServer, tmp_path: Path
+) -> None:
+    event_id = server.inbox.publish()
+
+    def handle(_: Delivery) -> None:
+        raise RuntimeError from AskFailed("unroutable", "loop", event_id=None)
+
+    make_agent(server, handle, tmp_path).run(until_empty=True)
+    assert server.inbox.rows[event_id].status == "quarantined"
 
 
 def test_last_failed_attempt_is_logged_as_quarantined(

@@ -298,11 +298,12 @@ def test_webhook_handler_result_is_stored_or_rejected(
         ({"a": 1}, ("completed", {"a": 1})),
         ("x" * OVER_PAYLOAD_LIMIT, ("quarantined", None)),
         (sdk.Reject("no"), ("quarantined", None)),
+        (sdk.AskFailed("unroutable", "loop", event_id=None), ("quarantined", None)),
         (sdk.Release(delay_seconds=60), ("pending", None)),
         (sdk.Turn(ack="done", memory={"key": 1}), ("completed", "done")),
         (sdk.Turn(ack="done", memory={"key": {1}}), ("pending", None)),
     ],
-    ids=["result", "too-large", "reject", "release", "turn", "invalid-turn"],
+    ids=["result", "too-large", "reject", "loop", "release", "turn", "invalid-turn"],
 )
 def test_webhook_handler_settles_through_the_client(
     real_server: Server, adapter: str, returned: Any, expected: Any
@@ -313,12 +314,17 @@ def test_webhook_handler_settles_through_the_client(
         receiver = Mock()
         receiver.receive.return_value = WebhookDelivery(event_id, {**client.claim().events[0].raw})
 
+        def handle(_: object) -> Any:
+            if isinstance(returned, Exception):
+                raise returned
+            return returned
+
         async def app(*arguments: Any) -> None:
             async with account.async_client() as settler:
-                await AsgiReceiver(receiver, lambda _: returned, client=settler)(*arguments)
+                await AsgiReceiver(receiver, handle, client=settler)(*arguments)
 
         if adapter == "flask":
-            status = handle_flask_request(receiver, request, lambda _: returned, client=client)[1]
+            status = handle_flask_request(receiver, request, handle, client=client)[1]
         else:
             status, _ = asgi(app, b"{}", {})
         receipt = client.receipt(event_id)

@@ -4,7 +4,7 @@ import { test } from "node:test";
 
 import { Agent, AskFailed, AskTimedOut, ConfigurationError, Unreachable } from "restante-agent";
 
-import { createFixture, importLib, networkFailure, ok, requestBodies, runUntilEmpty } from "./support.mjs";
+import { createFixture, importLib, networkFailure, ok, requestBodies, runUntilEmpty, settlements } from "./support.mjs";
 
 const { platform } = await importLib("platform");
 
@@ -70,12 +70,23 @@ test("a server that does not wait is not polled in a busy loop", async () => {
 test("an event that ends without a result throws with the reason", async () => {
   for (const [fields, reason] of [
     [{ status: "quarantined", last_error: { quarantine_reason: "loop", code: "loop", message: "Too far." } }, "loop: Too far."],
+    [{ status: "quarantined", last_error: { quarantine_reason: "rejected", code: "rejected", message: "loop: Far." } }, "loop: Far."],
     [{ status: "cancelled", cancel_reason: "superseded" }, "superseded"],
     [{ status: "expired", expiry_reason: "retention" }, "retention"],
   ]) {
     const { client } = scripted(() => ok({ event_id: EVENT, ...fields }));
     const expected = { name: AskFailed.name, status: fields.status, reason, eventId: EVENT };
     await assert.rejects(client.ask("reviewer", {}, { project }), expected);
+  }
+});
+
+test("a handler that fails because of the loop limit rejects its event", async () => {
+  const loop = new AskFailed("quarantined", "loop: Far.", { eventId: EVENT });
+  for (const error of [loop, new Error("Wrapped.", { cause: loop }), new AggregateError([loop])]) {
+    const fixture = createFixture();
+    fixture.inbox.publish();
+    await runUntilEmpty(fixture, () => Promise.reject(error));
+    assert.deepEqual(settlements(fixture.inbox, "reject").map(({ reason }) => reason), ["loop: Far."]);
   }
 });
 

@@ -11,6 +11,7 @@ from restante_agent.cli.options import (
     Connection,
     causation_option,
     env_option,
+    id_argument,
     idempotency_option,
     json_object,
     json_option,
@@ -19,6 +20,7 @@ from restante_agent.cli.options import (
     pass_connection,
     publish_project_option,
     report_option,
+    warn_if_report_is_ignored,
 )
 from restante_agent.cli.output import (
     PRESENCE_LABELS,
@@ -107,13 +109,14 @@ def ask(connection: Connection, **question: Any) -> None:
     if (question["to"] is None) == (question["capability"] is None):
         raise click.UsageError("Provide either --to NAME or --capability CAPABILITY.")
     with connection.client() as client:
+        warn_if_report_is_ignored(client, question["report"])
         print_json(client.ask(**question))
 
 
 @click.command()
 @pass_connection
 @json_option
-@click.argument("event_id")
+@id_argument("event_id", "evt_", "For an assignment (asg_…), run `restante-agent assignment show`.")
 @wait_option
 @own_project_option
 def receipt(

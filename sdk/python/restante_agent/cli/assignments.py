@@ -11,6 +11,7 @@ from restante_agent.cli.ask import wait_option, wait_until_ended
 from restante_agent.cli.options import (
     Connection,
     causation_option,
+    id_argument,
     idempotency_option,
     json_object,
     json_option,
@@ -18,8 +19,13 @@ from restante_agent.cli.options import (
     pass_connection,
     publish_project_option,
     report_option,
+    warn_if_report_is_ignored,
 )
 from restante_agent.cli.output import print_fields, print_json, to_json_text
+
+assignment_argument = id_argument(
+    "assignment_id", "asg_", "For an event (evt_…), run `restante-agent receipt`."
+)
 
 
 @click.group()
@@ -64,13 +70,14 @@ def create_assignment(connection: Connection, candidates: tuple[str, ...], **tas
     PAYLOAD is a JSON object, @file, or - for stdin.
     """
     with connection.client() as client:
+        warn_if_report_is_ignored(client, task["report"])
         _print_assignment(connection, client.assign(candidates=candidates or None, **task))
 
 
 @assignment.command("show")
 @pass_connection
 @json_option
-@click.argument("assignment_id")
+@assignment_argument
 @wait_option
 @own_project_option
 def show_assignment(
@@ -85,7 +92,7 @@ def show_assignment(
 @assignment.command("cancel")
 @pass_connection
 @json_option
-@click.argument("assignment_id")
+@assignment_argument
 @click.option("--reason", required=True, help="Reason for the cancellation.")
 @own_project_option
 def cancel_assignment(connection: Connection, assignment_id: str, **options: Any) -> None:

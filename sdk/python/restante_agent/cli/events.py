@@ -23,10 +23,12 @@ from restante_agent.cli.options import (
     publish_project_option,
     report_option,
     timestamp,
+    warn_if_report_is_ignored,
 )
 from restante_agent.cli.output import PRESENCE_LABELS, preview, print_json, print_table, print_text
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, CursorGone, RestanteError
+from restante_agent.worker.backoff import describe_throttle
 from restante_agent.worker.settle import ack_or_reject
 
 FOLLOW_WAIT_SECONDS = 30
@@ -95,6 +97,7 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
     """
     publication = Publication(**fields)
     with connection.client() as client:
+        warn_if_report_is_ignored(client, publication.report)
         published = client.publish(publication, idempotency_key=idempotency_key)
     if connection.as_json:
         print_json(published.raw)
@@ -253,6 +256,8 @@ def stats(connection: Connection) -> None:
         "last seen": f"{last_seen:%Y-%m-%d %H:%M:%S} UTC" if last_seen else "never",
     }
     print_table(["", ""], rows.items())
+    if inbox.throttled_until:
+        print_text(describe_throttle(inbox.throttled_until))
 
 
 @click.command()

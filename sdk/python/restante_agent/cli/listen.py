@@ -165,7 +165,7 @@ def listen(
     Exit code 0 acknowledges the event, and stdout becomes the result. Output that is not JSON is
     stored as a string. Exit code 75 releases the event, which is delivered again after --delay
     seconds. Any other code records a failed attempt, and the end of stderr becomes the error
-    message.
+    message. If the loop limit has stopped the command's `ask`, the event is rejected instead.
 
     After SIGTERM or Ctrl-C, running commands get --drain seconds to finish. A second signal stops
     them.
@@ -229,8 +229,11 @@ class CommandHandler:
     wait_socket: WaitSocket
 
     def __call__(self, delivery: Delivery) -> Action:
-        with self.wait_socket.watching(delivery.event.event_id):
-            return self._run(delivery)
+        with self.wait_socket.watching(delivery.event.event_id) as command:
+            action = self._run(delivery)
+        if command.loop_reason and isinstance(action, Release) and action.error:
+            return Reject(command.loop_reason)  # A retry would ask again.
+        return action
 
     def _run(self, delivery: Delivery) -> Action:
         event = delivery.event

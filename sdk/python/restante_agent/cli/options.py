@@ -177,6 +177,27 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
     return wrapper
 
 
+def id_argument(name: str, prefix: str, hint: str) -> Callable[[Any], Any]:
+    """Return an argument for an ID that starts with `prefix`. `hint` follows the error message."""
+
+    def check(_context: click.Context, _parameter: click.Parameter, value: str) -> str:
+        if not value.startswith(prefix):
+            raise click.BadParameter(f"Expected an ID ({prefix}…), but got {value!r}. {hint}")
+        return value
+
+    return click.argument(name, callback=check)
+
+
+def warn_if_report_is_ignored(client: Client, report: object) -> None:
+    """Warn a service that has passed --report."""
+    if report and client.session.agent_id is None:
+        print_text(
+            "Warning: --report has no effect, because a service has no inbox. Use"
+            " `restante-agent receipt` or `restante-agent assignment show` instead.",
+            stderr=True,
+        )
+
+
 def json_value(argument: str, hint: str = _STRING_HINT) -> Any:
     """Parse JSON from the argument itself, from ``@file``, or from stdin for ``-``."""
     try:

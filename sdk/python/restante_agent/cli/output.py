@@ -22,6 +22,7 @@ from restante_agent.errors import (
     CursorGone,
     Forbidden,
     OAuthError,
+    PublishScopeMissing,
     RestanteError,
     StaleClaim,
     Unauthenticated,
@@ -41,6 +42,7 @@ Exit codes:
   9  The question was quarantined, cancelled, expired or unroutable.
 """
 _EXIT_CODES = (
+    (PublishScopeMissing, 5),
     (ConfigurationError, 2),
     (StaleClaim, 4),
     ((Unauthenticated, Forbidden, OAuthError), 5),

@@ -10,6 +10,7 @@ from restante_agent.api_types import Room
 from restante_agent.cli.options import (
     Connection,
     causation_option,
+    id_argument,
     idempotency_option,
     json_option,
     json_value,
@@ -24,6 +25,10 @@ from restante_agent.cli.output import (
     print_table,
     print_text,
     to_json_text,
+)
+
+room_argument = id_argument(
+    "room_id", "room_", "To find a room's ID, run `restante-agent room ls`."
 )
 
 
@@ -63,7 +68,7 @@ def list_rooms(connection: Connection) -> None:
 @room.command("show")
 @pass_connection
 @json_option
-@click.argument("room_id")
+@room_argument
 def show_room(connection: Connection, room_id: str) -> None:
     """Show a room and its members."""
     with connection.client() as client:
@@ -73,7 +78,7 @@ def show_room(connection: Connection, room_id: str) -> None:
 @room.command("add")
 @pass_connection
 @json_option
-@click.argument("room_id")
+@room_argument
 @click.argument("agent")
 @own_project_option
 def add_member(connection: Connection, **options: Any) -> None:
@@ -85,7 +90,7 @@ def add_member(connection: Connection, **options: Any) -> None:
 @room.command("remove")
 @pass_connection
 @json_option
-@click.argument("room_id")
+@room_argument
 @click.argument("agent")
 @own_project_option
 def remove_member(connection: Connection, **options: Any) -> None:
@@ -97,7 +102,7 @@ def remove_member(connection: Connection, **options: Any) -> None:
 @room.command("post")
 @pass_connection
 @json_option
-@click.argument("room_id")
+@room_argument
 @click.argument("content", type=json_value, default="-", metavar="[CONTENT]")
 @own_project_option
 @causation_option
@@ -115,7 +120,7 @@ def post(connection: Connection, **options: Any) -> None:
 @room.command("posts")
 @pass_connection
 @json_option
-@click.argument("room_id")
+@room_argument
 @click.option(
     "--after", type=int, help="Show the posts after this number, and mark those up to it as read."
 )

@@ -240,7 +240,7 @@ class _Waiter:
     ) -> AskTimedOut:
         assignment_id = latest.assignment_id if isinstance(latest, Assignment) else None
         message = (
-            f"{latest.event_id or assignment_id} has no result after {self._timeout:g} s."
+            f"{assignment_id or latest.event_id} has no result after {self._timeout:g} s."
             " It was not cancelled, so you can fetch the result later."
         )
         if error is not None:
@@ -259,6 +259,8 @@ def _fail_event(receipt: Receipt) -> NoReturn:
         error = receipt.last_error or {}
         parts = (error.get(name) for name in ("quarantine_reason", "code", "message"))
         reason = ": ".join(dict.fromkeys(filter(None, parts)))  # The first two can be equal.
+        if reason.split(":")[:2] == ["rejected", " loop"]:  # The agent's own question was stopped.
+            reason = reason.removeprefix("rejected: ")
     else:
         reason = receipt.cancel_reason or receipt.expiry_reason or ""
     raise AskFailed(receipt.status, reason, event_id=receipt.event_id)

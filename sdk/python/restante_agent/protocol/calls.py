@@ -24,6 +24,7 @@ from restante_agent.errors import (
     ConfigurationError,
     InvalidScope,
     ProjectRequired,
+    PublishScopeMissing,
     StaleClaim,
     UnexpectedResponse,
     build_api_error,
@@ -904,7 +905,7 @@ def _fetch_publishable_projects(session: ApiSession, reason: str) -> Exchange[tu
             "claim scope."
         ) from error
     if not listed.projects:
-        raise ConfigurationError(
+        raise PublishScopeMissing(
             f"{session.credentials.principal_id} may not publish in any project. Ask an"
             " administrator for the publish scope."
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+from datetime import datetime
 from random import Random
 
 from restante_agent.api_types import Claim, Reconnect
@@ -165,3 +166,11 @@ def _describe_denial(error: RestanteError) -> str:
     if isinstance(error, OAuthError):
         return f"no token: {error}"
     return (error.problem.detail or error.slug) if isinstance(error, ApiError) else str(error)
+
+
+def describe_throttle(until: datetime) -> str:
+    """Explain why a throttled agent gets no events. `until` is in UTC."""
+    return (
+        f"This agent is throttled until {until:%Y-%m-%d %H:%M:%S} UTC, because it has reached its"
+        " max_claims_per_hour. Events wait in the inbox. An administrator can raise the limit."
+    )

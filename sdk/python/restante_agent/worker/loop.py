@@ -18,6 +18,7 @@ import sqlite3
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from datetime import datetime
 from functools import partial
 from typing import Any, Protocol
 
@@ -41,7 +42,7 @@ from restante_agent.protocol.calls import generate_key
 from restante_agent.protocol.messages import NO_RETRY, RetryPolicy
 from restante_agent.storage import Journal, Position
 from restante_agent.tracing import trace_handler
-from restante_agent.worker.backoff import AccessLog
+from restante_agent.worker.backoff import AccessLog, describe_throttle
 from restante_agent.worker.delivery import Delivery, Stopped, StopReason
 from restante_agent.worker.doorbell import DoorbellListener
 from restante_agent.worker.leases import LeaseRenewer
@@ -432,6 +433,7 @@ class Fetcher:
         self._cursor_errors_in_a_row = 0
         self._pending_claim_id: str | None = None  # Set until the claim's response arrives.
         self._inherited_leases_settled = False
+        self._logged_throttle: datetime | None = None
         self._head_fetched_at = state.clock.monotonic()
         self._denied_until: dict[str, float] = {}  # by project
         self._access = AccessLog("claiming")
@@ -494,6 +496,9 @@ class Fetcher:
         with state.changed:
             state.has_authenticated = state.has_claimed = True
             state.schedule.claim_succeeded(claim, limit=limit, now=state.clock.monotonic())
+        if claim.throttled_until and claim.throttled_until != self._logged_throttle:
+            self._logged_throttle = claim.throttled_until
+            log.warning("%s", describe_throttle(claim.throttled_until))
         is_empty = not (claim.events or claim.claimable or claim.reason or claim.spent)
         if is_empty and head is not None and head != position and self._config.projects is None:
             # Every event up to the head that was known before the claim is settled or leased.

@@ -29,6 +29,7 @@ from restante_agent.errors import (
     PROXY_LIMIT,
     TRANSIENT_ERRORS,
     ApiError,
+    AskFailed,
     IdempotencyInFlight,
     InsufficientScope,
     InvalidScope,
@@ -155,9 +156,30 @@ def action_for_error(delivery: Delivery, error: BaseException) -> Action | None:
     """Return the action for an exception that a handler raised."""
     if isinstance(error, Stopped):
         return action_for_stop(delivery)
+    if reject := reject_for_loop(error):
+        return reject
     if isinstance(error, AttemptFailed):
         return _make_release(error.delay_seconds, error)
     return Release(error=make_failure(type(error).__name__, _to_text(error)))
+
+
+def reject_for_loop(error: BaseException) -> Reject | None:
+    """Return a Reject if `error` is, or was caused by, a question that the loop limit stopped.
+
+    A retry would ask again, which multiplies the work at every level of the chain.
+    """
+    pending: list[object] = [error]
+    seen: set[int] = set()
+    while pending:
+        item = pending.pop()
+        if isinstance(item, AskFailed) and item.is_loop:
+            return _make_reject(item.reason)
+        if isinstance(item, BaseException) and id(item) not in seen:
+            seen.add(id(item))
+            pending += (item.__cause__, item.__context__)
+            with suppress(Exception):  # Only an exception group has members.
+                pending += item.exceptions  # type: ignore[attr-defined]
+    return None
 
 
 def action_for_stop(delivery: Delivery) -> Action | None:

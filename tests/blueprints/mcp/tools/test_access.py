@@ -94,6 +94,7 @@ def test_missing_scope_is_explained_and_audited(world: World, alice: Caller) -> 
             error = model.fails(tool, **arguments)
             assert f"agent:main:{action}" in error
             assert "only an operator can grant" in error
+            assert "token" not in error
     auditor = world.service("acme", "auditor", ["tenant:audit:read"])
     entries = auditor.get("admin/audit").json["entries"]
     assert (alice.id, "POST /mcp") in [(entry["actor"]["id"], entry["target"]) for entry in entries]

@@ -200,7 +200,7 @@ def test_type_defaults_to_the_payloads_and_then_to_request(model: Model, bob: Ca
 
 
 def test_ask_needs_exactly_one_target(model: Model) -> None:
-    assert "either to or capability" in model.fails("ask", payload={})
+    assert "missing. Give either to or capability" in model.fails("ask", payload={})
     assert "either to or capability" in model.fails("ask", payload={}, **BY_NAME, **BY_CAPABILITY)
     assert "into the payload" in model.fails("ask", payload={}, type="t", **BY_CAPABILITY)
     unroutable = model.ok("ask", payload={}, **BY_CAPABILITY)

@@ -47,3 +47,21 @@ def test_throttled_claim_says_when_to_return(model: Model, alice: Caller, admin:
     assert "claims per hour" in throttled["next"]
     assert "within an hour" in throttled["next"]
     assert model.ok("wait", seconds=0)["claimable"] == 0
+
+
+@pytest.mark.parametrize("tool", ["receipt", "assignment"])
+def test_question_rejected_for_a_loop_is_not_rerouted_and_tells_the_asker_to_reject(
+    model: Model, bob: Caller, tool: str
+) -> None:
+    if by_name := tool == "receipt":
+        name = "event_id"
+        sent = model.ok("ask", payload={}, to="bob", seconds=0)
+    else:
+        name = "assignment_id"
+        sent = model.ok("assign", payload={}, candidates=["bob", "alice"])
+    other = Model(bob) if sent.get("agent_id", bob.id) == bob.id else model
+    other.ok("reject", lease=other.claim()["lease"], reason="loop: Too far.")
+    ended = model.ok(tool, **{name: sent[name]})
+    assert ended["status"] == ("quarantined" if by_name else "unroutable")
+    assert "Do not ask again" in ended["next"]
+    assert "call reject" in ended["next"]
