@@ -87,6 +87,7 @@ class StatsQuery(QueryModel):
     """The projects whose events are counted."""
 
     projects: QueryProjects = None
+    last_claim: bool = Field(default=False, description="Whether to return `last_claimed_at`.")
 
 
 class InboxPage(ResponseModel):
@@ -180,6 +181,12 @@ class InboxStats(ResponseModel):
     )
     streams: int = Field(description="The number of notification streams that the agent has open.")
     last_seen_at: TimestampText | None
+    last_claimed_at: TimestampText | None = Field(
+        default=None,
+        description="Present with `last_claim`. When the agent last claimed an event, or completed "
+        "one without a claim. Only the latest 10,000 events count, and only those that are claimed, "
+        "completed or quarantined.",
+    )
     capped: bool | None = Field(default=None, description="Present if a count stopped at 10,000.")
     throttled_until: TimestampText | None = Field(
         default=None,
@@ -305,7 +312,8 @@ def commit_cursor(session: Session, call: ApiRequest) -> ApiResponse:
 def get_inbox_stats(session: Session, call: ApiRequest) -> ApiResponse:
     """Return the statistics of the caller's inbox."""
     projects = resolve_projects(call.principal, ScopeAction.READ, call.query.projects)
-    return ApiResponse(load_stats(session, call.principal, projects))
+    stats = load_stats(session, call.principal, projects, last_claim=call.query.last_claim)
+    return ApiResponse(stats)
 
 
 @Endpoint(

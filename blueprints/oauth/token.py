@@ -216,7 +216,12 @@ class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[OAuthClient, _TokenGrant
         if isinstance(result, DevicePollError):
             error_class, text = _POLL_ERRORS[result]
             raise error_class(text)
+        self._agent_name = result.agent_name
         return self.grant_login(result, Audience.API)
+
+    def generate_token(self, *_args: Any, **_kwargs: Any) -> dict[str, Any]:
+        """Add the agent's name, because the device may not know which agent the operator chose."""
+        return super().generate_token() | {"agent_name": self._agent_name}
 
     def validate_device_credential(self, credential: _TokenGrant) -> _TokenGrant:
         return credential

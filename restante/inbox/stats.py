@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, func, literal, select, union_all
+from sqlalchemy import bindparam, case, func, literal, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import format_timestamp
@@ -55,7 +55,11 @@ def iter_ranks(
 
 
 def load_stats(
-    session: Session, agent: Principal, projects: Sequence[Project] | None = None
+    session: Session,
+    agent: Principal,
+    projects: Sequence[Project] | None = None,
+    *,
+    last_claim: bool = False,
 ) -> dict[str, Any]:
     """Count the inbox's events in `projects` (default: all that the agent may read)."""
     projects = projects or agent.require_any(ScopeAction.READ)
@@ -75,6 +79,9 @@ def load_stats(
             result["capped"] = True
     if summary.throttled_until is not None:
         result["throttled_until"] = format_timestamp(summary.throttled_until)
+    if last_claim:
+        claimed_at = load_last_claim(session, agent.id, projects, head=summary.head)
+        result["last_claimed_at"] = format_timestamp(claimed_at)
     oldest = oldest_pending_at(session, agent.id, projects)
     streams, last_seen_at = _load_presence(session, agent.id, summary.now)
     return result | {
@@ -87,6 +94,25 @@ def load_stats(
         "streams": streams,
         "last_seen_at": format_timestamp(last_seen_at),
     }
+
+
+def load_last_claim(
+    session: Session, recipient_id: bytes, projects: Sequence[Project], *, head: int
+) -> datetime | None:
+    """Return when the agent last took one of the 10,000 events up to `head`, or None.
+
+    An event that is pending again does not count. Completing an event without a claim does.
+    """
+    columns = agent_inbox.c
+    completed_at = case((columns.state == State.COMPLETED.value, columns.finished_at))
+    taken = (State.CLAIMED, State.COMPLETED, State.QUARANTINED)
+    query = select(func.max(func.coalesce(columns.claimed_at, completed_at))).where(
+        columns.recipient_id == recipient_id,
+        columns.sequence_number > head - COUNT_CAP,
+        columns.project_id.in_([project.id for project in projects]),
+        columns.state.in_([state.value for state in taken]),
+    )
+    return session.connection().execute(query).scalar()
 
 
 def oldest_pending_at(

@@ -134,7 +134,11 @@ def test_client_logs_in_and_handles_an_event(
             BROWSER="true",
         )
         wanted = ("$CLIENT_ID",) if identity == "registered" else ()
-        with run_in_terminal(find_commands(f"{program.name} mcp add", *wanted), env, log):
+        commands = find_commands(f"{program.name} mcp add", *wanted)
+        if wanted and program.name == "claude":  # The reader has followed the first section.
+            first = find_commands("claude mcp add").splitlines()[0]
+            commands = f"{first}\n{find_commands('claude mcp remove')}{commands}"
+        with run_in_terminal(commands, env, log):
             urllib.request.urlopen(approve(), timeout=60).close()
         if identity == "registered":
             login = f"{program.name} mcp login restante --no-browser"

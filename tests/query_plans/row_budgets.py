@@ -24,9 +24,10 @@ from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_many
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.read import ReadRequest, read_page
-from restante.inbox.stats import load_stats
+from restante.inbox.stats import load_last_claim, load_stats
 from restante.lifecycle import Status
 from restante.permissions.roles import Role
+from restante.permissions.scopes import ScopeAction
 from restante.reporting.alerts import SCAN_LIMIT, list_stalled_events
 from restante.reporting.events import (
     COMPLETED_SCAN_LIMIT,
@@ -137,6 +138,9 @@ def counts(large: Large) -> Iterator[Guard]:
     """Return budgets for counts, which stop at 10,000 per state and read each row twice."""
     mail = large.mail
     yield Guard("stats", lambda s: load_stats(s, mail.agent), LOOK + 12 * 10_001, sorts=True)
+    projects, head = mail.agent.require_any(ScopeAction.READ), mail.inbox_row().head
+    last_claim = partial(load_last_claim, recipient_id=mail.agent.id, projects=projects, head=head)
+    yield Guard("last claim", last_claim, LOOK + 10_001)
 
 
 def retentions(large: Large) -> Iterator[Guard]:

@@ -233,6 +233,7 @@ class Stats:
     streams: int = 0
     throttled_until: datetime | None = None
     last_seen_at: datetime | None = None
+    last_claimed_at: datetime | None = None
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 

@@ -93,7 +93,7 @@ def test_device_polls_until_approved_and_gets_tokens(login: Login) -> None:
     let_in = poll(login, begun["device_code"])
     assert let_in.status_code == 200
     assert let_in.json.keys() == {
-        *("access_token", "token_type", "expires_in", "scope", "refresh_token")
+        *("access_token", "token_type", "expires_in", "scope", "refresh_token", "agent_name")
     }
     assert let_in.json["scope"] == "agent:p1:read"
     assert login.server.call(let_in.json["access_token"]).json["id"] == public_id(login.bob)

@@ -3,6 +3,7 @@ from __future__ import annotations
 from typing import Any
 
 from restante.inbox import stats as stats_module
+from restante.inbox.leasing.commit import commit_through
 from restante.inbox.stats import load_stats
 from tests.factories import Mailbox, pass_time
 
@@ -55,6 +56,23 @@ def test_stats_report_the_oldest_pending_age(mail: Mailbox) -> None:
     assert 100 <= get_stats(mail)["oldest_pending_age_seconds"] < 130
     mail.ack(mail.take_one())
     assert get_stats(mail)["oldest_pending_age_seconds"] is None
+
+
+def test_last_claim_changes_only_when_the_agent_takes_an_event(mail: Mailbox) -> None:
+    def get_last_claim(box: Mailbox = mail) -> str | None:
+        return box.run(lambda s: load_stats(s, box.agent, last_claim=True))["last_claimed_at"]
+
+    mail.publish()
+    assert get_last_claim() is None
+    event = mail.take_one()
+    claimed_at = get_last_claim()
+    mail.ack(event)
+    mail.publish()
+    assert get_last_claim() == claimed_at is not None
+    assert get_last_claim(mail.only("q")) is None
+    pass_time(mail.database, 1)
+    mail.run(lambda s: commit_through(s, mail.agent, 2, None))
+    assert get_last_claim() not in (None, claimed_at)
 
 
 def test_counts_are_capped_and_flagged(mail: Mailbox, monkeypatch) -> None:

@@ -288,12 +288,12 @@ def test_next_listener_takes_over_after_sigkill(cli: Cli, tmp_path: Path) -> Non
     event_id = inbox.publish()
     pid_file = tmp_path / "pid"
     listener = cli.start(
-        "listen", "--exec", f"echo $$ > '{pid_file}'; exec sleep 60", log=tmp_path / "a"
+        "listen", "--exec", f"sleep 600 & echo $$ $! > '{pid_file}'; wait", log=tmp_path / "a"
     )
     wait_until(lambda: pid_file.exists() and pid_file.read_text().strip(), "the command runs")
-    child = int(pid_file.read_text())
+    pids = [int(pid) for pid in pid_file.read_text().split()]
     listener.kill()
-    wait_until(lambda: not is_running(child), "the command does not outlive its listener")
+    wait_until(lambda: not any(map(is_running, pids)), "the command and its child end")
     counts = cli.json("listen", "--exec", "true", "--until-empty")
     assert counts["acked"] == 1
     row = inbox.rows[event_id]

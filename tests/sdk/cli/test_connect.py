@@ -14,6 +14,7 @@ from click.testing import CliRunner, Result
 
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.cli.main import main
+from restante_agent.cli.options import Connection
 
 URL = "https://inbox.example"
 AUTHOR, REVIEWER = (f"agt_0190000000007000800000000000000{digit}" for digit in "12")
@@ -26,12 +27,12 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
             monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("RESTANTE_AGENT_KEY", "a-secret-key-" * 4)
-    log_in(AUTHOR)
+    log_in(AUTHOR, "author")
     return tmp_path
 
 
-def log_in(agent_id: str) -> None:
-    SavedLogin(URL, agent_id).begin(StoredTokens("a-secret-token", agent_id))
+def log_in(agent_id: str, name: str) -> None:
+    SavedLogin(URL, agent_id, agent_name=name).begin(StoredTokens("a-secret-token", agent_id))
 
 
 def connect(*words: str, code: int = 0) -> Result:
@@ -139,21 +140,53 @@ def test_invalid_file_changes_nothing(home: Path, harness: str, name: str, conte
 
 
 def test_each_harness_can_be_another_agent(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    log_in(REVIEWER)
+    log_in(REVIEWER, "reviewer")
     monkeypatch.setenv("CLAUDE_CONFIG_DIR", str(home / "a"))
     monkeypatch.setenv("CODEX_HOME", str(home / "b"))
     assert REVIEWER in connect("claude", "--write", code=2).stderr
     connect("claude", "--write", "--agent", AUTHOR)
-    connect("codex", "--write", "--agent", REVIEWER)
+    connect("codex", "--write", "--agent", "reviewer")
     assert read(home / "a/.claude.json")["mcpServers"]["restante"]["args"][-1] == AUTHOR
     assert read(home / "b/config.toml")["mcp_servers"]["restante"]["args"][-1] == REVIEWER
     assert AUTHOR in (home / "a/settings.json").read_text()
     assert REVIEWER in (home / "b/hooks.json").read_text()
 
 
-def test_name_without_a_login_is_an_error() -> None:
-    result = connect("claude", "--url", "https://other.example", "--agent", "author", code=2)
-    assert "an agent named 'author'" in result.stderr
+def test_second_login_does_not_disconnect_a_harness(home: Path) -> None:
+    assert f"acts as author ({AUTHOR})" in connect("claude", "--write").stdout
+    log_in(REVIEWER, "reviewer")
+    _, *options = read(home / ".claude.json")["mcpServers"]["restante"]["args"]
+    assert options == ["--url", URL, "--agent", AUTHOR]
+    assert (home / ".claude/settings.json").read_text().count(shlex.join(options)) == 3
+
+
+def test_name_selects_a_login_also_after_a_refresh() -> None:
+    log_in(REVIEWER, "reviewer")
+    SavedLogin(URL, REVIEWER).write(StoredTokens("the-next-token", REVIEWER))
+    result = CliRunner().invoke(main, ["whoami", "--agent", "reviewer", "--json"])
+    identity = json.loads(result.stdout)
+    assert (identity["client_id"], identity["agent_name"]) == (REVIEWER, "reviewer")
+    assert f"author ({AUTHOR})" in CliRunner().invoke(main, ["wake", "--agent", "typo"]).stderr
+    with Connection(URL, "reviewer", "a-secret", None, None, as_json=False).client() as client:
+        assert client.agent_id == REVIEWER
+
+
+def test_configuration_is_printed_before_the_first_login() -> None:
+    other = ("claude", "--url", "https://other.example")
+    assert "run `connect` again" in connect(*other).stderr
+    named = connect(*other, "--agent", "author")
+    assert "--agent author" in named.stdout
+    assert "no login for the agent yet" in named.stderr
+
+
+def test_replaced_server_is_reported_without_its_values(home: Path) -> None:
+    (home / ".codex").mkdir()
+    remote = '[mcp_servers.restante]\nurl = "a-secret"\noauth.client_id = "a-secret"\n'
+    (home / ".codex/config.toml").write_text(remote)
+    report = connect("codex", "--write").stdout
+    assert "Replaced the remote MCP server restante and its settings (url, oauth)." in report
+    assert "Replaced" not in connect("codex", "--write").stdout
+    assert "Replaced the command" in connect("codex", "--write", "--project", "demo").stdout
 
 
 def test_paths_are_quoted_and_a_missing_login_is_mentioned(home: Path) -> None:

@@ -15,7 +15,9 @@ from typing import Any
 import httpx2
 import pytest
 
+from restante_agent.auth.store import SavedLogin, StoredTokens
 from tests.blueprints.console.support.html import Element, parse
+from tests.sdk.auth.fake_oauth_server import no_keychain
 from tests.sdk.real_server import COMMAND, PROJECT, Server
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
@@ -128,7 +130,8 @@ def test_approved_login_works_for_all_commands_until_logout(
     assert machine.wait_for_exit(login) == 0
     output = login.log.read_text()
     assert f"or to open              {server.served.url}/device?user_code=" in output
-    assert f"Logged in as {agent} with agent:{PROJECT}:claim" in output
+    assert f"({agent}) at {server.served.url} with agent:{PROJECT}:claim" in output
+    assert "logins" not in output
     path = next((machine.folder / "state").glob("*/login.json"))
     assert f"Saved in {path}, encrypted with a key in {path.with_name('login.key')} (" in output
     assert not re.search(r"rst[a-z]?_", path.read_text())  # Base64 never contains "_".
@@ -167,18 +170,41 @@ def test_operator_chooses_the_agent_in_a_tenant_that_requires_signatures(
     server.command.create_project(strict, PROJECT)
     grants = tuple(f"agent:{PROJECT}:{verb}" for verb in ("read", "claim", "publish"))
     agent = server.command.create_agent(strict, "picked", grants=grants)["client_id"]
-    login = machine.start("--json", *scopes("read", "claim", "publish"))
+    other = SavedLogin(
+        "https://other.example",
+        "agt_1",
+        base=machine.folder / "state",
+        environ={},
+        keychain=no_keychain,
+    )
+    other.begin(StoredTokens("rstr_1", "agt_1"))
+    login = machine.start("--json", "--agent", "picked", *scopes("read", "claim", "publish"))
     Operator(server, strict, "strict@example.com").decide(
         "/device/approve", machine.read_code(login), agent=agent
     )
     assert machine.wait_for_exit(login) == 0
     output = json.loads(login.log.read_text().splitlines()[-1])
     assert (output["agent_id"], output["url"]) == (agent, server.served.url)
-    assert machine.json("whoami")["client_id"] == agent
+    assert output["agent_name"] == "picked"
+    assert "This machine now has 2 logins" in login.log.read_text()
+    assert machine.json("whoami", "--agent", "picked")["client_id"] == agent
+    other.forget()
     created = machine.json("publish", '{"type": "n"}', "--to", agent, "--project", PROJECT)
     (event,) = machine.json("claim")["events"]
     assert event["event_id"] == created["events"][0]["event_id"]
     assert event["producer"]["signed"] is True
+
+
+def test_login_for_another_agent_than_the_named_one_is_not_saved(
+    server: Server, machine: Machine
+) -> None:
+    login = machine.start("--agent", "wanted")
+    Operator(server, server.tenant, "third@example.com").decide(
+        "/device/approve", machine.read_code(login), agent=server.agent().client_id
+    )
+    assert machine.wait_for_exit(login) == 5
+    assert "but you requested 'wanted'" in login.log.read_text()
+    assert not list((machine.folder / "state").glob("*/login.json"))
 
 
 def test_denied_login_exits_5_and_stores_nothing(server: Server, machine: Machine) -> None:

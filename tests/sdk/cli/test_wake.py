@@ -92,6 +92,12 @@ def test_wake_exits_when_nothing_reads_its_output(real_server: Server, tmp_path:
         assert hook.wait(PATIENCE_SECONDS) == 1
 
 
+def test_unknown_project_is_named_as_a_possible_cause(real_server: Server, tmp_path: Path) -> None:
+    done = real_server.agent().run("wake", "--project", "nope", state=tmp_path)
+    assert done.returncode == 3
+    assert "Check the project name in --project" in done.stderr
+
+
 @pytest.mark.parametrize("status", [400, 403, 404])
 def test_error_text_from_the_network_is_not_printed(
     server: FakeServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int

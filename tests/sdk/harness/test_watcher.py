@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +12,6 @@ import pytest
 
 from restante_agent import AsyncClient, Client, Publication
 from restante_agent import clock as agent_clock
-from restante_agent.api_types import Stats
 from restante_agent.harness import watcher as watcher_module
 from restante_agent.harness.pauses import WakePauses
 from restante_agent.harness.watcher import WakeWatcher
@@ -31,9 +30,9 @@ class Inbox:
     directory: Path
     clock: ManualClock
 
-    def publish(self, count: int = 1) -> str:
+    def publish(self, count: int = 1, **options: Any) -> str:
         note = Publication(
-            recipients=[self.client.agent_id], project=PROJECT, payload={"type": "a"}
+            recipients=[self.client.agent_id], project=PROJECT, payload={"type": "a"}, **options
         )
         return [self.client.publish(note).events[0].event_id for _ in range(count)][-1]
 
@@ -95,6 +94,21 @@ async def test_pauses_double_to_an_hour_across_restarts(mail: Inbox) -> None:
     mail.publish()
     assert await mail.restart_and_check() == 1
     mail.clock.sleep(30)
+    assert await mail.restart_and_check() == 1
+
+
+async def test_only_a_claim_ends_the_pause(mail: Inbox) -> None:
+    mail.publish(3, supersedes_key="a")
+    assert await mail.restart_and_check() == 1
+    for options in ({"supersedes_key": "a"}, {"supersedes_key": "a", "delay_seconds": 600}, {}):
+        mail.publish(**options)  # After the second one, nothing is claimable.
+        assert await mail.restart_and_check() == 0
+    (event,) = mail.client.claim().events
+    mail.client.release(event.event_id, event.claim_generation)
+    assert await mail.restart_and_check() == 0
+    (event,) = mail.client.claim().events
+    mail.client.reject(event.event_id, event.claim_generation, reason="no")
+    mail.publish()
     assert await mail.restart_and_check() == 1
 
 
@@ -189,35 +203,11 @@ async def test_suspend_replaces_the_stream_and_the_token(
     assert tokens != before
 
 
-STATS = Stats(pending=1, claimable=1, head=1, oldest_cursor=0, epoch="a")
-
-
-@pytest.mark.parametrize(
-    ("changes", "is_claim"),
-    [
-        ({"head": 3, "pending": 3}, False),
-        ({"head": 3, "pending": 2, "quarantined": 1}, False),  # The loop limit stopped an event.
-        ({"head": 20_000, "pending": 10_000, "raw": {"capped": True}}, False),
-        ({"head": 2, "pending": 1, "quarantined": 1}, True),
-        ({"head": 3, "pending": 2}, True),
-        ({"epoch": "b"}, True),
-    ],
-)
-def test_claims_are_inferred_from_counts(
-    tmp_path: Path, changes: dict[str, Any], *, is_claim: bool
-) -> None:
-    pauses = WakePauses(tmp_path / "wake.json", lambda: 0.0)
-    # The second event arrived while the server was counting.
-    pauses.record_wake(replace(STATS, pending=2), head=2)
-    pauses.reset_if_claimed(replace(STATS, **{"head": 2, "pending": 2, **changes}), claimable=1)
-    assert pauses.seconds_left() == (0 if is_claim else 30)
-
-
 def test_clock_set_back_or_damaged_file_does_not_extend_a_pause(
     tmp_path: Path, clock: ManualClock
 ) -> None:
     pauses = WakePauses(tmp_path / "wake.json", clock.monotonic)
-    pauses.record_wake(STATS, head=1)
+    pauses.record_wake(0.0)
     clock.now -= 86_400
     assert pauses.seconds_left() == 30
     clock.sleep(30)

@@ -104,13 +104,15 @@ def log_in(
     open_store: Callable[[str], SavedLogin],
     wall: Callable[[], float],
     random: Random,
+    agent_name: str | None = None,
 ) -> Exchange[NewLogin]:
     """Log in as `client_id`, store the tokens in `open_store(agent_id)`, and revoke the previous ones.
 
-    `host` is the machine name that the operator sees. `wall` returns the Unix time.
+    `host` is the machine name that the operator sees. `wall` returns the Unix time. With
+    `agent_name`, the operator must choose the agent that has this name.
 
     Raises:
-        LoginDenied: The operator denied the login, or the code expired.
+        LoginDenied: The operator denied the login or chose another agent, or the code expired.
         LoginBusy: Another process holds the store's lock.
         ConfigurationError: The tokens cannot be stored.
 
@@ -125,7 +127,17 @@ def log_in(
         raise UnexpectedResponse(
             f"The server issued a login for {agent_id}, but you requested {client_id}."
         )
+    name = jsontext.loads(response.content).get("agent_name")
+    if agent_name not in (None, name):
+        with suppress(OAuthError, *TRANSIENT_ERRORS):
+            yield from _revoke(endpoints, tokens)
+        raise LoginDenied(
+            "access_denied",
+            f"The operator chose the agent {name!r}, but you requested {agent_name!r}. Nothing was"
+            " saved. Log in again.",
+        )
     store = open_store(agent_id)
+    store.agent_name = name if isinstance(name, str) else None
     yield from _acquire_lock(store, random)
     try:
         previous = _read_if_possible(store)

@@ -6,7 +6,7 @@ import base64
 import json
 import os
 import secrets
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -55,6 +55,7 @@ class SavedLogin:
     Args:
         base_url: The server's origin, such as ``https://inbox.example``.
         agent_id: The agent's ID (``agt_...``).
+        agent_name: The agent's name, if it is known.
         base: The state directory. Default: the user's state directory.
         environ: The environment in which to look for RESTANTE_AGENT_KEY. Default: `os.environ`.
         keychain: A function that returns the keychain for the encryption key.
@@ -66,11 +67,12 @@ class SavedLogin:
         base_url: str,
         agent_id: str,
         *,
+        agent_name: str | None = None,
         base: Path | None = None,
         environ: Mapping[str, str] | None = None,
         keychain: Callable[[], Keychain] = system_keychain,
     ) -> None:
-        self.base_url, self.agent_id = base_url, agent_id
+        self.base_url, self.agent_id, self.agent_name = base_url, agent_id, agent_name
         directory = state_directory(base_url, agent_id, base)
         self.path = directory / _FILE_NAME
         self._lock = FileLock(directory / "login.lock")
@@ -80,6 +82,11 @@ class SavedLogin:
 
     def __repr__(self) -> str:
         return f"SavedLogin({self.base_url!r}, {self.agent_id!r})"
+
+    def describe(self) -> str:
+        """Return the agent and the server, as in ``reviewer (agt_...) at https://inbox.example``."""
+        agent = f"{self.agent_name} ({self.agent_id})" if self.agent_name else self.agent_id
+        return f"{agent} at {self.base_url}"
 
     def try_lock(self) -> bool:
         """Take the lock without waiting, and return whether that succeeded."""
@@ -110,10 +117,11 @@ class SavedLogin:
 
     def write(self, tokens: StoredTokens) -> None:
         """Replace the tokens durably, using the same encryption key."""
-        if (source := self.place()) is None:
+        if (document := self._read_document()) is None:
             self.begin(tokens)
         else:
-            self._encrypt_to_file(tokens, source)
+            self.agent_name = document.get("agent_name")
+            self._encrypt_to_file(tokens, KeySource(document["key"]))
 
     def begin(self, tokens: StoredTokens) -> str:
         """Store a new login with the most secure key available, and return the key's location."""
@@ -146,6 +154,7 @@ class SavedLogin:
                 "version": _FILE_VERSION,
                 "base_url": self.base_url,
                 "agent_id": self.agent_id,
+                "agent_name": self.agent_name,
                 "key": source.value,
                 "nonce": base64.b64encode(nonce).decode(),
                 "sealed": base64.b64encode(ciphertext).decode(),
@@ -198,19 +207,39 @@ def list_logins(
     base: Path | None = None,
     environ: Mapping[str, str] | None = None,
 ) -> list[SavedLogin]:
-    """Return the saved logins for a validated base URL and an agent ID. None matches any."""
+    """Return the saved logins for a validated base URL and an agent's name or ID. None is any."""
     matches = []
     for path in sorted(state_root(base).glob(f"*/{_FILE_NAME}")):
         if (document := _read_login_file(path)) is None:
             continue
-        login = SavedLogin(document["base_url"], document["agent_id"], base=base, environ=environ)
+        login = SavedLogin(
+            document["base_url"],
+            document["agent_id"],
+            agent_name=document.get("agent_name"),
+            base=base,
+            environ=environ,
+        )
         if (
             login.path == path
             and server in (None, login.base_url)
-            and agent in (None, login.agent_id)
+            and agent in (None, login.agent_id, login.agent_name)
         ):
             matches.append(login)
     return matches
+
+
+def choose_login(logins: Sequence[SavedLogin]) -> SavedLogin | None:
+    """Return the only login, or None if there is none. Raise ConfigurationError for several."""
+    if len(logins) > 1:
+        raise ConfigurationError(
+            f"There is more than one saved login ({_describe_all(logins)}). Choose one with --agent"
+            " and --url, or with RESTANTE_CLIENT_ID and RESTANTE_URL."
+        )
+    return logins[0] if logins else None
+
+
+def _describe_all(logins: Sequence[SavedLogin]) -> str:
+    return ", ".join(login.describe() for login in logins)
 
 
 def find_login(
@@ -224,7 +253,7 @@ def find_login(
 
     Args:
         url: The server's base URL, or None for any server.
-        client_id: The agent's ID (``agt_...``), or None for any agent.
+        client_id: The agent's name or ID (``agt_...``), or None for any agent.
         base: The state directory to search. Default: the user's state directory.
         environ: The environment in which to look for RESTANTE_AGENT_KEY. Default: `os.environ`.
 
@@ -238,19 +267,16 @@ def find_login(
         raise ConfigurationError(
             f"{agent} is a service, and only agents can log in. Set RESTANTE_CLIENT_SECRET."
         )
-    matches = list_logins(server, agent, base=base, environ=environ)
-    if len(matches) == 1:
-        return matches[0]
-    if matches:
-        names = ", ".join(f"{login.agent_id} at {login.base_url}" for login in matches)
-        raise ConfigurationError(
-            f"There is more than one saved login ({names}). Choose one with RESTANTE_URL and"
-            " RESTANTE_CLIENT_ID, or with --url and --client-id."
-        )
+    if login := choose_login(list_logins(server, agent, base=base, environ=environ)):
+        return login
+    if others := list_logins(None, None, base=base, environ=environ):
+        advice = f"The saved logins are: {_describe_all(others)}. To add one, run"
+    else:
+        advice = "Set RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET, or run"
     criteria = (f" for {agent}" if agent else "") + (f" at {server}" if server else "")
     raise ConfigurationError(
-        f"No credentials were found{criteria}. Set RESTANTE_URL, RESTANTE_CLIENT_ID and"
-        f" RESTANTE_CLIENT_SECRET, or run `restante-agent login --url {server or 'URL'}`. For"
+        f"No credentials were found{criteria}. {advice}"
+        f" `restante-agent login --url {server or 'URL'}`. For"
         " the demo server, run `source instance/demo-agent.env` to receive events, or"
         " `source instance/demo-producer.env` to publish."
     )

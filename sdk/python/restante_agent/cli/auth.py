@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 import socket
 import sys
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from random import SystemRandom
 from typing import TypeVar
 
@@ -14,7 +15,7 @@ import click
 from restante_agent import clock
 from restante_agent.auth.encryption import KeySource
 from restante_agent.auth.login import DeviceCodes, log_in, log_out
-from restante_agent.auth.store import ANY_AGENT, SavedLogin
+from restante_agent.auth.store import ANY_AGENT, SavedLogin, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection
 from restante_agent.cli.output import print_json, print_table, print_text
 from restante_agent.errors import ConfigurationError
@@ -39,18 +40,13 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
     """Log in as an agent on this machine, without a client secret.
 
     The command prints a code and a URL. A tenant admin opens the URL and enters the code to approve
-    the login. With --json, the code and the URL go to stderr. Without --agent, the admin chooses
-    the agent.
+    the login. With --json, the code and the URL go to stderr. The admin chooses the agent,
+    unless --agent is an ID. If --agent is a name, the admin must choose that agent.
 
     The saved login is shared by all processes that run as the current user. A process uses the
     login when no client secret is set.
     """
-    client_id = connection.client_id or ANY_AGENT
-    if client_id != ANY_AGENT and not client_id.startswith("agt_"):
-        raise ConfigurationError(
-            f"{client_id!r} is not an agent ID. Pass an ID that starts with agt_ to"
-            " --agent, or omit the option."
-        )
+    client_id, name = _parse_agent(connection.client_id or ANY_AGENT)
     url = validate_base_url(connection.require_url())
 
     def show_codes(codes: DeviceCodes) -> None:
@@ -60,6 +56,8 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
         ]
         if codes.verification_uri_complete:
             lines.append(f"or to open              {codes.verification_uri_complete}")
+        if name is not None:
+            lines.append(f"and choose the agent    {name}")
         minutes = codes.expires_in_seconds / 60
         for line in (
             *lines,
@@ -76,6 +74,7 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
         open_store=lambda agent_id: SavedLogin(url, agent_id, base=connection.state_dir),
         wall=time.time,
         random=SystemRandom(),
+        agent_name=name,
     )
     try:
         result = _run(url, exchange)
@@ -83,16 +82,45 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
         print("\nrestante-agent: The login was cancelled. Nothing was saved.", file=sys.stderr)
         sys.exit(130)
     store, scope = result.store, result.tokens.scope
+    _warn_of_several_logins(connection, store)
     if connection.as_json:
+        agent = {"agent_id": store.agent_id, "agent_name": store.agent_name}
         location = {"path": str(store.path), "key_location": result.key_location}
-        print_json({"url": url, "agent_id": store.agent_id, "scope": scope, **location})
+        print_json({"url": url, **agent, "scope": scope, **location})
         return
-    print_text(f"Logged in as {store.agent_id} with {scope or 'no scopes'}.")
+    print_text(f"Logged in as {store.describe()} with {scope or 'no scopes'}.")
     print_text(f"Saved in {store.path}, encrypted with a key in {result.key_location}.")
     if store.place() is KeySource.FILE:
         print_text("Anyone who can read the login file and the key file can use this login.")
     if connection.has_secret:
         print_text("A client secret is set, and takes precedence over this login.")
+
+
+def _parse_agent(agent: str) -> tuple[str, str | None]:
+    """Return the OAuth client ID for --agent, and the name of the agent that must be chosen."""
+    if agent.startswith("svc_"):
+        raise ConfigurationError(
+            f"{agent!r} is not an agent. Pass an agent's name or ID to --agent, or omit the option."
+        )
+    if agent == ANY_AGENT or agent.startswith("agt_"):
+        return agent, None
+    return ANY_AGENT, agent  # The server cannot look up a name without knowing the tenant.
+
+
+def _warn_of_several_logins(connection: Connection, store: SavedLogin) -> None:
+    logins = []
+    with suppress(ConfigurationError):  # Another login's damaged file does not affect this result.
+        logins = list_logins(None, None, base=connection.state_dir)
+    if len(logins) > 1:
+        example = shlex.quote(store.agent_name or store.agent_id)
+        lines = [
+            f"This machine now has {len(logins)} logins:",
+            *(f"  {saved.describe()}" for saved in logins),
+            f"Commands now need --agent or RESTANTE_CLIENT_ID, as in --agent {example}.",
+            "If you ran `connect` before the first login, run it again with --agent.",
+        ]
+        for line in lines:
+            print_text(line, stderr=True)
 
 
 @click.command()
@@ -106,7 +134,7 @@ def logout(connection: Connection, *, local: bool) -> None:
     """
     store = connection.find_login()
     existed = _run(store.base_url, log_out(store, random=SystemRandom(), local=local))
-    account = f"{store.agent_id} at {store.base_url}"
+    account = store.describe()
     text = f"Logged out {account}."
     if local:
         text = f"Deleted the login of {account}. Its tokens stay valid until they expire."
@@ -128,6 +156,7 @@ def whoami(connection: Connection) -> None:
         identity = {
             "url": store.base_url,
             "client_id": store.agent_id,
+            "agent_name": store.agent_name,
             "credential": "login",
             "scope": tokens.scope if tokens else "",
             "path": str(store.path),

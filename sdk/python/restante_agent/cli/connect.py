@@ -5,19 +5,15 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import click
 
-from restante_agent.auth.store import SavedLogin, list_logins
+from restante_agent.auth.store import SavedLogin, choose_login, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection, projects_option
 from restante_agent.cli.output import print_json, print_text
-from restante_agent.client import Client
-from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.harness.configurations import HARNESSES, AgentCommands
-from restante_agent.protocol.messages import NO_RETRY
 from restante_agent.storage import state_root
 from restante_agent.urls import validate_base_url
 
@@ -47,10 +43,11 @@ def connect(
     several logins, pass an agent's name or ID to --agent. Each harness can be a different agent.
 
     With --write, the command keeps your other settings, and you can run it again at any time. It
-    respects CLAUDE_CONFIG_DIR, CODEX_HOME and GEMINI_CLI_HOME.
+    replaces an MCP server named restante, and says so. It respects CLAUDE_CONFIG_DIR, CODEX_HOME and
+    GEMINI_CLI_HOME.
     """
     url = validate_base_url(connection.url) if connection.url else None
-    login = _choose_login(url, connection.client_id, connection.state_dir)
+    login = choose_login(list_logins(url, connection.client_id, base=connection.state_dir))
     url, agent_id = (login.base_url, login.agent_id) if login else (url, connection.client_id)
     # Name the agent, so that a later login cannot change it.
     account = [*(["--url", url] if url else []), *(["--agent", agent_id] if agent_id else [])]
@@ -61,20 +58,25 @@ def connect(
 
     if write:
         contents = [edit.prepare() for edit in edits]  # Parse every file before changing any.
+        replaced = [edit.describe_replaced() for edit in edits]
         for edit, content in zip(edits, contents, strict=True):
             if content is not None:
                 edit.write(content)
     else:
-        contents = [None] * len(edits)
+        contents = replaced = [None] * len(edits)
     files = [
-        {"path": str(edit.path), "settings": edit.render(), "changed": content is not None}
-        for edit, content in zip(edits, contents, strict=True)
+        {
+            "path": str(edit.path),
+            "settings": edit.render(),
+            "changed": content is not None,
+            "replaced": old,
+        }
+        for edit, content, old in zip(edits, contents, replaced, strict=True)
     ]
     if connection.as_json:
         print_json({"harness": harness, "agent_id": agent_id, "files": files})
     elif write:
-        for file in files:
-            print_text(f"{'Updated' if file['changed'] else 'Already up to date:'} {file['path']}")
+        _print_changes(files, login)
         print_text(_NEXT_STEPS[harness])
     else:
         for edit in edits:
@@ -82,44 +84,28 @@ def connect(
             print(edit.render())
         print_text("Add --write to merge this into the files.", stderr=True)
     if login is None:
-        command = shlex.join(
-            ["restante-agent", "login", *([] if url else ["--url", "URL"]), *account]
+        _print_login_advice(account)
+
+
+def _print_changes(files: Sequence[Mapping[str, object]], login: SavedLogin | None) -> None:
+    for file in files:
+        print_text(f"{'Updated' if file['changed'] else 'Already up to date:'} {file['path']}")
+        if file["replaced"]:
+            print_text(f"  Replaced {file['replaced']}.")
+    if login is not None:
+        print_text(f"The harness acts as {login.describe()}.")
+
+
+def _print_login_advice(account: Sequence[str]) -> None:
+    url = [] if "--url" in account else ["--url", "URL"]
+    command = shlex.join(["restante-agent", "login", *url, *account])
+    print_text(f"This machine has no login for the agent yet. Run `{command}`.", stderr=True)
+    if "--agent" not in account:
+        print_text(
+            "Then run `connect` again. Until you do, the configuration names no agent, so a second"
+            " login would disconnect the harness.",
+            stderr=True,
         )
-        print_text(f"This machine has no login for the agent yet. Run `{command}`.", stderr=True)
-
-
-def _choose_login(url: str | None, agent: str | None, state_dir: Path | None) -> SavedLogin | None:
-    """Return the only login that matches, or None if the user has yet to log in."""
-    if agent is None or agent.startswith("agt_"):
-        logins = list_logins(url, agent, base=state_dir)
-    else:
-        logins = [
-            login
-            for login in list_logins(url, None, base=state_dir)
-            if _fetch_name(login, state_dir) == agent
-        ]
-        if not logins:
-            raise ConfigurationError(
-                f"No saved login was found for an agent named {agent!r}. Finding a name needs the"
-                " server and a login with a publish scope. Otherwise, pass the agent's ID (agt_…)"
-                " to --agent."
-            )
-    if len(logins) > 1:
-        names = ", ".join(f"{login.agent_id} at {login.base_url}" for login in logins)
-        raise ConfigurationError(
-            f"There is more than one saved login ({names}). Choose one with --agent and --url."
-        )
-    return logins[0] if logins else None
-
-
-def _fetch_name(login: SavedLogin, state_dir: Path | None) -> str | None:
-    """Return the name of a login's agent from the directory, or None if that is not possible."""
-    with (
-        suppress(RestanteError),
-        Client(login.base_url, login=login, state_dir=state_dir, retry=NO_RETRY) as client,
-    ):
-        return {entry.agent_id: entry.name for entry in client.agents()}.get(login.agent_id)
-    return None
 
 
 def _find_program() -> Sequence[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import logging
 import os
 import re
@@ -13,7 +12,7 @@ import subprocess
 import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import asdict, dataclass
 from threading import Thread, Timer
 from typing import IO, Any
@@ -30,6 +29,7 @@ from restante_agent.cli.options import (
     pass_connection,
     projects_option,
 )
+from restante_agent.cli.orphans import prevent_orphans
 from restante_agent.cli.output import print_text
 from restante_agent.cli.wait_socket import WaitSocket
 from restante_agent.errors import ConfigurationError
@@ -52,7 +52,6 @@ PIPE_CLOSE_SECONDS = 1.0
 """How long to wait for a pipe that a background process of the command keeps open."""
 _SHELL_SYNTAX = re.compile(r"[|&;<>()$`\n*?\[~#]")
 _SINGLE_QUOTED = re.compile(r"'[^']*'")
-_PR_SET_PDEATHSIG = 1  # See prctl(2).
 
 
 @click.command()
@@ -264,15 +263,17 @@ class ChildProcess:
     """A command in its own process group. Threads serve its pipes, so it never blocks on them."""
 
     def __init__(self, argv: Sequence[str], environ: Mapping[str, str], *, stdin: bytes) -> None:
-        self._process = process = subprocess.Popen(  # noqa: S603 - the user's own command
-            argv,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            env=environ,
-            start_new_session=True,  # Ctrl-C reaches only the listener, which then drains.
-            preexec_fn=_make_parent_death_hook(),  # noqa: PLW1509 - calls one prepared C function
-        )
+        with ExitStack() as stack:
+            self._process = process = subprocess.Popen(  # noqa: S603 - the user's own command
+                argv,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                env=environ,
+                start_new_session=True,  # Ctrl-C reaches only the listener, which then drains.
+                preexec_fn=stack.enter_context(prevent_orphans()),  # noqa: PLW1509 - takes no locks
+            )
+            self._orphan_guard = stack.pop_all()
         self._stdout = bytearray()
         self._stderr: deque[bytes] = deque(maxlen=STDERR_TAIL_LINES)
         self._kill_timer: Timer | None = None
@@ -292,6 +293,8 @@ class ChildProcess:
         except subprocess.TimeoutExpired:
             self.terminate()
             self._process.wait()
+        finally:
+            self._orphan_guard.close()
         if self._kill_timer is not None:
             self._kill_timer.cancel()
         self._stdout_reader.join(PIPE_CLOSE_SECONDS)
@@ -353,24 +356,6 @@ def _start_thread(target: Callable[..., None], *arguments: object) -> Thread:
 def _write_and_close(pipe: IO[bytes], content: bytes) -> None:
     with suppress(BrokenPipeError), pipe:
         pipe.write(content)
-
-
-def _make_parent_death_hook() -> Callable[[], None] | None:
-    """Return a `preexec_fn` that terminates the child if the listener is killed. Linux only.
-
-    An orphan would keep working while its event is delivered again. The kernel watches the thread
-    that starts the child, which is a worker that outlives it.
-    """
-    if not sys.platform.startswith("linux"):
-        return None
-    prctl, parent = ctypes.CDLL(None).prctl, os.getpid()
-
-    def hook() -> None:
-        prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
-        if os.getppid() != parent:  # The listener died before the call.
-            os._exit(128 + signal.SIGTERM)
-
-    return hook
 
 
 def _event_variables(delivery: Delivery, wait_socket: str | None) -> dict[str, str]:

@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from restante_agent import jsontext
-from restante_agent.auth.store import SavedLogin, find_login
+from restante_agent.auth.store import SavedLogin, choose_login, find_login, list_logins
 from restante_agent.cli.output import exit_with_error, print_json, print_text
 from restante_agent.client import AsyncClient, Client
 from restante_agent.errors import (
@@ -24,6 +24,7 @@ from restante_agent.errors import (
     RestanteError,
 )
 from restante_agent.jsontext import parse_result
+from restante_agent.urls import validate_base_url
 
 _STRING_HINT = "A string needs quotes, as in '\"text\"'."
 FILE_PATH = click.Path(path_type=Path, dir_okay=False)
@@ -132,7 +133,11 @@ class Connection:
             secret = self.secret_file.read_text().strip() if self.secret_file else self.secret
         except (OSError, UnicodeDecodeError) as error:
             raise ConfigurationError(f"The --client-secret-file cannot be read: {error}") from error
-        return {"base_url": url, "client_id": self.client_id, "client_secret": secret}
+        client_id = self.client_id
+        if not client_id.startswith(("agt_", "svc_")):
+            logins = list_logins(validate_base_url(url), client_id, base=self.state_dir)
+            client_id = named.agent_id if (named := choose_login(logins)) else client_id
+        return {"base_url": url, "client_id": client_id, "client_secret": secret}
 
 
 def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
@@ -144,7 +149,8 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
         "--agent",
         "client_id",
         envvar="RESTANTE_CLIENT_ID",
-        help="ID of the agent (agt_…) or service (svc_…).",
+        help="ID of the agent (agt_…) or service (svc_…), or the name of an agent that has logged in"
+        " on this machine.",
     )
     @click.option(
         "--client-secret-file",

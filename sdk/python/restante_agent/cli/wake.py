@@ -1,7 +1,7 @@
 """The `wake` command, which starts a turn in an idle harness when events arrive.
 
 A harness gives this command's output to its model as trusted text. So nothing that came over the
-network is printed, except for a count.
+network is printed, except for a count. An error may list the agent names that `login` saved.
 """
 
 from __future__ import annotations
@@ -32,7 +32,13 @@ from restante_agent.cli.options import (
     projects_option,
 )
 from restante_agent.cli.output import print_text
-from restante_agent.errors import ACCESS_ERRORS, ConfigurationError, Forbidden
+from restante_agent.errors import (
+    ACCESS_ERRORS,
+    ConfigurationError,
+    Forbidden,
+    InsufficientScope,
+    InvalidScope,
+)
 from restante_agent.harness.pauses import MAX_PAUSE_SECONDS
 from restante_agent.harness.sessions import Caller, find_codex_thread, is_headless_claude
 from restante_agent.harness.watcher import WakeWatcher
@@ -116,7 +122,7 @@ def wake(connection: Connection, *, exit_code: int, **options: Any) -> None:
     seconds to an hour, also across restarts.
 
     The command exits with 1 if its caller exits, or if a newer `wake` starts for the same agent on
-    this machine. It exits with 3 after an error. If --exit-code is one of these, 4 takes its place.
+    this machine. It exits with 3 after an error. If that code equals --exit-code, it exits with 4.
     An unreachable server is not an error: the command keeps trying.
     """
     # Log lines quote responses. Without a handler, Python would print the warnings.
@@ -234,6 +240,11 @@ def _describe_error(error: BaseException) -> str:
         return str(error)
     if isinstance(error, OSError) and error.filename:
         return f"Cannot use {error.filename} ({error.strerror})."
+    if isinstance(error, InsufficientScope | InvalidScope):
+        return (
+            "The agent cannot read the inbox. Check the project name in --project or"
+            " RESTANTE_PROJECT, and that the credentials have the scope agent:PROJECT:read."
+        )
     cause = "The inbox cannot be watched"
     if isinstance(error, (*ACCESS_ERRORS, Forbidden)):
         cause = "The server rejected the credentials"

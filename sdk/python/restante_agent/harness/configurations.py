@@ -51,8 +51,8 @@ def configure_claude(commands: AgentCommands) -> list[SettingsEdit]:
     """Return the edits for Claude Code. A hook that exits with 2 starts a turn there."""
     hook = {**commands.build_hook("--hook", "claude", "--exit-code", "2"), "asyncRewake": True}
 
-    def add_server(settings: Settings) -> None:
-        _set_server(settings, "mcpServers", {"type": "stdio", **commands.build_server()})
+    def add_server(settings: Settings) -> str | None:
+        return _set_server(settings, "mcpServers", {"type": "stdio", **commands.build_server()})
 
     def add_hooks(settings: Settings) -> None:
         for event in ("SessionStart", "Stop", "StopFailure"):
@@ -72,13 +72,15 @@ def configure_codex(commands: AgentCommands) -> list[SettingsEdit]:
     """Return the edits for Codex. It runs no hook before a session's first turn."""
     hook = {**commands.build_hook("--hook", "codex"), "async": True}
 
-    def add_server(settings: Settings) -> None:
+    def add_server(settings: Settings) -> str | None:
         # By default, the first turn waits too briefly and may get no tools. Marking the server as
         # required would keep Codex from starting once the login has expired.
         settings.setdefault("mcp_optional_startup_grace_ms", 10_000)
-        server = _set_server(settings, "mcp_servers", commands.build_server())
+        replaced = _set_server(settings, "mcp_servers", commands.build_server())
+        server = settings["mcp_servers"][SERVER_NAME]
         server.setdefault("env_vars", list(_CODEX_VARIABLES))
         server.setdefault("default_tools_approval_mode", "approve")
+        return replaced
 
     folder = _get_folder("CODEX_HOME") or Path.home() / ".codex"
     return [
@@ -90,8 +92,8 @@ def configure_codex(commands: AgentCommands) -> list[SettingsEdit]:
 def configure_gemini(commands: AgentCommands) -> list[SettingsEdit]:
     """Return the edit for Gemini CLI, which cannot be woken."""
 
-    def add_server(settings: Settings) -> None:
-        _set_server(settings, "mcpServers", commands.build_server())
+    def add_server(settings: Settings) -> str | None:
+        return _set_server(settings, "mcpServers", commands.build_server())
 
     home = _get_folder("GEMINI_CLI_HOME") or Path.home()
     return [SettingsEdit(home / ".gemini/settings.json", add_server)]
@@ -108,17 +110,27 @@ def _get_folder(variable: str) -> Path | None:
     return Path(value).absolute() if (value := os.environ.get(variable)) else None
 
 
-def _set_server(settings: Settings, section: str, fields: Mapping[str, Any]) -> Settings:
-    """Add the MCP server and return its entry. An older entry keeps the user's own options."""
+def _set_server(settings: Settings, section: str, fields: Mapping[str, Any]) -> str | None:
+    """Add the MCP server, and describe the one that it replaces, if any.
+
+    A local server keeps the user's own options. The description has no values, which may be secret.
+    """
     servers = ensure_section(settings, section, {})
     server = ensure_section(servers, SERVER_NAME, dict(fields))
+    replaced = None
     if "command" not in server:  # The options of a remote server do not apply.
+        if server:
+            replaced = f"the remote MCP server {SERVER_NAME} and its settings ({', '.join(server)})"
         server.clear()
+    elif any(server.get(name) != fields[name] for name in ("command", "args")):
+        replaced = f"the command of the local MCP server {SERVER_NAME}"
     server.update(fields)
     if "env" in server:  # A client secret would take precedence over the login.
-        for name in _CREDENTIAL_VARIABLES:
-            ensure_section(server, "env", {}).pop(name, None)
-    return server
+        env = ensure_section(server, "env", {})
+        if removed := [name for name in _CREDENTIAL_VARIABLES if env.pop(name, None) is not None]:
+            replaced = replaced or f"the credentials of the local MCP server {SERVER_NAME}"
+            replaced += f", and removed {', '.join(removed)} from its environment"
+    return replaced
 
 
 def _set_hook(settings: Settings, event: str, hook: Mapping[str, Any]) -> None:

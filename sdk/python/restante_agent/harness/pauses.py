@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 
-from restante_agent.api_types import Stats
 from restante_agent.auth.files import write_private
 
 FIRST_PAUSE_SECONDS = 30.0
@@ -16,21 +15,18 @@ MAX_PAUSE_SECONDS = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class _LastWake:
-    """The latest wake that no claim has followed, and the inbox's counts at that time."""
+    """The latest wake that no claim has followed, and the server's time of the claim before it."""
 
     unix_time: float
     pause_seconds: float
-    epoch: str
-    pending: int
-    taken: int
+    claimed_at: float
 
 
 class WakePauses:
     """The pause of one agent, saved in `path`. `wall` returns the Unix time.
 
-    The server does not announce claims, so they are inferred from the inbox's counts. An event that
-    is cancelled or expires looks like a claim. A claim that is released before the next count goes
-    unnoticed. Methods raise OSError if the file cannot be written.
+    `claimed_at` is the server's Unix time of the agent's last claim, or 0 if there is none. Methods
+    raise OSError if the file cannot be written.
     """
 
     def __init__(self, path: Path, wall: Callable[[], float]) -> None:
@@ -51,41 +47,22 @@ class WakePauses:
             self._save(last := replace(last, unix_time=now))
         return max(0.0, last.unix_time + last.pause_seconds - now)
 
-    def reset_if_claimed(self, stats: Stats, *, claimable: int) -> None:
-        """End the pause if the whole inbox's `stats` show a claim, or nothing is `claimable`."""
-        if (last := self._load()) is None:
-            return
-        is_exact = not stats.raw.get("capped")
-        if (
-            not claimable
-            or stats.epoch != last.epoch
-            or stats.pending < last.pending
-            or (is_exact and _count_taken(stats, stats.head) > last.taken)
-        ):
+    def reset_if_claimed(self, claimed_at: float) -> None:
+        """End the pause if the agent has claimed an event since the last wake."""
+        if (last := self._load()) is not None and claimed_at > last.claimed_at:
             self._path.unlink(missing_ok=True)
 
-    def record_wake(self, stats: Stats, *, head: int) -> None:
-        """Start the next pause.
-
-        `head` must have been read after `stats`. The server reads `stats.head` before it counts, so
-        an event that was published in between would later look like a claim.
-        """
+    def record_wake(self, claimed_at: float) -> None:
+        """Start the next pause."""
         pause = min(MAX_PAUSE_SECONDS, max(FIRST_PAUSE_SECONDS, 2 * self.pause_seconds))
-        taken = _count_taken(stats, head)
-        self._save(_LastWake(self._wall(), pause, stats.epoch, stats.pending, taken))
+        self._save(_LastWake(self._wall(), pause, claimed_at))
 
     def _load(self) -> _LastWake | None:
         try:
             saved = json.loads(self._path.read_bytes())
-            times = float(saved["unix_time"]), float(saved["pause_seconds"])
-            return _LastWake(*times, saved["epoch"], int(saved["pending"]), int(saved["taken"]))
+            return _LastWake(*(float(saved[field.name]) for field in fields(_LastWake)))
         except (FileNotFoundError, ValueError, KeyError, TypeError):
             return None
 
     def _save(self, last: _LastWake) -> None:
         write_private(self._path, json.dumps(asdict(last)).encode())
-
-
-def _count_taken(stats: Stats, head: int) -> int:
-    """Count the events that are claimed or finished. An event can start in quarantine."""
-    return head - stats.pending - stats.quarantined

@@ -26,10 +26,13 @@ T = TypeVar("T", dict[str, Any], list[Any])
 
 @dataclass(frozen=True, slots=True)
 class SettingsEdit:
-    """A change to one file. `apply` modifies the parsed settings, and must be idempotent."""
+    """A change to one file. `apply` modifies the parsed settings, and must be idempotent.
+
+    If `apply` replaces something of the user's, it returns a description of that.
+    """
 
     path: Path
-    apply: Callable[[Settings], None]
+    apply: Callable[[Settings], str | None]
 
     def render(self, text: str = "") -> str:
         """Return `text` with the change applied. Raises ValueError if it is not valid settings."""
@@ -85,6 +88,12 @@ class SettingsEdit:
                 " command without --write and add the settings yourself."
             ) from error
         return None if edited == text else edited
+
+    def describe_replaced(self) -> str | None:
+        """Return what the change would replace, if anything. `prepare` must have succeeded."""
+        text = self.path.read_bytes().decode().strip() if self.path.exists() else ""
+        parse = tomllib.loads if self.path.suffix == ".toml" else json.loads
+        return self.apply(parse(text)) if text else None
 
     def write(self, text: str) -> None:
         """Replace the file atomically, keeping its mode, its owner and a symbolic link to it.

@@ -114,14 +114,15 @@ class WakeWatcher:
     async def check(self) -> int:
         """Do one round of `wait`. Return 0 if no wake is due, and raise errors of outages too."""
         # Statistics are the only counts that neither mark events as read nor depend on a cursor.
-        stats = await self._client.stats()
+        stats = await self._client.stats(last_claim=True)
+        claimed_at = stats.last_claimed_at.timestamp() if stats.last_claimed_at else 0.0
         claimable = stats.claimable
-        if claimable and self._projects:
+        if self._projects and (claimable or self._previous is None):  # Report a wrong name at once.
             claimable = (await self._client.stats(projects=self._projects)).claimable
         async with self._locked():
             if self.is_replaced():
                 return 0
-            self._pauses.reset_if_claimed(stats, claimable=claimable)
+            self._pauses.reset_if_claimed(claimed_at)
             if self._is_working(stats, claimable) or not claimable or self._pauses.seconds_left():
                 return 0
         # An answer's report is claimable for a moment even if a waiting `ask` takes it.
@@ -132,7 +133,7 @@ class WakeWatcher:
         async with self._locked():
             if self.is_replaced():
                 return 0
-            self._pauses.record_wake(stats, head=state.cursor)
+            self._pauses.record_wake(claimed_at)
         self._has_new_events = False
         return claimable
 

@@ -270,9 +270,16 @@ class Calls:
         path = self._path(f"inbox/{_segment(event_id, 'event_id')}")
         return Call(_get(path), _parser(api_types.EventDetail))
 
-    def stats(self, *, projects: Sequence[str] | None = None) -> Call[api_types.Stats]:
-        """Return the inbox's counts, optionally only for `projects`. No event is marked as read."""
-        return Call(_get(self._path("inbox/stats"), projects=projects), _parser(api_types.Stats))
+    def stats(
+        self, *, projects: Sequence[str] | None = None, last_claim: bool = False
+    ) -> Call[api_types.Stats]:
+        """Return the inbox's counts, optionally only for `projects`. No event is marked as read.
+
+        With `last_claim`, the result also has `last_claimed_at`.
+        """
+        flag = "true" if last_claim else None
+        request = _get(self._path("inbox/stats"), projects=projects, last_claim=flag)
+        return Call(request, _parser(api_types.Stats))
 
     def state(
         self, url: str | None = None, *, limit: int | None = None, page_token: str | None = None
