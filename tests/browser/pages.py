@@ -9,8 +9,8 @@ from flask import Flask
 from blueprints.api.auth import get_access
 from restante.permissions.roles import Role, role_allows
 
-NO_PAGES = frozenset({"/live"})
-"""Streams."""
+NO_PAGES = frozenset({"/live", "/consent"})
+"""A stream, and a redirect that needs an OAuth request. See test_consent_page.py for its target."""
 ORDERS = frozenset(f"/quarantine/{verb}" for verb in ("redrive", "amend", "discard"))
 """Bulk action pages, which are opened for all quarantined events."""
 
