@@ -184,8 +184,8 @@ class InboxStats(ResponseModel):
     last_claimed_at: TimestampText | None = Field(
         default=None,
         description="Present with `last_claim`. When the agent last claimed an event, or completed "
-        "one without a claim. Only the latest 10,000 events count, and only those that are claimed, "
-        "completed or quarantined.",
+        "one without a claim. Only the latest 10,000 events count. For an event that was released "
+        "twice in a row without a delay, only the first claim counts.",
     )
     capped: bool | None = Field(default=None, description="Present if a count stopped at 10,000.")
     throttled_until: TimestampText | None = Field(

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import format_timestamp
 from restante.inbox.summary import STREAM_TIMEOUT, refresh_summary
-from restante.lifecycle import PENDING_STATES, State
+from restante.lifecycle import PENDING_STATES, ClaimEnd, State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.storage.mysql.statements import CompiledStatement
@@ -101,16 +101,20 @@ def load_last_claim(
 ) -> datetime | None:
     """Return when the agent last took one of the 10,000 events up to `head`, or None.
 
-    An event that is pending again does not count. Completing an event without a claim does.
+    Completing an event without a claim counts too. For an event that the agent keeps releasing
+    without a delay, only the first claim counts, so that `restante-agent wake` backs off.
     """
     columns = agent_inbox.c
     completed_at = case((columns.state == State.COMPLETED.value, columns.finished_at))
-    taken = (State.CLAIMED, State.COMPLETED, State.QUARANTINED)
-    query = select(func.max(func.coalesce(columns.claimed_at, completed_at))).where(
+    keeps_returning = (columns.releases > 1) & (columns.claim_ended_by == ClaimEnd.RELEASED.value)
+    taken_at = case(
+        (keeps_returning, columns.first_claimed_at),
+        else_=func.coalesce(columns.claimed_at, completed_at),
+    )
+    query = select(func.max(taken_at)).where(
         columns.recipient_id == recipient_id,
         columns.sequence_number > head - COUNT_CAP,
         columns.project_id.in_([project.id for project in projects]),
-        columns.state.in_([state.value for state in taken]),
     )
     return session.connection().execute(query).scalar()
 

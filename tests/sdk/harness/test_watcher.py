@@ -103,9 +103,10 @@ async def test_only_a_claim_ends_the_pause(mail: Inbox) -> None:
     for options in ({"supersedes_key": "a"}, {"supersedes_key": "a", "delay_seconds": 600}, {}):
         mail.publish(**options)  # After the second one, nothing is claimable.
         assert await mail.restart_and_check() == 0
-    (event,) = mail.client.claim().events
-    mail.client.release(event.event_id, event.claim_generation)
-    assert await mail.restart_and_check() == 0
+    for wakes in (1, 0):  # Claiming and releasing the same event again is no progress.
+        (event,) = mail.client.claim().events
+        mail.client.release(event.event_id, event.claim_generation)
+        assert await mail.restart_and_check() == wakes
     (event,) = mail.client.claim().events
     mail.client.reject(event.event_id, event.claim_generation, reason="no")
     mail.publish()
