@@ -106,7 +106,11 @@ def load_last_claim(
     """
     columns = agent_inbox.c
     completed_at = case((columns.state == State.COMPLETED.value, columns.finished_at))
-    keeps_returning = (columns.releases > 1) & (columns.claim_ended_by == ClaimEnd.RELEASED.value)
+    keeps_returning = (
+        (columns.releases > 1)
+        & (columns.claim_ended_by == ClaimEnd.RELEASED.value)
+        & (columns.state != State.QUARANTINED.value)
+    )
     taken_at = case(
         (keeps_returning, columns.first_claimed_at),
         else_=func.coalesce(columns.claimed_at, completed_at),
