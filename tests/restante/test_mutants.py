@@ -84,7 +84,7 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     settle._release_without_error: (test_release,),
     settle.reject: (test_reject,),
     transitions.fail: (test_release, test_timers),
-    transitions.quarantine: (test_redrive, test_ordering_key),
+    transitions.quarantine: (test_redrive, test_ordering_key, test_reject),
     transitions.leave_ordering_keys: (test_ordering_key, test_ack),
     ordering.leave: (test_ordering_key, test_redrive),
     timers._run_batch: (test_rechecks_under_lock, test_timers),

@@ -84,7 +84,6 @@ class DeviceTokenGrant:
     family_id: bytes
     scopes: frozenset[Scope]
     refresh_token: str = field(repr=False)
-    agent_name: str
 
 
 def is_public_client(client: str) -> bool:
@@ -200,10 +199,7 @@ def poll_device_login(
     family_id, refresh_token = create_family(session, login, now=now)
     target = encode_id(Prefix.AGENT, row.principal_id)
     record(session, AuditEntry(row.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="device"))
-    name = connection.execute(
-        select(principal.c.name).where(principal.c.principal_id == row.principal_id)
-    ).scalar_one()
-    return DeviceTokenGrant(row.principal_id, row.tenant_id, family_id, scopes, refresh_token, name)
+    return DeviceTokenGrant(row.principal_id, row.tenant_id, family_id, scopes, refresh_token)
 
 
 def find_remaining_scopes(session: Session, row: ApprovedDeviceRow) -> frozenset[Scope]:
