@@ -39,6 +39,7 @@ from blueprints.oauth.server import (
 )
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import get_grants
+from restante.accounts.names import load_client_name
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import requires_signatures
 from restante.auth.audiences import Audience, InvalidTarget, check_login_audience
@@ -115,11 +116,11 @@ class IssueTokenMixin:
             "expires_in": issued.expires_in_seconds,
             "scope": " ".join(map(str, issued.scopes)),
         }
-        return (
-            fields
-            if granted.refresh_token is None
-            else fields | {"refresh_token": granted.refresh_token}
-        )
+        if granted.refresh_token is None:
+            return fields
+        # The client of a login may not know which agent the operator chose.
+        name = load_client_name(current_session(), granted.client.principal_id)
+        return fields | {"refresh_token": granted.refresh_token, "agent_name": name}
 
     def grant_login(
         self, result: DeviceTokenGrant | RefreshResult, audience: Audience
@@ -216,12 +217,7 @@ class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[OAuthClient, _TokenGrant
         if isinstance(result, DevicePollError):
             error_class, text = _POLL_ERRORS[result]
             raise error_class(text)
-        self._agent_name = result.agent_name
         return self.grant_login(result, Audience.API)
-
-    def generate_token(self, *_args: Any, **_kwargs: Any) -> dict[str, Any]:
-        """Add the agent's name, because the device may not know which agent the operator chose."""
-        return super().generate_token() | {"agent_name": self._agent_name}
 
     def validate_device_credential(self, credential: _TokenGrant) -> _TokenGrant:
         return credential

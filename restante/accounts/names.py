@@ -109,6 +109,12 @@ def find_agent_id_by_name(session: Session, tenant_id: bytes, name: str) -> byte
     return _find_client_id(session, tenant_id, PrincipalKind.AGENT, name)
 
 
+def load_client_name(session: Session, principal_id: bytes) -> str:
+    """Return the name of an agent or service that exists."""
+    query = select(principal.c.name).where(principal.c.principal_id == principal_id)
+    return str(session.connection().execute(query).scalar_one())
+
+
 def resolve_agent_id(session: Session, tenant_id: bytes, address: str) -> bytes:
     """Return the id that an agent's name or public id stands for, without checking the agent.
 
