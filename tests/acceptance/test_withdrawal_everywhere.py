@@ -148,13 +148,19 @@ def test_revocation_takes_effect_on_every_worker(
     stats = victim.path("inbox/stats")
     # Every worker now has the token cached.
     assert [one.call(stats, victim.token)[0] for one in calling] == [200] * len(calling)
+    for _ in waiting:
+        victim.stage.publish()
+    claimed = victim.stage.claim(limit=len(waiting))
     streams = []
     for one in listening:
         one.send(victim.path("subscribe"), victim.token)
         streams.append(one.http.getresponse())
         assert b"retry:" in streams[-1].readline()
-    for one in waiting:
-        one.send(victim.path("inbox/claim"), victim.token, {"wait_seconds": 30})
+    # Each long poll carries an ack, whose commit shows that the wait has begun.
+    for one, event in zip(waiting, claimed, strict=True):
+        ack = {name: event[name] for name in ("event_id", "claim_generation")}
+        one.send(victim.path("inbox/claim"), victim.token, {"ack": [ack], "wait_seconds": 30})
+    wait_until(lambda: not calling[0].call(stats, victim.token)[1]["claimed"], "the polls to wait")
     with ThreadPoolExecutor(2 * len(calling)) as pool:
         # Read to the end, because the server closes revoked streams.
         frames = [pool.submit(stream.read) for stream in streams]
@@ -165,7 +171,7 @@ def test_revocation_takes_effect_on_every_worker(
         refused = [status] * len(calling)
         wait_until(
             lambda: [one.call(stats, victim.token)[0] for one in calling] == refused,
-            "every worker to refuse him",
+            "every worker to refuse the token",
         )
         # No worker accepts the token again.
         for _ in range(3):
