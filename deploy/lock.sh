@@ -12,8 +12,8 @@ sh deploy/bootstrap.sh runtime
 
 compile() {
     # shellcheck disable=SC2086 # LOCK_ARGS is a list of words
-    "$scratch/bin/uv" pip compile --quiet pyproject.toml sdk/python/pyproject.toml --extra server --group build \
-        --universal --python-version 3.11 --generate-hashes --no-header ${LOCK_ARGS:-} "$@"
+    "$scratch/bin/uv" pip compile --quiet pyproject.toml sdk/python/pyproject.toml --extra server --extra outbox \
+        --group build --universal --python-version 3.11 --generate-hashes --no-header ${LOCK_ARGS:-} "$@"
 }
 
 compile --group dev -o requirements-dev.lock
