@@ -1,4 +1,4 @@
-"""Run the signature verification snippets from docs/how-to/receive-webhooks.md."""
+"""Run the signature verification snippets from docs/how-to/deliver-events-to-a-webhook.md."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 from tests.docs.pages import ROOT, blocks
 from tests.support.npm import installed, node
 
-PAGE = ROOT / "docs/how-to/receive-webhooks.md"
+PAGE = ROOT / "docs/how-to/deliver-events-to-a-webhook.md"
 TESTED_BY = "tests/acceptance/test_webhooks.py"
 HERE = ROOT / "tests" / "support" / "webhook_verifiers"
 NPM = "webhook-verifiers-1"  # Increase the number when the lock file changes.

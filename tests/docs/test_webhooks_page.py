@@ -1,4 +1,4 @@
-"""Follow docs/how-to/receive-webhooks.md, which needs a server with extra settings."""
+"""Follow docs/how-to/deliver-events-to-a-webhook.md, which needs a server with extra settings."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.docs.pages import ROOT, Block, blocks
 from tests.support.ports import free_port
 from tests.support.unavailable import had, run
 
-PAGE = ROOT / "docs/how-to/receive-webhooks.md"
+PAGE = ROOT / "docs/how-to/deliver-events-to-a-webhook.md"
 THIS_TEST = "tests/docs/test_webhooks_page.py"
 
 

@@ -95,7 +95,7 @@ def webhook_serve(
 
     The receiver prints verified deliveries and answers the server's verification challenges. It
     responds to all other requests with 401. To receive webhooks in your own application, see
-    docs/how-to/receive-webhooks.md.
+    docs/how-to/deliver-events-to-a-webhook.md.
     """
     try:
         webhook_secrets = _read_or_create_secrets(secret_file)
