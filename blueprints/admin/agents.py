@@ -82,6 +82,7 @@ class Agent(ResponseModel):
         description="Whether the agent is paused. A paused agent cannot claim events."
     )
     capabilities: list[str] = Field(description="Labels that are used to route assignments.")
+    a2a: bool = Field(description="Whether A2A clients can call the agent at `/a2a/{agent_id}`.")
     max_in_flight: int | None = Field(
         description="The maximum number of events that the agent can hold at once. Null means "
         "the server's default."
@@ -112,6 +113,7 @@ AGENT_EXAMPLE: dict[str, Any] = {
     "status": "active",
     "paused": False,
     "capabilities": ["build", "test:linux"],
+    "a2a": False,
     "max_in_flight": None,
     "max_pending": 5000,
     "max_claims_per_hour": None,
@@ -135,6 +137,7 @@ def serialize_agent(agent: Client) -> dict[str, Any]:
         "status": agent.status,
         "paused": agent.paused,
         "capabilities": agent.capabilities,
+        "a2a": agent.a2a,
         "max_in_flight": agent.max_in_flight,
         "max_pending": agent.max_pending,
         "max_claims_per_hour": agent.max_claims_per_hour,
@@ -234,6 +237,12 @@ class UpdateAgentRequest(RequestModel):
     capabilities: Capabilities | None = Field(
         default=None,
         description="Labels that are used to route assignments. The list replaces the current one.",
+    )
+    a2a: bool | None = Field(
+        default=None,
+        description="Whether A2A clients can call the agent at `/a2a/{agent_id}`. If true, anyone "
+        "who knows the agent's ID can read its name, description and capabilities in its agent "
+        "card.",
     )
     max_in_flight: (
         Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), BeforeValidator(coerce_whole_float)] | None
@@ -357,26 +366,27 @@ def get_agent(session: Session, call: ApiRequest) -> ApiResponse:
     access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Update an agent",
-    description="Updates an agent's description, capabilities and limits. Changes take effect "
-    "within one second.",
+    description="Updates an agent's description, capabilities, A2A endpoint and limits. Changes "
+    "take effect within one second.",
     body=UpdateAgentRequest,
     examples={
         "capabilities": {"capabilities": ["build", "test:linux"]},
         "limits": {"max_in_flight": 5, "max_pending": 5000},
         "throttle": {"max_claims_per_hour": 100},
+        "A2A": {"a2a": True},
         "restore the default": {"max_pending": None},
     },
     response=AgentDetail,
     response_examples={"updated": AGENT_DETAIL_EXAMPLE},
 ).route(admin, "/agents/<agent_id>", changes=Affects.AGENTS)
 def update_agent(session: Session, call: ApiRequest) -> ApiResponse:
-    """Update an agent's description, capabilities and limits."""
+    """Update an agent's description, capabilities, A2A endpoint and limits."""
     body: UpdateAgentRequest = call.body
     changes = {
         name: value
         for name in body.model_fields_set
-        # A null limit restores the default, but null capabilities count as omitted.
-        if (value := getattr(body, name)) is not None or name != "capabilities"
+        # A null limit restores the default, but null `capabilities` or `a2a` counts as omitted.
+        if (value := getattr(body, name)) is not None or name not in ("capabilities", "a2a")
     }
     agent = change_agent(session, current_admin(call), call.path["agent_id"], changes)
     return ApiResponse(serialize_agent_detail(session, agent))

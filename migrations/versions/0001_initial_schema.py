@@ -95,6 +95,7 @@ def create_account_tables() -> None:
         sa.Column("capabilities", sa.Text),
         sa.Column("description", sa.Text),
         sa.Column("paused", sa.Boolean, nullable=False, server_default="0"),
+        sa.Column("a2a", sa.Boolean, nullable=False, server_default="0"),
         sa.Column("max_in_flight", sa.Integer),
         sa.Column("max_pending", sa.Integer),
         sa.Column("max_claims_per_hour", sa.Integer),

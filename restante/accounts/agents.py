@@ -165,7 +165,7 @@ def change_agent(
     nothing is audited.
 
     Args:
-        changes: Any of `description`, `capabilities`, `max_in_flight`, `max_pending` and
+        changes: Any of `description`, `capabilities`, `a2a`, `max_in_flight`, `max_pending` and
             `max_claims_per_hour`. A limit of None selects the default, which for
             `max_claims_per_hour` is no limit.
 
@@ -221,7 +221,8 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
     if not changes:
         raise ValidationFailed.at(
             "",
-            f"must include at least one of description, capabilities, {', '.join(_LIMIT_MAXIMUMS)}",
+            "must include at least one of description, capabilities, a2a, "
+            f"{', '.join(_LIMIT_MAXIMUMS)}",
         )
     checked = dict(changes)
     _check_description(checked.get("description"))

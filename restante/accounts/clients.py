@@ -47,6 +47,7 @@ class ClientRow(Protocol):
     paused: bool
     capabilities: str | None
     description: str | None
+    a2a: bool
     max_in_flight: int | None
     max_pending: int | None
     max_claims_per_hour: int | None
@@ -68,7 +69,7 @@ class Client:
     """An agent or a service.
 
     The fields from `paused` onwards apply only to agents. A limit of None means the server's
-    default.
+    default. `a2a` is whether the agent has an A2A endpoint.
     """
 
     id: bytes
@@ -79,6 +80,7 @@ class Client:
     paused: bool
     capabilities: tuple[str, ...]
     description: str | None
+    a2a: bool
     max_in_flight: int | None
     max_pending: int | None
     throttle: Throttle
@@ -215,6 +217,7 @@ def select_clients() -> Select[Any]:
         principal.c.paused,
         principal.c.capabilities,
         principal.c.description,
+        principal.c.a2a,
         principal.c.max_in_flight,
         principal.c.max_pending,
         *THROTTLE_COLUMNS,
@@ -235,6 +238,7 @@ def client_from_row(row: ClientRow) -> Client:
         paused=bool(row.paused),
         capabilities=tuple(json.loads(row.capabilities or "[]")),
         description=row.description,
+        a2a=bool(row.a2a),
         max_in_flight=row.max_in_flight,
         max_pending=row.max_pending,
         throttle=Throttle(row.max_claims_per_hour, row.claims_in_hour, row.claim_hour_ends_at),

@@ -75,6 +75,8 @@ principal = Table(
     Column("capabilities", Text, nullable=True),
     Column("description", Text, nullable=True),
     Column("paused", Boolean, nullable=False, server_default="0"),
+    # Whether the agent is served at /a2a/{agent_id}.
+    Column("a2a", Boolean, nullable=False, server_default="0"),
     Column("max_in_flight", Integer, nullable=True),
     Column("max_pending", Integer, nullable=True),
     # The next two columns are used only while this limit is set (see accounts/throttle.py).
