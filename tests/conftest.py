@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import hypothesis
@@ -18,7 +19,7 @@ from xdist.scheduler import LoadFileScheduling
 
 from restante.storage.engine import make_engine
 from restante_server.logs import make_formatter
-from tests.support import tiers
+from tests.support import postgres, tiers
 from tests.support.databases import (
     TestDatabase,
     create_empty,
@@ -28,7 +29,8 @@ from tests.support.databases import (
 )
 from tests.support.servers import Server, start
 from tests.support.serving import RestanteCommand, Served
-from tests.support.session import KINDS, ServersOfRun, known_url
+from tests.support.session import APPLICATION_KINDS, KINDS, ServersOfRun, known_url
+from tests.support.unavailable import had
 
 # Each of these folders runs on one worker. Attack tests share one server. Race tests poll InnoDB's
 # table of transactions, which is refreshed only when nobody has read it for 100 ms.
@@ -58,7 +60,7 @@ hypothesis.settings.load_profile(
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--backends",
-        default=",".join(KINDS),
+        default=",".join(APPLICATION_KINDS),
         help="databases to test on, comma-separated (default: %(default)s)",
     )
     parser.addoption(
@@ -74,14 +76,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
-def wanted_kinds(config: pytest.Config) -> list[str]:
-    """Return the database backends selected with `--backends`."""
+def wanted_application_kinds(config: pytest.Config) -> list[str]:
+    """Return the databases selected with `--backends`."""
     kinds = [kind.strip() for kind in config.getoption("--backends").split(",") if kind.strip()]
-    if unknown := set(kinds) - set(KINDS):
+    if unknown := set(kinds) - set(APPLICATION_KINDS):
         raise pytest.UsageError(
-            f"--backends: {', '.join(sorted(unknown))} is not one of {', '.join(KINDS)}"
+            f"--backends: {', '.join(sorted(unknown))} is not one of {', '.join(APPLICATION_KINDS)}"
         )
     return kinds
+
+
+def wanted_kinds(config: pytest.Config) -> list[str]:
+    """Return the selected databases that Restante itself runs on."""
+    return [kind for kind in wanted_application_kinds(config) if kind in KINDS]
 
 
 def wanted_servers(config: pytest.Config) -> list[str]:
@@ -170,21 +177,26 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Parametrize tests that use `backend` or `database` over the backends.
+    """Parametrize tests that use `backend` or `application_backend` over the databases.
 
     `servers_only` excludes SQLite. `one_server("mysql")` selects that server, or the other one if
     it is unavailable.
     """
-    if "backend" not in metafunc.fixturenames:
-        return
-    kinds = [kind for kind in wanted_kinds(metafunc.config) if kind == "sqlite" or known_url(kind)]
+    if "backend" in metafunc.fixturenames:
+        _parametrize(metafunc, "backend", wanted_kinds(metafunc.config))
+    if "application_backend" in metafunc.fixturenames:
+        _parametrize(metafunc, "application_backend", wanted_application_kinds(metafunc.config))
+
+
+def _parametrize(metafunc: pytest.Metafunc, name: str, wanted: list[str]) -> None:
+    kinds = [kind for kind in wanted if kind in ("sqlite", "postgresql") or known_url(kind)]
     if metafunc.definition.get_closest_marker("servers_only"):
         kinds = [kind for kind in kinds if kind != "sqlite"]
     if marker := metafunc.definition.get_closest_marker("one_server"):
         servers = [kind for kind in kinds if kind != "sqlite"]
         kinds = [kind for kind in servers if kind in marker.args] or servers[:1]
     skip = pytest.mark.skip(reason="This test needs a database that is not selected or available.")
-    metafunc.parametrize("backend", kinds or [pytest.param("none", marks=skip)], scope="session")
+    metafunc.parametrize(name, kinds or [pytest.param("none", marks=skip)], scope="session")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -263,6 +275,28 @@ def migrated_database_url(backend: str, migrated_on: Callable[[str], str]) -> st
 def empty_database_url(backend: str, worker_folder: Path, worker_name: str) -> str:
     """Return the URL of a database without tables, for migration tests."""
     return create_empty(backend, f"restante_{worker_name}_empty", worker_folder)
+
+
+@pytest.fixture(scope="session")
+def postgres_server() -> Iterator[postgres.PostgresServer]:
+    """Start this worker's PostgreSQL server when a test first needs it."""
+    with ExitStack() as stack:
+        yield had(lambda: stack.enter_context(postgres.running()))
+
+
+@pytest.fixture
+def application_database_url(
+    application_backend: str, request: pytest.FixtureRequest, tmp_path: Path, worker_name: str
+) -> str:
+    """Return the SQLAlchemy URL of an application's own database, without tables.
+
+    The test runs on SQLite, MariaDB, MySQL and PostgreSQL. `application_backend` names which.
+    """
+    name = f"application_{worker_name}"
+    if application_backend == "postgresql":
+        server: postgres.PostgresServer = request.getfixturevalue("postgres_server")
+        return server.create_database(name)
+    return create_empty(application_backend, name, tmp_path)
 
 
 @pytest.fixture

@@ -7,16 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import os
-import pwd
-import signal
-import subprocess
 import urllib.request
 import uuid
 from collections.abc import Sequence
 from datetime import timedelta
 from functools import cache, partial
-from pathlib import Path
 from typing import Any
 
 import asyncpg
@@ -32,7 +27,6 @@ from procrastinate.jobs import Status
 
 from bench.harness.load import ClientFactory
 from bench.peers.base import (
-    START_TIMEOUT_SECONDS,
     Handler,
     Peer,
     WorkerQueue,
@@ -40,11 +34,9 @@ from bench.peers.base import (
     blocking,
     new_queue_names,
 )
-from tests.support import debian
-from tests.support.ports import free_port
+from tests.support import debian, postgres
 from tests.support.processes import Process
-from tests.support.unavailable import Unavailable, run
-from tests.support.waiting import wait_until
+from tests.support.unavailable import Unavailable
 
 REPORTED = ("server_version", "fsync", "synchronous_commit", "full_page_writes", "wal_sync_method")
 TUNING = ("shared_buffers=1GB", "max_wal_size=2GB", "max_connections=200")
@@ -82,42 +74,10 @@ class PostgresPeer(Peer):
 
 @cache
 def _start_postgres(workspace: Workspace) -> tuple[Process, str]:
-    """Start the newest installed PostgreSQL once, and return its process and URL."""
-    installed = Path("/usr/lib/postgresql").glob("*/bin/initdb")
-    initdb = max(installed, key=lambda path: float(path.parts[-3]), default=None)
-    if initdb is None:
-        raise Unavailable("PostgreSQL is not installed. Run `apt-get install postgresql`.")
-    folder, port = workspace.subfolder("postgres"), free_port()
-    data, as_user = folder / "data", []
-    if not os.geteuid():  # PostgreSQL does not run as root.
-        os.chown(folder, pwd.getpwnam("postgres").pw_uid, -1)
-        workspace.folder.chmod(0o711)
-        as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
-        as_user += ["--pdeathsig=KILL"]  # Changing the user clears the parent-death signal.
-    options = ("-A", "trust", "-U", "postgres", "-E", "UTF8")
-    run([*as_user, initdb, "-D", data, *options], failing="initializing PostgreSQL")
-    settings = (*TUNING, "listen_addresses=127.0.0.1", f"unix_socket_directories={data}")
-    command = [*as_user, initdb.with_name("postgres"), "-D", data, "-p", str(port)]
-    command += [word for setting in settings for word in ("-c", setting)]
-    process = workspace.start("postgres", command, port, _stop_postgres, cwd=folder)
-    url = f"postgresql://postgres@127.0.0.1:{port}"
-    wait_until(lambda: _accepts_queries(url), "PostgreSQL", timeout_seconds=START_TIMEOUT_SECONDS)
-    return process, url
-
-
-def _stop_postgres(process: Process) -> None:
-    process.signal(signal.SIGQUIT)  # Immediate shutdown.
-    try:
-        process.popen.wait(20)
-    except subprocess.TimeoutExpired:
-        process.kill()
-
-
-def _accepts_queries(server_url: str) -> bool:
-    try:
-        return bool(_execute(f"{server_url}/postgres", "SELECT 1"))
-    except psycopg.OperationalError:
-        return False
+    """Start PostgreSQL once, and return its process and URL."""
+    workspace.folder.chmod(0o711)  # PostgreSQL may run as another user.
+    server = workspace.stack.enter_context(postgres.running(TUNING, workspace.folder))
+    return server.process, server.url.rstrip("/")
 
 
 def _execute(url: str, statement: str) -> list[Any]:

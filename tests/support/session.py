@@ -14,6 +14,8 @@ from tests.support.servers import Server
 from tests.support.unavailable import Unavailable
 
 KINDS = ("sqlite", "mariadb", "mysql")
+APPLICATION_KINDS = (*KINDS, "postgresql")
+"""The databases that can hold an application's outbox."""
 MEMORY, ROOM_BYTES = "/dev/shm", 6 * 2**30  # noqa: S108 - a folder of our own is made there
 
 # A server ends with the thread that started it (processes.die_with_parent): these outlive their work.

@@ -1,7 +1,8 @@
 """Which tests `make test` runs, and which it leaves to `make test-all`.
 
 The fast tier runs each test once: on SQLite, or on one database server if the test is marked
-`servers_only`. It leaves out the tests that are marked `slow` and the folders in `SLOW_FOLDERS`.
+`servers_only`. It leaves out PostgreSQL, the tests that are marked `slow` and the folders in
+`SLOW_FOLDERS`.
 """
 
 from __future__ import annotations
@@ -44,6 +45,8 @@ def is_fast(item: pytest.Item) -> bool:
     """Return whether `make test` runs the test."""
     if in_slow_folder(item.path) or item.get_closest_marker("slow"):
         return False
+    if "postgresql" in _databases(item):
+        return False
     return not _uses_server(item) or item.get_closest_marker("servers_only") is not None
 
 
@@ -56,5 +59,9 @@ def is_rest(item: pytest.Item) -> bool:
 
 
 def _uses_server(item: pytest.Item) -> bool:
-    callspec = getattr(item, "callspec", None)
-    return callspec is not None and callspec.params.get("backend") in ("mariadb", "mysql")
+    return not _databases(item).isdisjoint({"mariadb", "mysql"})
+
+
+def _databases(item: pytest.Item) -> set[str | None]:
+    params = getattr(getattr(item, "callspec", None), "params", {})
+    return {params.get("backend"), params.get("application_backend")}
