@@ -205,6 +205,8 @@ _TENANT_SCOPE_DESCRIPTIONS = {
     TenantScope.GRANTS_WRITE: "Change grants.",
     TenantScope.CALLBACKS_READ: "Read the webhooks of all agents.",
     TenantScope.CALLBACKS_WRITE: "Approve, reject, suspend and resume webhooks.",
+    TenantScope.SOURCES_READ: "Read sources (inbound webhooks) and their delivery counts.",
+    TenantScope.SOURCES_WRITE: "Create, change and delete sources.",
     TenantScope.QUARANTINE_READ: "Read quarantined events.",
     TenantScope.QUARANTINE_WRITE: "Redrive and discard quarantined events.",
     TenantScope.EVENTS_READ: "Read the receipts of all events in the tenant.",

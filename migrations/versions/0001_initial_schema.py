@@ -31,6 +31,7 @@ def upgrade() -> None:
     create_quarantine_tables()
     create_coordination_tables()
     create_webhook_tables()
+    create_source_tables()
     create_notification_tables()
     create_statistics_tables()
     create_audit_tables()
@@ -903,6 +904,40 @@ def create_webhook_tables() -> None:
         sa.Column("next_at", INSTANT),
         sa.Index(None, "at"),
         sa.Index(None, "callback_id", "attempt_id"),
+    )
+
+
+def create_source_tables() -> None:
+    create_table(
+        "restante_source",
+        sa.Column("source_id", ID, primary_key=True),
+        sa.Column("tenant_id", ID, nullable=False),
+        sa.Column("name", sa.String(190), nullable=False),
+        sa.Column("project_id", ID, nullable=False),
+        sa.Column("recipients", sa.Text, nullable=False),
+        sa.Column("scheme", ascii_text(32), nullable=False),
+        sa.Column("types", sa.Text),
+        sa.Column("ordering_key_pointer", sa.String(500)),
+        sa.Column("created_at", INSTANT, nullable=False),
+        sa.Column("updated_at", INSTANT, nullable=False),
+        sa.UniqueConstraint("tenant_id", "name"),
+    )
+    create_table(
+        "restante_source_secret",
+        sa.Column("secret_id", ID, primary_key=True),
+        sa.Column("source_id", ID, nullable=False),
+        sa.Column("secret_encrypted", BLOB, nullable=False),
+        sa.Column("expires_at", INSTANT),
+        sa.Index(None, "expires_at"),
+        sa.Index(None, "source_id"),
+    )
+    create_table(
+        "restante_source_count",
+        sa.Column("source_id", ID, primary_key=True),
+        sa.Column("outcome", ascii_text(16), primary_key=True),
+        sa.Column("deliveries", sa.BigInteger, nullable=False, server_default="0"),
+        sa.Column("last_at", INSTANT),
+        sa.Column("last_detail", sa.String(500)),
     )
 
 

@@ -14,6 +14,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import SLUG
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import operator, principal, project
+from restante.storage.tables.sources import source
 from restante.storage.tables.webhooks import callback
 
 MAX_NAME_LENGTH = 190
@@ -73,6 +74,7 @@ _NAME_SOURCES = (
     ((Prefix.AGENT, Prefix.SERVICE), principal, principal.c.principal_id, principal.c.name),
     ((Prefix.PROJECT,), project, project.c.project_id, project.c.slug),
     ((Prefix.CALLBACK,), callback, callback.c.callback_id, _CALLBACK_NAME),
+    ((Prefix.SOURCE,), source, source.c.source_id, source.c.name),
 )
 
 

@@ -17,9 +17,11 @@ from restante.auth import server_keys
 from restante.auth.login import oidc_state
 from restante.auth.signatures import signing_keys
 from restante.crypto import DecryptionFailed, Encryptor
+from restante.sources import secrets as source_secrets
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import oidc_transaction, server_key
 from restante.storage.tables.auth import signing_key
+from restante.storage.tables.sources import source_secret
 from restante.storage.tables.webhooks import callback_secret
 from restante.webhooks import secrets as callback_secrets
 
@@ -63,6 +65,12 @@ ENCRYPTED_COLUMNS = (
         callback_secret.c.secret_id,
         purpose=lambda _: callback_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: callback_secrets.encryption_context(row.secret_id),
+    ),
+    EncryptedColumn(
+        source_secret.c.secret_encrypted,
+        source_secret.c.secret_id,
+        purpose=lambda _: source_secrets.ENCRYPTION_PURPOSE,
+        context=lambda row: source_secrets.encryption_context(row.secret_id),
     ),
 )
 

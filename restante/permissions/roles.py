@@ -35,12 +35,14 @@ class Permission(StrEnum):
     ASSIGNMENTS_REASSIGN = "assignments.reassign"
     DEVICES_APPROVE = "devices.approve"
     CALLBACKS_READ = "callbacks.read"
+    SOURCES_READ = "sources.read"
     AUDIT_READ = "audit.read"
     GRANTS_READ = "grants.read"
     AGENTS_WRITE = "agents.write"
     GRANTS_WRITE = "grants.write"
     CREDENTIALS_WRITE = "credentials.write"
     CALLBACKS_WRITE = "callbacks.write"
+    SOURCES_WRITE = "sources.write"
     OPERATORS_READ = "operators.read"
     OPERATORS_WRITE = "operators.write"
     SETTINGS_WRITE = "settings.write"
@@ -120,6 +122,9 @@ RULES: Mapping[Permission, PermissionRule] = {
     Permission.CALLBACKS_READ: PermissionRule(
         "view webhooks and their deliveries", _TENANT_ROLES, scope=TenantScope.CALLBACKS_READ
     ),
+    Permission.SOURCES_READ: PermissionRule(
+        "view sources and their delivery counts", _TENANT_ROLES, scope=TenantScope.SOURCES_READ
+    ),
     Permission.AUDIT_READ: PermissionRule(
         "view the tenant's audit log", _TENANT_ROLES, scope=TenantScope.AUDIT_READ
     ),
@@ -145,6 +150,12 @@ RULES: Mapping[Permission, PermissionRule] = {
         _ADMIN,
         requires_sudo=True,
         scope=TenantScope.CALLBACKS_WRITE,
+    ),
+    Permission.SOURCES_WRITE: PermissionRule(
+        "create, change and delete sources",
+        _ADMIN,
+        requires_sudo=True,
+        scope=TenantScope.SOURCES_WRITE,
     ),
     Permission.OPERATORS_READ: PermissionRule("view operators and their sessions", _ADMIN),
     Permission.OPERATORS_WRITE: PermissionRule(

@@ -29,6 +29,8 @@ class TenantScope(StrEnum):
     GRANTS_WRITE = "tenant:grants:write"
     CALLBACKS_READ = "tenant:callbacks:read"
     CALLBACKS_WRITE = "tenant:callbacks:write"
+    SOURCES_READ = "tenant:sources:read"
+    SOURCES_WRITE = "tenant:sources:write"
     QUARANTINE_READ = "tenant:quarantine:read"
     QUARANTINE_WRITE = "tenant:quarantine:write"
     EVENTS_READ = "tenant:events:read"

@@ -41,6 +41,7 @@ from restante.storage.tables.inbox import (
 )
 from restante.storage.tables.notifications import subscribe_ticket
 from restante.storage.tables.quarantine import triage_job
+from restante.storage.tables.sources import source_secret
 from restante.storage.tables.stats import inbox_history, sample, tenant_history
 from restante.storage.tables.webhooks import (
     callback_attempt,
@@ -81,6 +82,7 @@ EXPIRY_COLUMNS = (
     (callback_secret.c.signs_until, timedelta(0)),
     (callback_challenge.c.sent_at, timedelta(days=1)),
     (callback_host.c.challenged_at, timedelta(days=1)),
+    (source_secret.c.expires_at, timedelta(0)),
     (unread_escalation.c.created_at, timedelta(days=30)),
     # After this, the next assignment with the same key is routed from scratch.
     (assignment_sticky.c.last_used_at, timedelta(days=90)),

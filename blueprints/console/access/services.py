@@ -53,6 +53,8 @@ SCOPE_DESCRIPTIONS: Mapping[TenantScope, str] = {
     TenantScope.GRANTS_WRITE: "Change agents' scopes",
     TenantScope.CALLBACKS_READ: "View webhooks",
     TenantScope.CALLBACKS_WRITE: "Approve, reject and suspend webhooks",
+    TenantScope.SOURCES_READ: "View sources",
+    TenantScope.SOURCES_WRITE: "Create, change and delete sources",
     TenantScope.QUARANTINE_READ: "View quarantined events and their payloads",
     TenantScope.QUARANTINE_WRITE: "Redrive, amend and discard quarantined events",
     TenantScope.AUDIT_READ: "View the audit log",
@@ -61,7 +63,7 @@ SCOPE_DESCRIPTIONS: Mapping[TenantScope, str] = {
 SCOPE_GROUPS = {
     "Events and memory": ("events", "memory"),
     "Agents and scopes": ("agents", "grants"),
-    "Webhooks": ("callbacks",),
+    "Webhooks": ("callbacks", "sources"),
     "Quarantine and audit log": ("quarantine", "audit"),
 }
 PRIVILEGED_SCOPES = (TenantScope.AGENTS_WRITE, TenantScope.GRANTS_WRITE)

@@ -67,6 +67,10 @@ class Recipients:
             for text in addresses
         }
 
+    def can_receive(self, agent_id: bytes, slug: str) -> bool:
+        """Return whether the agent was found and may receive events in the project."""
+        return not self.projects.get(agent_id, set()).isdisjoint((slug, "*"))
+
     def check(self, publications: Sequence[Publication]) -> None:
         """Raise RecipientRefused for invalid recipients and `reply_to` agents, without saying why."""
         invalid = {p.reply_to for p in publications if p.reply_to} - self.projects.keys()

@@ -8,6 +8,7 @@ from restante.storage.tables import (
     inbox,
     notifications,
     quarantine,
+    sources,
     stats,
     webhooks,
 )
@@ -22,6 +23,7 @@ __all__ = [
     "metadata",
     "notifications",
     "quarantine",
+    "sources",
     "stats",
     "webhooks",
 ]

@@ -1,0 +1,100 @@
+"""Count each source's deliveries by outcome.
+
+Every outcome has its own row, so counting forged requests never locks a row that a valid delivery
+needs.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+
+from sqlalchemy import delete, insert, select, update
+from sqlalchemy.orm import Session
+
+from restante.storage.clock import database_now
+from restante.storage.tables.sources import source_count
+
+MAX_DETAIL_CHARACTERS = 500
+
+
+class Outcome(StrEnum):
+    """What became of a delivery. The first three are answered with 200."""
+
+    ACCEPTED = "accepted"
+    DUPLICATE = "duplicate"
+    IGNORED = "ignored"
+    BAD_SIGNATURE = "bad_signature"
+    TOO_LARGE = "too_large"
+    MALFORMED = "malformed"
+    NO_RECIPIENT = "no_recipient"
+    INBOX_FULL = "inbox_full"
+
+
+REFUSALS = (
+    Outcome.BAD_SIGNATURE,
+    Outcome.TOO_LARGE,
+    Outcome.MALFORMED,
+    Outcome.NO_RECIPIENT,
+    Outcome.INBOX_FULL,
+)
+"""The outcomes that are answered with an error."""
+
+
+@dataclass(frozen=True, slots=True)
+class OutcomeCount:
+    """The number of deliveries with one outcome.
+
+    Attributes:
+        last_detail: The event type of the last delivery, or the error with which it was refused.
+    """
+
+    count: int = 0
+    last_at: datetime | None = None
+    last_detail: str | None = None
+
+
+def create_counts(session: Session, source_id: bytes) -> None:
+    """Start a new source's counts at zero."""
+    session.connection().execute(
+        insert(source_count),
+        [{"source_id": source_id, "outcome": outcome.value} for outcome in sorted(Outcome)],
+    )
+
+
+def add_count(
+    session: Session, source_id: bytes, outcome: Outcome, detail: str, deliveries: int = 1
+) -> bool:
+    """Add to one count. Returns False if the source has been deleted."""
+    result = session.connection().execute(
+        update(source_count)
+        .where(source_count.c.source_id == source_id, source_count.c.outcome == outcome.value)
+        .values(
+            deliveries=source_count.c.deliveries + deliveries,
+            last_at=database_now(session),
+            last_detail=detail[:MAX_DETAIL_CHARACTERS],
+        )
+    )
+    return bool(result.rowcount)
+
+
+def load_counts(
+    session: Session, source_ids: Collection[bytes]
+) -> Mapping[bytes, Mapping[Outcome, OutcomeCount]]:
+    """Return the count of every outcome, by source id."""
+    counts: dict[bytes, dict[Outcome, OutcomeCount]] = defaultdict(
+        lambda: dict.fromkeys(Outcome, OutcomeCount())
+    )
+    query = select(source_count).where(source_count.c.source_id.in_(list(source_ids)))
+    for row in session.connection().execute(query):
+        count = OutcomeCount(row.deliveries, row.last_at, row.last_detail)
+        counts[row.source_id][Outcome(row.outcome)] = count
+    return counts
+
+
+def delete_counts(session: Session, source_id: bytes) -> None:
+    """Delete a source's counts."""
+    session.connection().execute(delete(source_count).where(source_count.c.source_id == source_id))

@@ -1,0 +1,361 @@
+"""Create, read, change and delete sources. Every change is audited.
+
+A source belongs to its tenant. It keeps working if the service or operator that created it is
+disabled or removed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, TypedDict, Unpack
+
+import orjson
+from sqlalchemy import ColumnElement, Row, delete, insert, select, update
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import Session
+
+from restante.accounts.names import check_name
+from restante.accounts.operators import Administrator
+from restante.accounts.projects import load_projects
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditEntry
+from restante.errors import InsufficientScope, NotFound, RecipientRefused, ValidationFailed
+from restante.inbox.publishing.recipients import load_recipients
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import TenantScope
+from restante.sources import counts
+from restante.sources.counts import REFUSALS, Outcome, OutcomeCount
+from restante.sources.ordering_keys import check_pointer
+from restante.sources.schemes import Scheme
+from restante.sources.secrets import (
+    SourceSecrets,
+    check_secret,
+    delete_secrets,
+    load_old_secret_expiries,
+)
+from restante.sources.type_filter import check_patterns
+from restante.storage import pagination
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.tables.accounts import project as project_table
+from restante.storage.tables.sources import source
+from restante.storage.transaction import RetryTransaction
+
+MAX_RECIPIENTS = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """A source's settings, without its secrets.
+
+    Attributes:
+        project: The slug of the project in which the source publishes.
+        recipients: Public agent ids, including agents that have since lost the project.
+        types: The patterns of the types to publish (see `type_filter`), or None for every type.
+    """
+
+    id: bytes
+    tenant_id: bytes
+    name: str
+    project: str
+    recipients: tuple[str, ...]
+    scheme: Scheme
+    types: tuple[str, ...] | None
+    ordering_key_pointer: str | None
+    created_at: datetime
+    updated_at: datetime
+
+    @property
+    def public_id(self) -> str:
+        """The id as the API shows it, `src_…`."""
+        return encode_id(Prefix.SOURCE, self.id)
+
+    def build_url(self, public_url: str) -> str:
+        """Return the URL to give to the provider, given the server's public URL."""
+        return f"{public_url.rstrip('/')}/in/{self.public_id}"
+
+
+@dataclass(frozen=True, slots=True)
+class SourceDetails(Source):
+    """A source with its delivery counts.
+
+    Attributes:
+        counts: The count of every outcome.
+        old_secret_expires_at: When the last replaced secret expires, if one is still valid.
+    """
+
+    counts: Mapping[Outcome, OutcomeCount]
+    old_secret_expires_at: datetime | None
+
+    @property
+    def refused(self) -> int:
+        """The number of refused deliveries, of all causes."""
+        return sum(self.counts[outcome].count for outcome in REFUSALS)
+
+
+class SourceChanges(TypedDict, total=False):
+    """The settings that `update_source` can change. None clears a setting."""
+
+    name: str
+    project: str
+    recipients: Sequence[str]
+    types: Sequence[str] | None
+    ordering_key_pointer: str | None
+
+
+def create_source(
+    session: Session,
+    admin: Administrator,
+    secrets: SourceSecrets,
+    *,
+    name: str,
+    project: str,
+    recipients: Sequence[str],
+    scheme: Scheme,
+    secret: str,
+    types: Sequence[str] | None = None,
+    ordering_key_pointer: str | None = None,
+) -> SourceDetails:
+    """Create a source. `recipients` are agent names or public ids.
+
+    Raises:
+        ValidationFailed: A field is invalid, the name is taken or the project does not exist.
+        RecipientRefused: A recipient does not exist or has no access to the project.
+    """
+    _require_write_and_publish(admin)
+    check_secret(scheme, secret)
+    source_id, now = new_id(), database_now(session)
+    settings = SourceChanges(
+        name=name,
+        project=project,
+        recipients=recipients,
+        types=types,
+        ordering_key_pointer=ordering_key_pointer,
+    )
+    values = _build_values(session, admin.tenant_id, source_id, settings)
+    values |= {"source_id": source_id, "tenant_id": admin.tenant_id, "scheme": scheme.value}
+    try:
+        session.connection().execute(
+            insert(source).values(created_at=now, updated_at=now, **values)
+        )
+    except IntegrityError:
+        raise RetryTransaction from None  # The next attempt finds that the name is taken.
+    secrets.add(session, source_id, secret, now=now)
+    counts.create_counts(session, source_id)
+    created = get_source(session, admin, encode_id(Prefix.SOURCE, source_id))
+    _audit(session, admin, Action.SOURCE_CREATE, created, f"{name}, {scheme}, project {project}")
+    return created
+
+
+def update_source(
+    session: Session,
+    admin: Administrator,
+    secrets: SourceSecrets,
+    public_id: str,
+    *,
+    secret: str | None = None,
+    revoke_old_secrets: bool = False,
+    **changes: Unpack[SourceChanges],
+) -> SourceDetails:
+    """Change the given settings of a source.
+
+    Args:
+        session: The open transaction.
+        admin: The caller.
+        secrets: The store for secrets.
+        public_id: The source.
+        secret: A new secret. The current one stays valid for 24 hours.
+        revoke_old_secrets: Whether replaced secrets stop working at once.
+        **changes: The new settings.
+
+    Raises:
+        NotFound: The tenant has no such source.
+        ValidationFailed: See `create_source`.
+        RecipientRefused: See `create_source`. A new project must suit the current recipients.
+    """
+    _require_write_and_publish(admin)
+    current, now = _lock_source(session, admin, public_id), database_now(session)
+    changed = sorted(changes)
+    if "project" in changes or "recipients" in changes:
+        changes.setdefault("project", current.project)
+        changes.setdefault("recipients", current.recipients)
+    values = _build_values(session, admin.tenant_id, current.id, changes)
+    if secret is not None:
+        check_secret(current.scheme, secret)
+        secrets.add(session, current.id, secret, now=now)
+        changed.append("secret")
+    if revoke_old_secrets:
+        delete_secrets(session, current.id, keep_current=True)
+        changed.append("old secrets revoked")
+    if changed:
+        statement = update(source).where(source.c.source_id == current.id)
+        try:
+            session.connection().execute(statement.values(updated_at=now, **values))
+        except IntegrityError:
+            raise RetryTransaction from None  # The next attempt finds that the name is taken.
+        _audit(session, admin, Action.SOURCE_UPDATE, current, ", ".join(changed))
+    return get_source(session, admin, public_id)
+
+
+def delete_source(session: Session, admin: Administrator, public_id: str) -> None:
+    """Delete a source with its secrets and counts, or raise NotFound. Its events are kept."""
+    admin.require(Permission.SOURCES_WRITE)
+    current = _lock_source(session, admin, public_id)
+    session.connection().execute(delete(source).where(source.c.source_id == current.id))
+    delete_secrets(session, current.id)
+    counts.delete_counts(session, current.id)
+    _audit(session, admin, Action.SOURCE_DELETE, current, current.name)
+
+
+def get_source(session: Session, admin: Administrator, public_id: str) -> SourceDetails:
+    """Return one of the tenant's sources, or raise NotFound."""
+    admin.require(Permission.SOURCES_READ)
+    rows = session.connection().execute(_SELECT.where(*_identify(admin, public_id))).all()
+    if not rows:
+        raise NotFound
+    return _load_details(session, rows)[0]
+
+
+def find_source_by_name(session: Session, admin: Administrator, name: str) -> SourceDetails | None:
+    """Return the tenant's source with this name, or None."""
+    admin.require(Permission.SOURCES_READ)
+    query = _SELECT.where(source.c.tenant_id == admin.tenant_id, source.c.name == name)
+    # Compare again, because utf8mb4_bin ignores trailing spaces.
+    rows = [row for row in session.connection().execute(query) if row.name == name]
+    return _load_details(session, rows)[0] if rows else None
+
+
+def list_sources(
+    session: Session, admin: Administrator, *, limit: int, token: str | None = None
+) -> tuple[list[SourceDetails], str | None]:
+    """Return a page of the tenant's sources, sorted by name, and the token of the next page."""
+    admin.require(Permission.SOURCES_READ)
+    list_key = ("sources", admin.tenant_id.hex())
+    query = _SELECT.where(source.c.tenant_id == admin.tenant_id)
+    if (after := pagination.decode(session, list_key, token)) is not None:
+        query = query.where(source.c.name > after)
+    rows = session.connection().execute(query.order_by(source.c.name).limit(limit + 1)).all()
+    page, next_token = pagination.paginate(session, list_key, rows, limit, lambda row: row.name)
+    return _load_details(session, page), next_token
+
+
+def load_source(session: Session, source_id: bytes) -> Source:
+    """Return a source of any tenant, without a permission check. Raises NotFound."""
+    row = session.connection().execute(_SELECT.where(source.c.source_id == source_id)).first()
+    if row is None:
+        raise NotFound
+    return Source(**_read_row(row))
+
+
+def _require_write_and_publish(admin: Administrator) -> None:
+    """Require the publish scope too, because a caller that knows a source's secret can publish."""
+    admin.require(Permission.SOURCES_WRITE)
+    if admin.role is None and TenantScope.EVENTS_PUBLISH not in admin.scopes:
+        raise InsufficientScope(TenantScope.EVENTS_PUBLISH)
+
+
+def _identify(admin: Administrator, public_id: str) -> tuple[ColumnElement[bool], ...]:
+    source_id = decode_id(Prefix.SOURCE, public_id)
+    if source_id is None:
+        raise NotFound
+    return source.c.source_id == source_id, source.c.tenant_id == admin.tenant_id
+
+
+def _lock_source(session: Session, admin: Administrator, public_id: str) -> Source:
+    query = select(source.c.source_id).where(*_identify(admin, public_id)).with_for_update()
+    source_id = session.connection().scalar(query)
+    if source_id is None:
+        raise NotFound
+    return load_source(session, source_id)
+
+
+def _build_values(
+    session: Session, tenant_id: bytes, source_id: bytes, settings: SourceChanges
+) -> dict[str, Any]:
+    """Validate settings and return their column values. A project comes with its recipients."""
+    values: dict[str, Any] = {}
+    if "name" in settings:
+        values["name"] = _check_unique_name(session, tenant_id, source_id, settings["name"])
+    if "types" in settings:
+        types = settings["types"]
+        values["types"] = None if types is None else orjson.dumps(check_patterns(types)).decode()
+    if "ordering_key_pointer" in settings:
+        pointer = settings["ordering_key_pointer"]
+        values["ordering_key_pointer"] = None if pointer is None else check_pointer(pointer)
+    if "project" in settings:
+        slug = settings["project"]
+        if (project := load_projects(session, tenant_id).get(slug)) is None:
+            raise ValidationFailed.at(
+                "/project",
+                f"is {slug[:64]!r}, which is not a project in this tenant. Check the slug, or "
+                "create the project",
+            )
+        agent_ids = _resolve_recipients(session, tenant_id, slug, settings["recipients"])
+        values |= {"project_id": project.id, "recipients": orjson.dumps(agent_ids).decode()}
+    return values
+
+
+def _check_unique_name(session: Session, tenant_id: bytes, source_id: bytes, name: str) -> str:
+    query = select(source.c.source_id).where(
+        source.c.tenant_id == tenant_id, source.c.name == check_name(name)
+    )
+    if session.connection().scalar(query) not in (None, source_id):
+        raise ValidationFailed.at("/name", f"must be unique, but a source is already named {name}")
+    return name
+
+
+def _resolve_recipients(
+    session: Session, tenant_id: bytes, slug: str, addresses: Sequence[str]
+) -> list[str]:
+    """Return the public ids of the agents, each once."""
+    if not 1 <= len(addresses) <= MAX_RECIPIENTS:
+        raise ValidationFailed.at("/recipients", f"must name 1 to {MAX_RECIPIENTS} agents")
+    found = load_recipients(session, tenant_id, addresses, [slug])
+    agent_ids = found.resolve(addresses)
+    if refused := [text for text, raw in agent_ids.items() if not found.can_receive(raw, slug)]:
+        raise RecipientRefused(recipients=sorted(refused))
+    return [encode_id(Prefix.AGENT, raw) for raw in dict.fromkeys(agent_ids.values())]
+
+
+def _load_details(session: Session, rows: Sequence[Row[Any]]) -> list[SourceDetails]:
+    source_ids = [row.source_id for row in rows]
+    totals = counts.load_counts(session, source_ids)
+    expiries = load_old_secret_expiries(session, source_ids, database_now(session))
+    return [
+        SourceDetails(
+            **_read_row(row),
+            counts=totals[row.source_id],
+            old_secret_expires_at=expiries.get(row.source_id),
+        )
+        for row in rows
+    ]
+
+
+def _read_row(row: Row[Any]) -> dict[str, Any]:
+    return {
+        "id": row.source_id,
+        "tenant_id": row.tenant_id,
+        "name": row.name,
+        "project": row.slug,
+        "recipients": tuple(orjson.loads(row.recipients)),
+        "scheme": Scheme(row.scheme),
+        "types": None if row.types is None else tuple(orjson.loads(row.types)),
+        "ordering_key_pointer": row.ordering_key_pointer,
+        "created_at": row.created_at,
+        "updated_at": row.updated_at,
+    }
+
+
+def _audit(
+    session: Session, admin: Administrator, action: Action, target: Source, reason: str
+) -> None:
+    record(
+        session, AuditEntry(admin.tenant_id, admin.audit, action, target.public_id, reason=reason)
+    )
+
+
+_SELECT = select(source, project_table.c.slug).join(
+    project_table, project_table.c.project_id == source.c.project_id
+)

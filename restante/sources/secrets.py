@@ -1,0 +1,122 @@
+"""Validate, store and rotate the secrets with which providers sign their deliveries.
+
+Secrets are stored encrypted. A secret that is replaced stays valid for 24 hours.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Collection, Sequence
+from datetime import datetime, timedelta
+
+from sqlalchemy import delete, func, insert, or_, select, update
+from sqlalchemy.orm import Session
+
+from restante.crypto import Encryptor
+from restante.errors import ValidationFailed
+from restante.sources.schemes import Scheme
+from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.tables.sources import source_secret
+
+ENCRYPTION_PURPOSE = "source-secrets"
+MAX_SECRET_LENGTH = 512
+ROTATION_OVERLAP = timedelta(hours=24)
+"""How long a secret stays valid after it is replaced."""
+MAX_OLD_SECRETS = 5
+"""Limits the signatures that one request makes the server compute."""
+
+_STANDARD_PREFIX = "whsec_"
+
+
+def check_secret(scheme: Scheme, secret: str) -> None:
+    """Raise ValidationFailed if `secret` cannot be a secret of this scheme."""
+    if not 1 <= len(secret) <= MAX_SECRET_LENGTH:
+        problem = f"must be 1 to {MAX_SECRET_LENGTH} characters long"
+    elif not secret.isprintable() or secret != secret.strip():
+        problem = "must be printable, with no leading or trailing spaces or line breaks"
+    elif not derive_hmac_keys(scheme, secret):
+        problem = f"must be valid base64 after the {_STANDARD_PREFIX} prefix"
+    else:
+        return
+    raise ValidationFailed.at("/secret", f"{problem}. Copy the signing secret from the provider")
+
+
+def derive_hmac_keys(scheme: Scheme, secret: str) -> list[bytes]:
+    """Return the HMAC keys that a secret can stand for, or none if it is malformed.
+
+    Only Standard Webhooks encodes its secrets. Without the `whsec_` prefix, its libraries decode
+    the secret as base64 and some senders use the text itself, so both keys are returned.
+    """
+    if scheme is not Scheme.STANDARD_WEBHOOKS:
+        return [secret.encode()]
+    encoded = secret.removeprefix(_STANDARD_PREFIX)
+    try:
+        decoded = b64decode(encoded + "=" * (-len(encoded) % 4), validate=True)
+    except ValueError:
+        decoded = b""
+    return [key for key in (decoded, secret.encode() if encoded == secret else b"") if key]
+
+
+class SourceSecrets:
+    """The store for source secrets, which encrypts them with the server's `secret_keys`."""
+
+    def __init__(self, secret_keys: Sequence[str]) -> None:
+        self._encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
+
+    def add(self, session: Session, source_id: bytes, secret: str, *, now: datetime) -> None:
+        """Store a source's new secret, and let the current one expire. The source must be locked."""
+        connection, secret_id = session.connection(), new_id()
+        of_source = source_secret.c.source_id == source_id
+        connection.execute(
+            update(source_secret)
+            .where(of_source, source_secret.c.expires_at.is_(None))
+            .values(expires_at=now + ROTATION_OVERLAP)
+        )
+        old = select(source_secret.c.secret_id).where(of_source)
+        newest_first = connection.scalars(old.order_by(source_secret.c.expires_at.desc())).all()
+        if excess := newest_first[MAX_OLD_SECRETS:]:
+            connection.execute(delete(source_secret).where(source_secret.c.secret_id.in_(excess)))
+        encrypted = self._encryptor.encrypt(secret.encode(), encryption_context(secret_id))
+        connection.execute(
+            insert(source_secret).values(
+                secret_id=secret_id, source_id=source_id, secret_encrypted=encrypted
+            )
+        )
+
+    def load_valid(self, session: Session, source_id: bytes, now: datetime) -> list[str]:
+        """Return the secrets that are valid at `now`. Raises DecryptionFailed."""
+        rows = session.connection().execute(
+            select(source_secret.c.secret_id, source_secret.c.secret_encrypted).where(
+                source_secret.c.source_id == source_id,
+                or_(source_secret.c.expires_at.is_(None), source_secret.c.expires_at > now),
+            )
+        )
+        return [
+            self._encryptor.decrypt(encrypted, encryption_context(secret_id)).decode()
+            for secret_id, encrypted in rows
+        ]
+
+
+def load_old_secret_expiries(
+    session: Session, source_ids: Collection[bytes], now: datetime
+) -> dict[bytes, datetime]:
+    """Return when the last replaced secret expires, for each source that still has one."""
+    rows = session.connection().execute(
+        select(source_secret.c.source_id, func.max(source_secret.c.expires_at).label("expires_at"))
+        .where(source_secret.c.source_id.in_(list(source_ids)), source_secret.c.expires_at > now)
+        .group_by(source_secret.c.source_id)
+    )
+    return {row.source_id: row.expires_at for row in rows}
+
+
+def delete_secrets(session: Session, source_id: bytes, *, keep_current: bool = False) -> None:
+    """Delete a source's secrets."""
+    statement = delete(source_secret).where(source_secret.c.source_id == source_id)
+    if keep_current:
+        statement = statement.where(source_secret.c.expires_at.is_not(None))
+    session.connection().execute(statement)
+
+
+def encryption_context(secret_id: bytes) -> str:
+    """Return the associated data that binds a secret's ciphertext to its row."""
+    return encode_id(Prefix.KEY, secret_id)
