@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 import urllib.request
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -260,11 +261,11 @@ def test_metrics_are_aggregated_across_workers(here: Stage) -> None:
 
     def grown() -> list[float]:
         now = read_metrics(here.served)
-        return [now[name] - before.get(name, 0) for name in counted]
+        return [now[name] - before[name] for name in counted]
 
     wait_until(lambda: grown() == [3, 3, 3], "the figures of all workers")
     wait_until(
-        lambda: read_metrics(here.served)["rings_total"] > before.get("rings_total", 0),
+        lambda: read_metrics(here.served)["rings_total"] > before["rings_total"],
         "the rings",
     )
     wait_until(lambda: read_metrics(here.served)["streams_open"] >= 4, "the streams")
@@ -273,8 +274,8 @@ def test_metrics_are_aggregated_across_workers(here: Stage) -> None:
 
 
 def read_metrics(served: Served) -> dict[str, float]:
-    """Return the values from /metrics."""
+    """Return the values from /metrics. A series counts as 0 until a worker has first written it."""
     with urllib.request.urlopen(f"{served.url}/metrics") as response:
         lines: list[str] = response.read().decode().splitlines()
     pairs = (line.rpartition(" ") for line in lines if not line.startswith("#"))
-    return {name: float(amount) for name, _, amount in pairs}
+    return defaultdict(float, {name: float(amount) for name, _, amount in pairs})
