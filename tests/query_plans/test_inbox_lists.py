@@ -5,7 +5,7 @@ Each query is checked before and after the database updates its table statistics
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -42,7 +42,29 @@ ANALYSE = text(f"ANALYZE TABLE {', '.join(table.name for table in TABLES)}")
 
 
 @pytest.fixture
-def who(database: TestDatabase) -> Administrator:
+def statistics_of_empty_tables(database: TestDatabase) -> Iterator[None]:
+    """Keep the statistics of the empty tables until the test updates them.
+
+    Otherwise InnoDB updates them in the background, at some moment during the inserts, and the
+    plans differ from run to run.
+    """
+
+    def set_automatic_updates(value: str) -> None:
+        with database.engine.begin() as connection:
+            for table in TABLES:
+                connection.execute(text(f"ALTER TABLE {table.name} STATS_AUTO_RECALC={value}"))
+
+    set_automatic_updates("0")
+    with database.engine.begin() as connection:
+        for table in TABLES:  # This also drops the pages that earlier tests left behind.
+            connection.execute(text(f"TRUNCATE TABLE {table.name}"))
+        connection.execute(ANALYSE).all()
+    yield
+    set_automatic_updates("DEFAULT")
+
+
+@pytest.fixture
+def who(database: TestDatabase, statistics_of_empty_tables: None) -> Administrator:
     """Return an administrator of a tenant with thousands of agents."""
     tenant_id, now = new_id(), database.run(database_now)
     ids = list(enumerate(new_ids(AGENTS)))
