@@ -32,8 +32,10 @@ from restante.storage.transaction import (
 
 _GUARD = "_restante_transaction"
 _SAVEPOINT = re.compile(
-    r"\s*(SAVEPOINT|RELEASE|ROLLBACK(?:\s+WORK|\s+TRANSACTION)?\s+TO)(?:\s+SAVEPOINT)?\s+[`\"]?([\w$]+)",
-    re.IGNORECASE,
+    r"(?:\s|/\*.*?\*/|--[^\n]*\n)*+"
+    r"(SAVEPOINT|RELEASE|ROLLBACK(?:\s+WORK|\s+TRANSACTION)?\s+TO)(?:\s+SAVEPOINT)?\s+"
+    r"""([\w$]+|`[^`]+`|"[^"]+"|'[^']+'|\[[^]]+])""",
+    re.IGNORECASE | re.DOTALL,
 )
 _ROLLBACK = re.compile(r"\s*ROLLBACK(?:\s+WORK|\s+TRANSACTION)?[\s;]*+$", re.IGNORECASE)
 # Any other statement may commit: COMMIT itself, and on MySQL also DDL, CALL, BEGIN and LOCK TABLES.
@@ -56,7 +58,7 @@ class JoinedTransaction(Session):
         self.committed = False
         # A weak reference lets the pool reclaim a connection that the application never closed.
         self._connection = weakref.ref(connection)
-        self._savepoints: dict[str, TransactionState] = {}
+        self._savepoints: list[tuple[str, TransactionState]] = []
         self._writing = False
         self._has_authorizer = False
 
@@ -82,7 +84,7 @@ class JoinedTransaction(Session):
         if self._writing or _NEVER_COMMITS.match(statement):
             return
         if found := _SAVEPOINT.match(statement):
-            self._follow_savepoint(found[1].upper(), found[2].lower())
+            self._follow_savepoint(found[1].upper(), found[2].strip("`\"'[]").lower())
         elif _ROLLBACK.match(statement):
             self.restore(None)
         else:
@@ -133,15 +135,24 @@ class JoinedTransaction(Session):
             pooled.dbapi_connection.set_authorizer(None)
 
     def _follow_savepoint(self, verb: str, name: str) -> None:
+        savepoints, is_sqlite = self._savepoints, self.connection().dialect.name == "sqlite"
+        index = max((i for i, (known, _) in enumerate(savepoints) if known == name), default=None)
         if verb == "SAVEPOINT":
-            self._savepoints[name] = transaction_state(self).snapshot()
+            if index is not None and not is_sqlite:
+                del savepoints[index]  # MySQL replaces a savepoint of the same name. SQLite nests.
+            savepoints.append((name, transaction_state(self).snapshot()))
         elif verb == "RELEASE":
-            self._savepoints.pop(name, None)
-            if self.connection().dialect.name == "sqlite":
+            if index is not None:
+                del savepoints[index:]
+            if is_sqlite:
                 self.write()  # sqlite3 omits BEGIN before SAVEPOINT, and RELEASE then commits
-        else:
+        elif index is None:
             # An unknown savepoint is older than everything that was recorded.
-            self.restore(self._savepoints.get(name))
+            savepoints.clear()
+            self.restore(None)
+        else:
+            del savepoints[index + 1 :]
+            self.restore(savepoints[index][1])
 
     def _authorize(self, action: int, operation: str | None, *_: Any) -> int:
         if action == sqlite3.SQLITE_TRANSACTION and operation == "ROLLBACK":
@@ -196,7 +207,7 @@ def _connection_of(session: Any) -> Connection:
         remedy = (
             "pass Session(bind=connection), which joins the connection's transaction"
             if isinstance(session, Connection)
-            else "pass a synchronous Session on PyMySQL or SQLite, or publish over HTTP"
+            else "pass a synchronous Session on PyMySQL or SQLite, or use an outbox table"
         )
         raise UnsupportedSession(
             "Publishing in a transaction needs a sqlalchemy.orm.Session, but got "
@@ -213,7 +224,7 @@ def _connection_of(session: Any) -> Connection:
         raise UnsupportedSession(
             "Publishing in a transaction needs the driver mysql+pymysql or sqlite+pysqlite, but "
             f"the session uses {bind.dialect.name}+{bind.dialect.driver}: change the engine's URL, "
-            "or publish over HTTP."
+            "or use an outbox table (`restante-agent outbox init`)."
         )
     return session.connection(bind_arguments={"bind": bind})
 

@@ -198,6 +198,44 @@ def test_event_written_inside_a_savepoint_survives_its_rollback(shop: Shop) -> N
     assert shop.stored() == (1, 1)
 
 
+@pytest.mark.parametrize("inner", ["`step-2`", "`step 1`"])
+def test_savepoints_with_similar_names_keep_an_earlier_event(shop: Shop, inner: str) -> None:
+    with Session(shop.engine) as session:
+        shop.order(session)
+        session.execute(text("SAVEPOINT `step-1`"))
+        shop.order(session)
+        session.execute(text(f"SAVEPOINT {inner}"))
+        session.execute(text(f"RELEASE SAVEPOINT {inner}"))
+        session.execute(text("ROLLBACK TO SAVEPOINT `step-1`"))
+        session.commit()
+    assert shop.stored() == (1, 1)
+
+
+def test_savepoint_name_can_be_reused(shop: Shop) -> None:
+    """SQLite nests savepoints that have the same name, and MySQL replaces the older one."""
+    nests = shop.engine.dialect.name == "sqlite"
+    with Session(shop.engine) as session:
+        for _ in range(2):
+            shop.order(session)
+            session.execute(text("SAVEPOINT step"))
+        shop.order(session)
+        if nests:
+            session.execute(text("RELEASE SAVEPOINT step"))
+        session.execute(text("ROLLBACK TO SAVEPOINT step"))
+        session.commit()
+    assert shop.stored() == ((1, 1) if nests else (2, 2))
+
+
+def test_rollback_to_a_savepoint_with_a_comment_keeps_an_earlier_event(shop: Shop) -> None:
+    with Session(shop.engine) as session:
+        shop.order(session)
+        session.execute(text("SAVEPOINT step"))
+        shop.order(session)
+        session.execute(text("/* undo */ -- the second order\nROLLBACK TO SAVEPOINT step"))
+        session.commit()
+    assert shop.stored() == (1, 1)
+
+
 def test_released_savepoint_as_the_first_statement(shop: Shop) -> None:
     with Session(shop.engine) as session, session.begin_nested():
         shop.order(session)
