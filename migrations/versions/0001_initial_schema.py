@@ -30,6 +30,7 @@ def upgrade() -> None:
     create_inbox_tables()
     create_quarantine_tables()
     create_coordination_tables()
+    create_schedule_tables()
     create_webhook_tables()
     create_source_tables()
     create_notification_tables()
@@ -812,6 +813,35 @@ def create_coordination_tables() -> None:
         sa.Column("agent_id", ID, nullable=False),
         sa.Column("last_used_at", INSTANT),
         sa.Index(None, "last_used_at"),
+    )
+
+
+def create_schedule_tables() -> None:
+    create_table(
+        "restante_schedule",
+        sa.Column("schedule_id", ID, primary_key=True),
+        sa.Column("tenant_id", ID, nullable=False),
+        sa.Column("project_id", ID, nullable=False),
+        sa.Column("created_by", ascii_text(64), nullable=False),
+        sa.Column("created_at", INSTANT, nullable=False),
+        sa.Column("name", sa.String(190), nullable=False),
+        sa.Column("cron", ascii_text(255), nullable=False),
+        sa.Column("timezone", ascii_text(64), nullable=False),
+        sa.Column("coalesces", sa.Boolean, nullable=False),
+        sa.Column("event_type", sa.String(128), nullable=False),
+        sa.Column("event_fields", BLOB, nullable=False),
+        sa.Column("payload", BLOB, nullable=False),
+        sa.Column("occurrence_bytes", sa.Integer, nullable=False),
+        sa.Column("next_at", INSTANT),
+        sa.Column("due_at", INSTANT),
+        sa.Column("last_published_at", INSTANT),
+        sa.Column("paused_reason", sa.String(500)),
+        sa.Column("delayed_reason", sa.String(500)),
+        sa.CheckConstraint("(next_at IS NULL) = (due_at IS NULL)", name="paused_has_no_timer"),
+        sa.Index(None, "created_by", "schedule_id"),
+        sa.Index(None, "due_at"),
+        sa.Index(None, "tenant_id", "next_at"),
+        sa.Index(None, "tenant_id", "schedule_id"),
     )
 
 

@@ -35,6 +35,7 @@ class Prefix(StrEnum):
     OPERATOR = "opr"
     ASSIGNMENT = "asg"
     ROOM = "room"
+    SCHEDULE = "sch"
     POST = "post"
     AUDIT = "aud"
     SESSION = "ses"

@@ -68,14 +68,26 @@ def publish(
         UnsupportedSession: Events cannot be written in this session.
     """
     session = join_transaction(session)
-    check_publications(producer, publications, server_type)
-    recipients = check_recipients(session, producer, publications)
-    earlier = _BUFFER.get(session) or ()
-    batch = build_batch(session, producer, publications, recipients, earlier, settled)
+    batch = prepare_batch(session, producer, publications, server_type=server_type, settled=settled)
     if batch.events:
         _BUFFER.setdefault(session, []).append(batch)
         before_commit(session, write_events)
     return batch.published
+
+
+def prepare_batch(
+    session: Session,
+    producer: Principal,
+    publications: Sequence[Publication],
+    *,
+    server_type: str | None = None,
+    settled: Collection[bytes] = (),
+) -> EventBatch:
+    """Run the checks of `publish`, with its arguments and errors, but publish nothing."""
+    check_publications(producer, publications, server_type)
+    recipients = check_recipients(session, producer, publications)
+    earlier = _BUFFER.get(session) or ()
+    return build_batch(session, producer, publications, recipients, earlier, settled)
 
 
 def write_events(session: Session) -> None:

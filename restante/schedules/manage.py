@@ -1,0 +1,272 @@
+"""Create, list, pause, resume and delete schedules.
+
+A tenant admin manages all of the tenant's schedules. An agent or service manages those that it
+created, with a token that may publish in the schedule's project. If it has lost the grant to
+publish there, no such token exists, so any of its tokens will do. It can then still read why the
+schedule paused, and delete it. All other callers get NotFound.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import ColumnElement, Row, Select, delete, insert, select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.errors import NotFound
+from restante.inbox.publishing.library import producer_of
+from restante.inbox.publishing.publication import Publication
+from restante.inbox.publishing.publish import prepare_batch
+from restante.permissions.principal import Principal
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ScopeAction
+from restante.schedules.cron import Recurrence, parse_recurrence
+from restante.schedules.template import dump_template, load_template
+from restante.storage import pagination
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.tables.accounts import project
+from restante.storage.tables.schedules import schedule
+
+Caller = Principal | Administrator
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    """A schedule without its publication. All times are naive UTC.
+
+    Attributes:
+        project: The project's slug.
+        created_by: The public id of the agent or service that is the producer of the events.
+        next_at: The earliest occurrence that is not published yet, or None while paused.
+        paused_reason: Why the schedule paused itself. It is None if a caller paused it.
+        delayed_reason: Why the occurrence at `next_at` could not be published yet.
+    """
+
+    id: bytes
+    name: str
+    cron: str
+    timezone: str
+    coalesce: bool
+    project: str
+    event_type: str
+    created_by: str
+    created_at: datetime
+    next_at: datetime | None
+    last_published_at: datetime | None
+    paused_reason: str | None
+    delayed_reason: str | None
+
+    @property
+    def public_id(self) -> str:
+        """The id as the API shows it (`sch_…`)."""
+        return encode_id(Prefix.SCHEDULE, self.id)
+
+    @property
+    def paused(self) -> bool:
+        """Whether the schedule is paused."""
+        return self.next_at is None
+
+    def list_next_occurrences(self, count: int) -> list[datetime]:
+        """Return up to `count` occurrences, starting with `next_at`. A paused schedule has none."""
+        if self.next_at is None:
+            return []
+        return Recurrence(self.cron, self.timezone).list_from(self.next_at, count)
+
+
+def create_schedule(
+    session: Session,
+    creator: Principal,
+    audit: AuditContext,
+    publication: Publication,
+    *,
+    name: str,
+    cron: str,
+    timezone: str = "UTC",
+    coalesce: bool = True,
+) -> bytes:
+    """Create a schedule and return its id. The name is a label and need not be unique.
+
+    The publication passes all checks of `publish`, except that a recipient's inbox may be full.
+
+    Raises:
+        InsufficientScope: The creator may not publish in the project.
+        RecipientRefused: A recipient or the `reply_to` agent is unknown or lacks the project.
+        ValidationFailed: The expression, the time zone or the publication is invalid.
+    """
+    now = prepare_batch(session, creator, [publication]).now
+    recurrence, next_at = parse_recurrence(cron, timezone, now)
+    schedule_id = new_id()
+    session.connection().execute(
+        insert(schedule),
+        {
+            "schedule_id": schedule_id,
+            "tenant_id": creator.tenant_id,
+            "project_id": creator.projects[publication.project].id,
+            "created_by": creator.public_id,
+            "created_at": now,
+            "name": name,
+            "cron": recurrence.cron,
+            "timezone": recurrence.timezone,
+            "coalesces": coalesce,
+            "next_at": next_at,
+            "due_at": next_at,
+            **dump_template(publication),
+        },
+    )
+    reason = f"{name}: {recurrence.cron} ({recurrence.timezone})"
+    record_change(session, creator.tenant_id, audit, Action.SCHEDULE_CREATE, schedule_id, reason)
+    return schedule_id
+
+
+def get_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
+    """Return a schedule. Raises NotFound if the caller may not manage it."""
+    query = _select_schedules(session, caller).where(schedule.c.schedule_id == schedule_id)
+    row = session.connection().execute(query).first()
+    if row is None:
+        raise NotFound
+    return _build_schedule(row)
+
+
+def load_publication(session: Session, found: Schedule) -> Publication:
+    """Return the publication of a schedule from `get_schedule`. The payload is not redacted."""
+    query = select(schedule.c.event_type, schedule.c.event_fields, schedule.c.payload)
+    row = session.connection().execute(query.where(schedule.c.schedule_id == found.id)).first()
+    if row is None:
+        raise NotFound
+    return load_template(row)
+
+
+def list_schedules(
+    session: Session, caller: Caller, *, limit: int, token: str | None = None
+) -> tuple[list[Schedule], str | None]:
+    """Return a page of the schedules that the caller manages, oldest first, and the next token."""
+    reader = caller.public_id if isinstance(caller, Principal) else caller.tenant_id.hex()
+    list_key = ("schedules", reader)
+    query = _select_schedules(session, caller)
+    if (after := pagination.decode(session, list_key, token)) is not None:
+        query = query.where(schedule.c.schedule_id > bytes.fromhex(after))
+    rows = session.connection().execute(query.order_by(schedule.c.schedule_id).limit(limit + 1))
+    page, next_token = pagination.paginate(
+        session, list_key, rows.all(), limit, lambda row: row.schedule_id.hex()
+    )
+    return list(map(_build_schedule, page)), next_token
+
+
+def list_self_paused(session: Session, caller: Caller, *, limit: int) -> list[Schedule]:
+    """Return up to `limit` schedules that paused themselves, oldest first."""
+    query = _select_schedules(session, caller).where(
+        schedule.c.next_at.is_(None), schedule.c.paused_reason.is_not(None)
+    )
+    rows = session.connection().execute(query.order_by(schedule.c.schedule_id).limit(limit))
+    return list(map(_build_schedule, rows))
+
+
+def pause_schedule(
+    session: Session, caller: Caller, audit: AuditContext, schedule_id: bytes | None
+) -> Schedule:
+    """Pause a schedule and return it. A paused schedule stays as it is. Raises NotFound."""
+    found = get_schedule(session, caller, schedule_id)
+    if _set_next_at(session, found, None):
+        record_change(session, caller.tenant_id, audit, Action.SCHEDULE_PAUSE, found.id, found.name)
+    return get_schedule(session, caller, schedule_id)
+
+
+def resume_schedule(
+    session: Session, caller: Caller, audit: AuditContext, schedule_id: bytes | None
+) -> Schedule:
+    """Resume a schedule from now on and return it. A running one stays as it is. Raises NotFound.
+
+    If the cause of a `paused_reason` remains, the schedule pauses again at its next occurrence.
+    """
+    found = get_schedule(session, caller, schedule_id)
+    # An occurrence that was published before the pause must not be later than the time read here.
+    session.connection().execute(
+        select(schedule.c.schedule_id).where(schedule.c.schedule_id == found.id).with_for_update()
+    )
+    _, next_at = parse_recurrence(found.cron, found.timezone, database_now(session))
+    if _set_next_at(session, found, next_at):
+        record_change(
+            session, caller.tenant_id, audit, Action.SCHEDULE_RESUME, found.id, found.name
+        )
+    return get_schedule(session, caller, schedule_id)
+
+
+def delete_schedule(
+    session: Session, caller: Caller, audit: AuditContext, schedule_id: bytes | None
+) -> Schedule:
+    """Delete a schedule and return it. The events that it published remain. Raises NotFound."""
+    found = get_schedule(session, caller, schedule_id)
+    statement = delete(schedule).where(schedule.c.schedule_id == found.id)
+    if not session.connection().execute(statement).rowcount:
+        raise NotFound
+    record_change(session, caller.tenant_id, audit, Action.SCHEDULE_DELETE, found.id, found.name)
+    return found
+
+
+def record_change(
+    session: Session,
+    tenant_id: bytes,
+    audit: AuditContext,
+    action: Action,
+    schedule_id: bytes,
+    reason: str,
+) -> None:
+    """Add a change of a schedule to the tenant's audit log."""
+    target = encode_id(Prefix.SCHEDULE, schedule_id)
+    record(session, AuditEntry(tenant_id, audit, action, target, reason=reason))
+
+
+def _set_next_at(session: Session, found: Schedule, next_at: datetime | None) -> bool:
+    """Pause or resume a schedule. Return False if it is in that state already."""
+    is_paused = schedule.c.next_at.is_(None)
+    statement = (
+        update(schedule)
+        .where(schedule.c.schedule_id == found.id, ~is_paused if next_at is None else is_paused)
+        .values(next_at=next_at, due_at=next_at, paused_reason=None, delayed_reason=None)
+    )
+    return bool(session.connection().execute(statement).rowcount)
+
+
+def _select_schedules(session: Session, caller: Caller) -> Select[Any]:
+    return (
+        select(*_SUMMARY_COLUMNS, project.c.slug)
+        .join_from(schedule, project, project.c.project_id == schedule.c.project_id)
+        .where(_build_access_condition(session, caller))
+    )
+
+
+def _build_access_condition(session: Session, caller: Caller) -> ColumnElement[bool]:
+    if isinstance(caller, Administrator):
+        caller.require(Permission.SCHEDULES_MANAGE)
+        return schedule.c.tenant_id == caller.tenant_id
+    granted = producer_of(session, caller.public_id).allowed_projects(ScopeAction.PUBLISH)
+    in_token = {allowed.id for allowed in caller.allowed_projects(ScopeAction.PUBLISH)}
+    left_out = sorted({allowed.id for allowed in granted} - in_token)
+    return (schedule.c.created_by == caller.public_id) & schedule.c.project_id.not_in(left_out)
+
+
+def _build_schedule(row: Row[Any]) -> Schedule:
+    return Schedule(
+        id=row.schedule_id,
+        name=row.name,
+        cron=row.cron,
+        timezone=row.timezone,
+        coalesce=row.coalesces,
+        project=row.slug,
+        event_type=row.event_type,
+        created_by=row.created_by,
+        created_at=row.created_at,
+        next_at=row.next_at,
+        last_published_at=row.last_published_at,
+        paused_reason=row.paused_reason,
+        delayed_reason=row.delayed_reason,
+    )
+
+
+_SUMMARY_COLUMNS = [c for c in schedule.c if c.name not in ("event_fields", "payload")]

@@ -1,0 +1,67 @@
+"""Store the publication that a schedule repeats, and load it again."""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+import orjson
+
+from restante.inbox.publishing.publication import Publication
+
+_PLAIN_FIELDS = (
+    "project",
+    "priority",
+    "correlation_id",
+    "causation_id",
+    "ordering_key",
+    "expires_in_seconds",
+    "max_attempts",
+)
+_EVENT_OVERHEAD_BYTES = 1024
+
+
+class TemplateRow(Protocol):
+    """The columns that hold a schedule's publication."""
+
+    @property
+    def event_type(self) -> str: ...
+    @property
+    def event_fields(self) -> bytes: ...
+    @property
+    def payload(self) -> bytes: ...
+
+
+def dump_template(publication: Publication) -> dict[str, Any]:
+    """Return the column values for a publication.
+
+    Its keys, its fixed times and its trace belong to a single publish, so they are not stored.
+    """
+    fields = {name: getattr(publication, name) for name in _PLAIN_FIELDS} | {
+        "recipients": [recipient_id.hex() for recipient_id in publication.recipients],
+        "reply_to": publication.reply_to and publication.reply_to.hex(),
+        "corrects": publication.corrects and publication.corrects.hex(),
+        "backoff": publication.backoff,
+        "report": sorted(publication.report),
+    }
+    event_bytes = len(publication.payload) + _EVENT_OVERHEAD_BYTES
+    return {
+        "event_type": publication.type,
+        "event_fields": orjson.dumps(fields),
+        "payload": publication.payload,
+        "occurrence_bytes": len(publication.recipients) * event_bytes,
+    }
+
+
+def load_template(row: TemplateRow) -> Publication:
+    """Return the publication that `dump_template` stored."""
+    fields = orjson.loads(row.event_fields)
+    return Publication(
+        type=row.event_type,
+        payload=row.payload,
+        recipients=tuple(map(bytes.fromhex, fields["recipients"])),
+        reply_to=fields["reply_to"] and bytes.fromhex(fields["reply_to"]),
+        corrects=fields["corrects"] and bytes.fromhex(fields["corrects"]),
+        backoff=fields["backoff"] and tuple(fields["backoff"]),
+        report=frozenset(fields["report"]),
+        **{name: fields[name] for name in _PLAIN_FIELDS},
+    )
