@@ -63,6 +63,27 @@ def statements_of(engine: Engine) -> Iterator[list[str]]:
         event.remove(engine, "before_cursor_execute", hear)
 
 
+@contextmanager
+def freeze_statistics(engine: Engine, tables: list[str]) -> Iterator[None]:
+    """Empty the tables, and keep their statistics until the block runs ANALYZE TABLE.
+
+    Otherwise InnoDB updates the statistics in the background, at some moment during a test's
+    inserts, and the plans differ from run to run.
+    """
+    with engine.begin() as connection:
+        for table in tables:
+            connection.execute(text(f"ALTER TABLE {table} STATS_AUTO_RECALC=0"))
+            # This also drops an update that is already queued.
+            connection.execute(text(f"TRUNCATE TABLE {table}"))
+            connection.execute(text(f"ANALYZE TABLE {table}")).all()
+    try:
+        yield
+    finally:
+        with engine.begin() as connection:
+            for table in tables:
+                connection.execute(text(f"ALTER TABLE {table} STATS_AUTO_RECALC=DEFAULT"))
+
+
 def cost_of(database: Database, work: Callable[[Session], Any]) -> Cost:
     """Run one transaction and return its cost, excluding the measurement itself."""
     cost = Cost()

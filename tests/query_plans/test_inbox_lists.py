@@ -27,7 +27,7 @@ from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.inbox import inbox, presence
 from restante.storage.tables.stats import inbox_depth
-from tests.query_plans.plans import cost_of
+from tests.query_plans.plans import cost_of, freeze_statistics
 from tests.support.databases import TestDatabase
 
 pytestmark = pytest.mark.servers_only
@@ -43,24 +43,8 @@ ANALYSE = text(f"ANALYZE TABLE {', '.join(table.name for table in TABLES)}")
 
 @pytest.fixture
 def statistics_of_empty_tables(database: TestDatabase) -> Iterator[None]:
-    """Keep the statistics of the empty tables until the test updates them.
-
-    Otherwise InnoDB updates them in the background, at some moment during the inserts, and the
-    plans differ from run to run.
-    """
-
-    def set_automatic_updates(value: str) -> None:
-        with database.engine.begin() as connection:
-            for table in TABLES:
-                connection.execute(text(f"ALTER TABLE {table.name} STATS_AUTO_RECALC={value}"))
-
-    set_automatic_updates("0")
-    with database.engine.begin() as connection:
-        for table in TABLES:  # This also drops the pages that earlier tests left behind.
-            connection.execute(text(f"TRUNCATE TABLE {table.name}"))
-        connection.execute(ANALYSE).all()
-    yield
-    set_automatic_updates("DEFAULT")
+    with freeze_statistics(database.engine, [table.name for table in TABLES]):
+        yield
 
 
 @pytest.fixture

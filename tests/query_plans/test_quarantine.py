@@ -5,7 +5,7 @@ Each query is checked before and after the database updates its table statistics
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -23,7 +23,7 @@ from restante.quarantine.selection import FailureFilter
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.quarantine import event_failure
-from tests.query_plans.plans import cost_of
+from tests.query_plans.plans import cost_of, freeze_statistics
 from tests.support.databases import TestDatabase
 
 pytestmark = pytest.mark.servers_only
@@ -33,6 +33,12 @@ LOOK = 150
 """What a few lookups touch."""
 RARE = new_id()
 """An inbox and a project that one event in a thousand is of."""
+
+
+@pytest.fixture(autouse=True)
+def statistics_of_empty_table(database: TestDatabase) -> Iterator[None]:
+    with freeze_statistics(database.engine, ["restante_event_failure"]):
+        yield
 
 
 @pytest.fixture
