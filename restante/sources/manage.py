@@ -83,10 +83,12 @@ class SourceDetails(Source):
 
     Attributes:
         counts: The count of every outcome.
+        has_secret: Whether a secret has been set. Without one, every delivery is refused.
         old_secret_expires_at: When the last replaced secret expires, if one is still valid.
     """
 
     counts: Mapping[Outcome, OutcomeCount]
+    has_secret: bool
     old_secret_expires_at: datetime | None
 
     @property
@@ -114,18 +116,21 @@ def create_source(
     project: str,
     recipients: Sequence[str],
     scheme: Scheme,
-    secret: str,
+    secret: str | None,
     types: Sequence[str] | None = None,
     ordering_key_pointer: str | None = None,
 ) -> SourceDetails:
     """Create a source. `recipients` are agent names or public ids.
+
+    `secret` can be None, because Stripe issues its secret only after it has been given the URL.
 
     Raises:
         ValidationFailed: A field is invalid, the name is taken or the project does not exist.
         RecipientRefused: A recipient does not exist or has no access to the project.
     """
     _require_write_and_publish(admin)
-    check_secret(scheme, secret)
+    if secret is not None:
+        check_secret(scheme, secret)
     source_id, now = new_id(), database_now(session)
     settings = SourceChanges(
         name=name,
@@ -142,7 +147,8 @@ def create_source(
         )
     except IntegrityError:
         raise RetryTransaction from None  # The next attempt finds that the name is taken.
-    secrets.add(session, source_id, secret, now=now)
+    if secret is not None:
+        secrets.add(session, source_id, secret, now=now)
     counts.create_counts(session, source_id)
     created = get_source(session, admin, encode_id(Prefix.SOURCE, source_id))
     _audit(session, admin, Action.SOURCE_CREATE, created, f"{name}, {scheme}, project {project}")
@@ -327,6 +333,7 @@ def _load_details(session: Session, rows: Sequence[Row[Any]]) -> list[SourceDeta
         SourceDetails(
             **_read_row(row),
             counts=totals[row.source_id],
+            has_secret=row.source_id in expiries,
             old_secret_expires_at=expiries.get(row.source_id),
         )
         for row in rows

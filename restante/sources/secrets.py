@@ -5,9 +5,10 @@ Secrets are stored encrypted. A secret that is replaced stays valid for 24 hours
 
 from __future__ import annotations
 
-from base64 import b64decode
+from base64 import b64decode, b64encode
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
+from secrets import token_bytes
 
 from sqlalchemy import delete, func, insert, or_, select, update
 from sqlalchemy.orm import Session
@@ -24,8 +25,20 @@ ROTATION_OVERLAP = timedelta(hours=24)
 """How long a secret stays valid after it is replaced."""
 MAX_OLD_SECRETS = 5
 """Limits the signatures that one request makes the server compute."""
+CHOSEN_SECRET_SCHEMES = frozenset({Scheme.GITHUB, Scheme.STANDARD_WEBHOOKS})
+"""Schemes whose senders can be given a secret. The other providers issue their own."""
 
 _STANDARD_PREFIX = "whsec_"
+
+
+def generate_secret(scheme: Scheme) -> str:
+    """Return a random 256-bit secret. Raises ValidationFailed if the provider issues its own."""
+    if scheme not in CHOSEN_SECRET_SCHEMES:
+        raise ValidationFailed.at(
+            "/secret", "cannot be generated for this provider. Copy the provider's signing secret"
+        )
+    key = token_bytes(32)
+    return key.hex() if scheme is Scheme.GITHUB else _STANDARD_PREFIX + b64encode(key).decode()
 
 
 def check_secret(scheme: Scheme, secret: str) -> None:
@@ -99,11 +112,14 @@ class SourceSecrets:
 
 def load_old_secret_expiries(
     session: Session, source_ids: Collection[bytes], now: datetime
-) -> dict[bytes, datetime]:
-    """Return when the last replaced secret expires, for each source that still has one."""
+) -> dict[bytes, datetime | None]:
+    """Return when the last replaced secret expires, or None, for each source that has a secret."""
     rows = session.connection().execute(
         select(source_secret.c.source_id, func.max(source_secret.c.expires_at).label("expires_at"))
-        .where(source_secret.c.source_id.in_(list(source_ids)), source_secret.c.expires_at > now)
+        .where(
+            source_secret.c.source_id.in_(list(source_ids)),
+            or_(source_secret.c.expires_at.is_(None), source_secret.c.expires_at > now),
+        )
         .group_by(source_secret.c.source_id)
     )
     return {row.source_id: row.expires_at for row in rows}
