@@ -50,6 +50,7 @@ def create_agent(
     grants: Sequence[str] = (),
     capabilities: Sequence[str] = (),
     description: str | None = None,
+    a2a: bool = False,
     audit: AuditContext = IN_PROCESS,
 ) -> EnrolledClient:
     """Create an agent with an empty inbox and a new epoch, without a permission check.
@@ -74,6 +75,7 @@ def create_agent(
         columns={
             "capabilities": json.dumps(check_capabilities(capabilities)),
             "description": _check_description(description),
+            "a2a": a2a,
         },
     )
     session.connection().execute(

@@ -1,4 +1,4 @@
-"""The read-only `list` commands for tenants, projects, agents, services and operators."""
+"""The `list` commands for tenants, projects, agents, services and operators, and `agent update`."""
 
 from __future__ import annotations
 
@@ -9,16 +9,21 @@ from typing import Any, TypeVar
 import click
 from sqlalchemy.orm import Session
 
+from restante.accounts.agents import change_agent
 from restante.accounts.clients import Client, ClientStatus, list_clients
+from restante.accounts.names import resolve_agent_id
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import ProjectSettings, list_projects
 from restante.accounts.tenants import TenantSummary, find_tenant, load_tenant_page
 from restante.auth.login.members import Member, list_members, list_platform_admins
+from restante.errors import NotFound
 from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
+from restante.storage.ids import Prefix, encode_id
 from restante_server.cli.base import (
     command_audit_context,
+    format_examples,
     handle_errors,
     json_option,
     open_database,
@@ -27,6 +32,10 @@ from restante_server.cli.base import (
 )
 
 MAX_PAGE_SIZE = 1000
+A2A_HELP = (
+    "Let A2A clients call the agent at /a2a/AGENT_ID. Its agent card makes its name, description "
+    "and capabilities public."
+)
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 Page = tuple[list[dict[str, Any]], str | None]
@@ -99,6 +108,50 @@ def list_agents(*, as_json: bool, **options: Any) -> None:
     """List a tenant's agents, sorted by name. Secrets are never shown."""
     work = partial(_list_clients, kind=PrincipalKind.AGENT, serialize=_serialize_agent, **options)
     print_page("agents", work, ("agent_id", "name", "status", "last_seen_at"), as_json=as_json)
+
+
+@click.command("update", epilog=format_examples("restante agent update --tenant acme packer --a2a"))
+@tenant_option
+@click.argument("agent")
+@click.option("--a2a/--no-a2a", default=None, help=A2A_HELP)
+@click.option(
+    "--capability",
+    "capabilities",
+    multiple=True,
+    metavar="NAME",
+    help="Replace the agent's capabilities. Repeat the option for each one.",
+)
+@click.option("--description", metavar="TEXT", help="Replace the agent's description.")
+@json_option
+@handle_errors
+def update_agent(tenant: str, agent: str, *, as_json: bool, **options: Any) -> None:
+    """Change an agent, or turn its A2A endpoint on or off.
+
+    AGENT is the agent's name or ID. Settings that you omit stay unchanged.
+    """
+    changes = {name: value for name, value in options.items() if value not in (None, ())}
+    if not changes:
+        raise click.UsageError("Pass --a2a, --no-a2a, --capability or --description.")
+
+    def work(session: Session) -> Client:
+        admin = _get_administrator(session, tenant)
+        # An argument that is not valid UTF-8 contains surrogates, which no database accepts.
+        address = agent.encode(errors="backslashreplace").decode()
+        agent_id = encode_id(Prefix.AGENT, resolve_agent_id(session, admin.tenant_id, address))
+        try:
+            return change_agent(session, admin, agent_id, changes)
+        except NotFound:
+            raise NotFound(
+                f"No agent has the ID or name {agent!r}, or the agent was removed. Run "
+                "`restante agent list` to see the tenant's agents."
+            ) from None
+
+    with open_database() as database:
+        updated = database.run(work)
+    a2a = f"on at /a2a/{updated.public_id}" if updated.a2a else "off"
+    print_result(
+        _serialize_agent(updated), f"Updated agent {updated.name}. A2A is {a2a}.", as_json=as_json
+    )
 
 
 @click.command("list")
@@ -243,5 +296,6 @@ def _serialize_agent(client: Client) -> dict[str, Any]:
         "description": client.description,
         "paused": client.paused,
         "capabilities": list(client.capabilities),
+        "a2a": client.a2a,
         "last_seen_at": format_timestamp(client.last_seen_at),
     }

@@ -28,10 +28,12 @@ from restante.storage.diagnostics import Severity
 from restante.storage.ids import Prefix, encode_id
 from restante_server.app_root import MIGRATIONS
 from restante_server.cli.accounts import (
+    A2A_HELP,
     list_agents,
     list_all_tenants,
     list_services,
     list_tenant_projects,
+    update_agent,
 )
 from restante_server.cli.base import (
     command_audit_context,
@@ -155,6 +157,7 @@ def agent() -> None:
 
 
 agent.add_command(list_agents)
+agent.add_command(update_agent)
 
 
 @agent.command(
@@ -181,6 +184,7 @@ agent.add_command(list_agents)
     metavar="TEXT",
     help="What the agent does, in at most 1,000 characters. Other agents see it in the directory.",
 )
+@click.option("--a2a", is_flag=True, help=A2A_HELP)
 @json_option
 @handle_errors
 def agent_create(
@@ -190,6 +194,7 @@ def agent_create(
     grants: tuple[str, ...],
     capabilities: tuple[str, ...],
     description: str | None,
+    a2a: bool,
     as_json: bool,
 ) -> None:
     """Create an agent and print its credentials.
@@ -206,6 +211,7 @@ def agent_create(
             grants=grants,
             capabilities=capabilities,
             description=description,
+            a2a=a2a,
             audit=command_audit_context(),
         )
 

@@ -88,6 +88,9 @@ def test_errors_go_to_stderr_without_traceback(here: RestanteCommand) -> None:
             ("agent", "create", "--tenant", "acme", "--name", "a", "--grant", "agent:zz:read"),
             "project 'zz' does not exist",
         ),
+        (("agent", "update", "--tenant", "acme", "nobody", "--a2a"), "restante agent list"),
+        (("agent", "update", "--tenant", "acme", "\udcff", "--a2a"), "restante agent list"),
+        (("agent", "update", "--tenant", "acme", "a", "--capability", "a b"), "--capability: "),
         (
             ("service", "create", "--tenant", "acme", "--name", "s", "--scope", "agent:x"),
             "is not a valid scope",
@@ -105,6 +108,20 @@ def test_agent_create_prints_secret_in_text_output(here: RestanteCommand) -> Non
     output = here.run("agent", "create", "--tenant", "acme", "--name", "bob")
     assert "client_secret: rst_" in output.stdout
     assert "no scopes" in output.stderr
+
+
+def test_agent_update_changes_only_the_given_settings(here: RestanteCommand) -> None:
+    here.upgrade()
+    here.create_tenant("acme")
+    create = ("agent", "create", "--tenant", "acme", "--name", "bob", "--capability", "pack")
+    agent_id = here.json(*create, "--a2a")["agent_id"]
+    update = ("agent", "update", "--tenant", "acme")
+    bob = here.json(*update, "bob", "--description", "Packs.")
+    assert (bob["a2a"], bob["capabilities"], bob["description"]) == (True, ["pack"], "Packs.")
+    bob = here.json(*update, agent_id, "--no-a2a", "--capability", "ship")
+    assert (bob["a2a"], bob["capabilities"], bob["description"]) == (False, ["ship"], "Packs.")
+    assert f"A2A is on at /a2a/{agent_id}." in here.text(*update, "bob", "--a2a")
+    assert here.run(*update, "bob").returncode == 2
 
 
 def test_maintain_once_reports_its_jobs(command: RestanteCommand) -> None:

@@ -43,7 +43,7 @@ def test_lists_are_sorted_by_name_and_omit_secrets(here: RestanteCommand) -> Non
     assert [a["agent_id"] for a in agents] == [ann["agent_id"], bob["agent_id"]]
     assert agents[0].keys() == {
         *("agent_id", "name", "status", "created_at"),
-        *("description", "paused", "capabilities", "last_seen_at"),
+        *("description", "paused", "capabilities", "a2a", "last_seen_at"),
     }
     assert [a["description"] for a in agents] == ["Sorts mail.", None]
     (service,) = here.json("service", "list", "--tenant", "acme")["services"]

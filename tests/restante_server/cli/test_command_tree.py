@@ -20,7 +20,8 @@ COMMANDS = {
     "doctor": ("--url",),
     "tenant create": ("--unsigned-ok",),
     "project create": ("--tenant",),
-    "agent create": ("--tenant", "--name", "--grant", "--capability", "--description"),
+    "agent create": ("--tenant", "--name", "--grant", "--capability", "--description", "--a2a"),
+    "agent update": ("--tenant", "--a2a", "--capability", "--description"),
     "service create": ("--tenant", "--name", "--scope"),
     "operator invite": ("--tenant", "--email", "--role"),
 }
