@@ -11,7 +11,7 @@ from flask import Blueprint, Flask
 from blueprints.console import errors, filters, layout, live, overview, search
 from blueprints.console.access import callbacks, members, scopes, services, templates
 from blueprints.console.access.callback_status import callback_status_label
-from blueprints.console.inboxes import agent, assignments, credentials, events, rooms, throttle
+from blueprints.console.inboxes import a2a, agent, assignments, credentials, events, rooms, throttle
 from blueprints.console.inboxes import listing as inboxes
 from blueprints.console.login import account, consent, device, oidc, sign_in, sudo
 from blueprints.console.quarantine import amend, jobs, redrive
@@ -26,7 +26,7 @@ errors.register_error_pages(blueprint)
 for _module in (
     *(overview, search, live, layout),
     *(sign_in, oidc, sudo, account, device, consent),
-    *(inboxes, agent, credentials, throttle, events, assignments, rooms),
+    *(inboxes, agent, credentials, a2a, throttle, events, assignments, rooms),
     *(quarantine, redrive, amend, jobs),
     *(scopes, templates, members, services, callbacks),
     *(settings, projects, audit, platform),

@@ -87,6 +87,12 @@ def _find_by_id_or_name(session: Session, text: str) -> Tenant | None:
     return Tenant(*row) if row and (tenant_id or row.name == text) else None
 
 
+def load_protocols(session: Session, tenant_id: bytes) -> tuple[AgentProtocol, ...]:
+    """Return the agent protocols that the tenant has turned on."""
+    query = select(tenant.c.protocols).where(tenant.c.tenant_id == tenant_id)
+    return select_protocols(session.connection().execute(query).scalar_one().split())
+
+
 def requires_signatures(session: Session, tenant_id: bytes) -> bool:
     """Return whether the tenant's agents must sign requests that change data."""
     query = select(tenant.c.require_signatures).where(tenant.c.tenant_id == tenant_id)

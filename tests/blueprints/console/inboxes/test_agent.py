@@ -26,6 +26,7 @@ TABS = (
     "grants",
     "credentials",
     "callbacks",
+    "a2a",
     "throttle",
     "memory",
     "history",
@@ -286,7 +287,7 @@ def test_wu_039_agents_of_other_tenants_return_404(
         for name in TABS:
             assert rival.get(f"/inboxes/{agent_id}/{name}").status_code == 404, name
         revoke = f"credentials/{credential}/revoke"
-        for act in ("memory", "credentials/secret", "credentials/key", revoke):
+        for act in ("memory", "a2a/on", "a2a/off", "credentials/secret", "credentials/key", revoke):
             assert rival.post(f"/inboxes/{agent_id}/{act}", form).status_code == 404, act
     assert actions(world) == before
     bob = world.agent("acme", "bob", verbs("main"))

@@ -1,0 +1,53 @@
+"""The tab that shows an agent's A2A URLs and turns its A2A endpoint on or off."""
+
+from __future__ import annotations
+
+from flask import Blueprint, Response, url_for
+
+from blueprints.api.call import Affects
+from blueprints.console.guard import permission_required
+from blueprints.console.inboxes.agent import load_inbox, render_agent_page
+from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from restante.accounts.agents import change_agent
+from restante.accounts.tenants import load_protocols
+from restante.permissions.protocols import AgentProtocol
+from restante.permissions.roles import Permission
+from restante.storage.transaction import Session
+from restante_server.extensions import app_state
+
+blueprint = Blueprint("a2a", __name__)
+
+
+@blueprint.get("/inboxes/<agent_id>/a2a")
+@permission_required(Permission.AGENTS_READ)
+def show(session: Session, agent_id: str) -> Response:
+    """Show whether A2A clients can call the agent, and the URLs that they need."""
+    return render_agent_page(
+        "inboxes/agent_a2a.html",
+        session,
+        load_inbox(session, agent_id),
+        tab="a2a",
+        public_url=app_state().settings.public_url,
+        tenant_allows=AgentProtocol.A2A in load_protocols(session, current_user.admin.tenant_id),
+        may_change_settings=current_user.can(Permission.SETTINGS_WRITE),
+    )
+
+
+@blueprint.post("/inboxes/<agent_id>/a2a/on")
+@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+def turn_on(session: Session, agent_id: str) -> Response:
+    """Publish the agent's card and accept A2A requests for it."""
+    return _set_a2a(session, agent_id, on=True)
+
+
+@blueprint.post("/inboxes/<agent_id>/a2a/off")
+@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+def turn_off(session: Session, agent_id: str) -> Response:
+    """Make the agent's card and A2A endpoint return 404. Its events stay in the inbox."""
+    return _set_a2a(session, agent_id, on=False)
+
+
+def _set_a2a(session: Session, agent_id: str, *, on: bool) -> Response:
+    agent = change_agent(session, current_user.admin, agent_id, {"a2a": on})
+    return redirect(url_for("console.a2a.show", agent_id=agent.public_id))
