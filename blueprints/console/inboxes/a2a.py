@@ -23,12 +23,19 @@ blueprint = Blueprint("a2a", __name__)
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
     """Show whether A2A clients can call the agent, and the URLs that they need."""
+    inbox, public_url = load_inbox(session, agent_id), app_state().settings.public_url
+    endpoint_url = f"{public_url}/a2a/{inbox.agent.public_id}"
     return render_agent_page(
         "inboxes/agent_a2a.html",
         session,
-        load_inbox(session, agent_id),
+        inbox,
         tab="a2a",
-        public_url=app_state().settings.public_url,
+        urls={
+            "Agent card": f"{endpoint_url}/.well-known/agent-card.json",
+            "Endpoint": endpoint_url,
+            "Token URL": f"{public_url}/oauth/token",
+            "Token resource": f"{public_url}/a2a",
+        },
         tenant_allows=AgentProtocol.A2A in load_protocols(session, current_user.admin.tenant_id),
         may_change_settings=current_user.can(Permission.SETTINGS_WRITE),
     )
