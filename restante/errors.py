@@ -192,6 +192,10 @@ class CallbackConflict(RestanteError):
     """The request conflicts with the webhook's status or with another webhook of the agent."""
 
 
+class WebhookSignatureInvalid(RestanteError):
+    """The signature does not match. Check that the provider and the source have the same secret."""
+
+
 class CursorGone(RestanteError):
     """The cursor is no longer valid. Fetch the agent's state and continue from its cursor."""
 

@@ -31,6 +31,7 @@ class EngineMetric(StrEnum):
     COMPLETED_SECONDS = "completed_seconds"  # from first claim to ack
     STALE_SETTLE = "stale_settle"  # verb, reason
     CALLBACK_TRIED = "callback_tried"  # outcome
+    SOURCE_DELIVERY = "source_delivery"  # outcome
 
 
 class Measurement(NamedTuple):

@@ -56,6 +56,8 @@ from restante.notifications.console_feed import ChangedTopics, ConsoleStream
 from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.streams import OpenStreams
+from restante.sources.refusals import RefusalCounter
+from restante.sources.secrets import SourceSecrets
 from restante.stats.tenant_history import CounterBuffer
 from restante.storage.engine import configure_engine, engine_options
 from restante.storage.group_commit import GroupCommitter
@@ -133,6 +135,7 @@ class AppState:
         oidc_flow: Sign-in through the identity provider, or None if none is configured.
         egress: The client for outbound HTTP requests.
         challenger: Sends verification challenges to callback URLs.
+        source_refusals: Counts the inbound webhook deliveries that were refused.
         tracer_provider: The OpenTelemetry provider, or None if tracing is off.
     """
 
@@ -158,6 +161,8 @@ class AppState:
     oidc_flow: OidcFlow | None
     egress: Egress
     challenger: Challenger
+    source_secrets: SourceSecrets
+    source_refusals: RefusalCounter
     tracer_provider: TracerProvider | None
 
 
@@ -214,6 +219,8 @@ def install(app: Flask, settings: Settings) -> AppState:
         oidc_flow=_make_oidc_flow(settings, database, egress),
         egress=egress,
         challenger=Challenger(database, egress, CallbackSecrets(settings.secret_keys)),
+        source_secrets=SourceSecrets(settings.secret_keys),
+        source_refusals=RefusalCounter(),
         tracer_provider=make_tracer_provider(os.environ),
     )
     app.extensions["restante"] = state

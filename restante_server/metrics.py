@@ -28,6 +28,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from restante.instrumentation import EngineMetric, Measurement
+from restante.sources.counts import Outcome
 from restante.stats.samples import GLOBAL_SCOPE, Measure, SampleValues
 
 MULTIPROC_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
@@ -87,11 +88,15 @@ COUNTERS = {
     EngineMetric.CALLBACK_TRIED: _counter(
         "callback_attempts_total", "Webhook delivery attempts, by outcome.", "outcome"
     ),
+    EngineMetric.SOURCE_DELIVERY: _counter(
+        "source_deliveries_total", "Inbound webhook deliveries, by outcome.", "outcome"
+    ),
 }
 for _metric, _values in {
     EngineMetric.CLAIMED: ("first", "again"),
     EngineMetric.ATTEMPT_FAILED: ("lease_expired", "released", "rejected"),
     EngineMetric.QUARANTINED: ("attempts_exhausted", "release_loop", "rejected", "loop"),
+    EngineMetric.SOURCE_DELIVERY: tuple(outcome.value for outcome in Outcome),
 }.items():
     for _value in _values:  # Export each series from zero, so that rate() sees the first increase.
         COUNTERS[_metric].labels(_value)

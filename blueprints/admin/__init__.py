@@ -16,6 +16,7 @@ from blueprints.admin import (
     projects,
     quarantine,
     services,
+    sources,
     tenant,
 )
 from blueprints.admin.blueprint import admin
@@ -32,5 +33,6 @@ __all__ = [
     "projects",
     "quarantine",
     "services",
+    "sources",
     "tenant",
 ]

@@ -171,6 +171,7 @@ class Affects:
     QUARANTINE = (Topic.EVENTS, Topic.QUARANTINE)
     ROOMS = (Topic.ROOMS, Topic.EVENTS)
     SCOPES = (Topic.SCOPES, Topic.AGENTS)
+    SOURCES = (Topic.SOURCES,)
     TENANT = (Topic.TENANT,)
     TURN = (Topic.EVENTS, Topic.QUARANTINE, Topic.MEMORY)
 

@@ -97,6 +97,12 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "changed.",
         "Ask a tenant administrator for a role that has the permission.",
     ),
+    "webhook-signature-invalid": ProblemText(
+        "A delivery to a source has no valid signature, or its signed timestamp is more than 5 "
+        "minutes from the server's time. No event was published.",
+        "Check that the source has the provider's scheme and its current signing secret, and that "
+        "no proxy changes the body. Then redeliver the webhook.",
+    ),
     "protocol-disabled": ProblemText(
         "The tenant has turned off the protocol that this endpoint serves. Nothing was changed.",
         "Ask a tenant administrator to add the protocol to the tenant setting `protocols`, or use "

@@ -160,6 +160,9 @@ PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
     errors.AmbiguousCredentials: ProblemType("ambiguous-credentials", 400, "Ambiguous credentials"),
     errors.PageTokenInvalid: ProblemType("page-token-invalid", 400, "Invalid page token"),
     errors.Unauthenticated: ProblemType("unauthenticated", 401, "Authentication required"),
+    errors.WebhookSignatureInvalid: ProblemType(
+        "webhook-signature-invalid", 401, "Invalid webhook signature"
+    ),
     errors.InsufficientScope: ProblemType("insufficient-scope", 403, "Insufficient scope"),
     errors.NotFound: ProblemType("not-found", 404, "Not found"),
     PermissionDenied: ProblemType("right-missing", 403, "Permission denied"),

@@ -39,14 +39,15 @@ StoredResult = Annotated[
 class Producer(ResponseModel):
     """The publisher of an event, as recorded by the server."""
 
-    kind: Literal["agent", "service", "server", "operator"] = Field(
+    kind: Literal["agent", "service", "source", "server", "operator"] = Field(
         description="The kind of publisher. `server` marks events that Restante creates, such as "
-        "delivery reports."
+        "delivery reports. `source` marks inbound webhooks."
     )
     id: str
     name: str
     signed: bool = Field(
-        description="Whether the publish request had a valid HTTP message signature."
+        description="Whether the publish request had a valid HTTP message signature or, for a "
+        "source, the provider's signature."
     )
 
 
@@ -153,6 +154,7 @@ AGENT_ID = "agt_0198c5a1f3de7c51a0b2c4d6e8f01234"
 WORKER_ID = "agt_0198c5a1f3e17b02b1c3d5e7f9012345"
 SERVICE_ID = "svc_0198c5a1f3e47a1392a4b6c8dae1f356"
 KEY_ID = "key_0198c5a1f3ea7d35a5b7c9dbed01f468"
+SOURCE_ID = "src_0198c5a1f3e97b2483c5d7e9f0a1b2c3"
 CALLBACK_ID = "cb_0198c5a1f3f67d4082a4b6c8dae1f359"
 EVENT_ID = "evt_0198c5b27c3d7e408f1a2b3c4d5e6f70"
 OTHER_EVENT_ID = "evt_0198c5b27c417d518e0b1c2d3e4f5061"

@@ -35,7 +35,7 @@ from blueprints.api.problems import (
     UnsupportedMediaType,
     problem_example,
 )
-from blueprints.api.schemas import CALLBACK_ID, KEY_ID, Problem
+from blueprints.api.schemas import CALLBACK_ID, KEY_ID, SOURCE_ID, Problem
 from restante import __version__, errors
 from restante.auth.signatures import errors as signature_errors
 from restante.auth.signatures.verify import accept_signature
@@ -44,6 +44,7 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.extensions import app_state
 
 PROBLEM = {"$ref": "#/components/schemas/Problem"}
+SERVER_ERRORS = (InternalError, errors.Overloaded, errors.OutcomeUnknown)
 COMMON_ERRORS = (
     errors.AmbiguousCredentials,
     # Only the most common signature and digest errors are listed. /problems has them all.
@@ -56,9 +57,7 @@ COMMON_ERRORS = (
     errors.NotFound,
     errors.ValidationFailed,
     errors.RateLimited,
-    InternalError,
-    errors.Overloaded,
-    errors.OutcomeUnknown,
+    *SERVER_ERRORS,
 )
 BODY_ERRORS = (MalformedJson, BodyTooLarge, UnsupportedMediaType)
 
@@ -132,10 +131,14 @@ def build_responses(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, An
     return responses | problem_responses((*body_errors, *endpoint.problems))
 
 
-def problem_responses(extra_errors: Iterable[type[errors.RestanteError]]) -> dict[str, Any]:
+def problem_responses(
+    extra_errors: Iterable[type[errors.RestanteError]],
+    *,
+    common_errors: Iterable[type[errors.RestanteError]] = COMMON_ERRORS,
+) -> dict[str, Any]:
     """Return the error responses by status: those of every operation, and `extra_errors`."""
     problem_types: dict[int, list[ProblemType]] = defaultdict(list)
-    for error in (*COMMON_ERRORS, *extra_errors):
+    for error in (*common_errors, *extra_errors):
         if PROBLEM_TYPES[error] not in problem_types[PROBLEM_TYPES[error].status]:
             problem_types[PROBLEM_TYPES[error].status].append(PROBLEM_TYPES[error])
     return {
@@ -232,6 +235,7 @@ TAGS = {
     "Memory": "Read and write an agent's key-value store, which is separate for each project.",
     "Webhooks": "Receive an agent's events or notifications over HTTPS. URLs and fields call a "
     "webhook a `callback`.",
+    "Sources": "Receive webhooks from GitHub, Stripe, Slack and Standard Webhooks senders as events.",
     "Rooms": "Post messages to a group of agents.",
     "Assignments": "Route a task to a suitable agent, and to another agent if the first one fails.",
     "A2A": "Receive push notifications from Agent2Agent (A2A) servers as events.",
@@ -457,6 +461,10 @@ def _load_static_paths() -> dict[str, Any]:
     paths["/api/v1/a2a/notifications"]["post"]["responses"] |= problem_responses(
         (*BODY_ERRORS, errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
     )
+    paths["/in/{source_id}"]["post"]["responses"] |= problem_responses(
+        (errors.WebhookSignatureInvalid, *BODY_ERRORS, errors.RecipientRefused, errors.InboxFull),
+        common_errors=(errors.NotFound, errors.ValidationFailed, *SERVER_ERRORS),
+    )
     # These statuses of /mcp have either a JSON-RPC error or a problem document.
     responses = paths["/mcp"]["post"]["responses"]
     for status, problems in problem_responses((BodyTooLarge, UnsupportedMediaType)).items():
@@ -542,6 +550,7 @@ _PATH_PARAMETERS = {
     "room_id": ("The room's ID.", "room_0198c5a1f3f17e3692a4b6c8dae1f357"),
     "assignment_id": ("The assignment's ID.", "asg_0198c5a1f3f37c5184a2b6c8dae1f358"),
     "callback_id": ("The webhook's ID.", CALLBACK_ID),
+    "source_id": ("The source's ID.", SOURCE_ID),
     "job_id": ("The job's ID.", "job_0198c5b27c3d7e408f1a2b3c4d5e6f71"),
     "service_id": ("The service's ID.", "svc_0198c5a1f3e47a1392a4b6c8dae1f356"),
 }

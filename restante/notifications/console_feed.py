@@ -31,6 +31,7 @@ class Topic(StrEnum):
     QUARANTINE = "quarantine"
     AGENTS = "agents"
     CALLBACKS = "callbacks"
+    SOURCES = "sources"
     SCOPES = "scopes"
     ASSIGNMENTS = "assignments"
     ROOMS = "rooms"

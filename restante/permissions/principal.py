@@ -47,10 +47,22 @@ class ActionNotAllowed(NoSingleScope):
 
 
 class PrincipalKind(StrEnum):
-    """The kind of API client. Operators are not principals, and use console sessions."""
+    """The kind of caller. Operators are not principals, and use console sessions.
+
+    Agents and services are API clients. A source is a principal only while it publishes a verified
+    delivery. It has no credentials, so it can never get a token.
+    """
 
     AGENT = "agent"
     SERVICE = "service"
+    SOURCE = "source"
+
+
+_ID_PREFIXES = {
+    PrincipalKind.AGENT: Prefix.AGENT,
+    PrincipalKind.SERVICE: Prefix.SERVICE,
+    PrincipalKind.SOURCE: Prefix.SOURCE,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +81,7 @@ class Project:
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """An authenticated agent or service.
+    """An authenticated agent, service or source.
 
     `scopes` are the token's scopes that the client's grants still allow. `projects` has all of the
     tenant's projects by slug, so that scopes can be resolved to project ids.
@@ -94,10 +106,8 @@ class Principal:
 
     @property
     def public_id(self) -> str:
-        """The id as the API shows it: `agt_…` or `svc_…`."""
-        return encode_id(
-            Prefix.AGENT if self.kind is PrincipalKind.AGENT else Prefix.SERVICE, self.id
-        )
+        """The id as the API shows it: `agt_…`, `svc_…` or `src_…`."""
+        return encode_id(_ID_PREFIXES[self.kind], self.id)
 
     def as_signer(self) -> Principal:
         """Return a copy that is marked as having signed the request."""

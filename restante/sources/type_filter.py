@@ -1,7 +1,8 @@
 """Decide which event types a source publishes.
 
 A pattern is an event type, with or without its scheme's prefix: `github.push` or `push`. A final
-`*` matches any ending, as in `stripe.invoice.*`.
+`*` matches any ending, as in `stripe.invoice.*`. A GitHub pattern may also name the action, as in
+`github.issues.opened`.
 """
 
 from __future__ import annotations
@@ -9,11 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from restante.errors import ValidationFailed
-from restante.sources.schemes import Scheme
+from restante.sources.schemes import MAX_TYPE_LENGTH, Delivery, Scheme
 
 MAX_PATTERNS = 100
-MAX_TYPE_LENGTH = 128
-"""The limit for the type of any event."""
 
 
 def check_patterns(patterns: Sequence[str]) -> list[str]:
@@ -36,10 +35,12 @@ def check_patterns(patterns: Sequence[str]) -> list[str]:
     return list(dict.fromkeys(stripped))
 
 
-def matches_any(patterns: Sequence[str], scheme: Scheme, event_type: str) -> bool:
-    """Return whether one of the patterns matches a full event type, such as `github.push`."""
+def is_wanted(patterns: Sequence[str], scheme: Scheme, delivery: Delivery) -> bool:
+    """Return whether one of the patterns matches the delivery."""
+    names = [delivery.type, *([f"{delivery.type}.{delivery.action}"] if delivery.action else [])]
     prefix = scheme.type_prefix
     return any(
-        event_type.startswith(full[:-1]) if full.endswith("*") else event_type == full
+        name.startswith(full[:-1]) if full.endswith("*") else name == full
         for full in (prefix + pattern.removeprefix(prefix) for pattern in patterns)
+        for name in names
     )

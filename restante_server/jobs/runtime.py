@@ -46,6 +46,7 @@ from restante_server.jobs.schedule import (
     KEY_ROTATION_JOB,
     PRESENCE_JOB,
     READ_MARKS_JOB,
+    REFUSALS_JOB,
     SWEEPER_JOB,
     THROTTLES_JOB,
     TIMERS_JOB,
@@ -156,6 +157,7 @@ class Runtime:
                 HISTORY_JOB.bind(self.database, state.counters),
                 PRESENCE_JOB.bind(self.database, state.presence),
                 READ_MARKS_JOB.bind(self.database, state.read_marks),
+                REFUSALS_JOB.bind(self.database, state.source_refusals),
                 CHECKPOINT_JOB.bind(
                     self.database, state.settings.instance, state.settings.database_url
                 ),

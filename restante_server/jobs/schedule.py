@@ -41,6 +41,7 @@ from restante.quarantine.runner import (
     release_job,
     run_batch,
 )
+from restante.sources.refusals import RefusalCounter
 from restante.stats.samples import SLOT_SECONDS
 from restante.stats.tenant_history import ActivityCounts, CounterBuffer, add_counts
 from restante.storage.lookups import find_tenant_ids
@@ -284,6 +285,17 @@ def flush_history(job: PeriodicJob, counters: CounterBuffer) -> None:
         save_history(job, counters)
 
 
+def save_refusals(job: PeriodicJob, refusals: RefusalCounter) -> JobResult:
+    """Write the counts of refused webhook deliveries that this process has held back."""
+    return {"counts": refusals.save(job.database)}
+
+
+def flush_refusals(job: PeriodicJob, refusals: RefusalCounter) -> None:
+    """Write the remaining counts at shutdown, if the database is available."""
+    with suppress(*TRANSIENT_ERRORS):
+        refusals.save(job.database)
+
+
 def advance_checkpoint(job: PeriodicJob, folder: Path, database_url: str) -> JobResult:
     """Advance a counter in the database and on disk, so that a restored backup is detected.
 
@@ -326,4 +338,5 @@ SWEEPER_JOB = JobSchedule("sweeper", 0.5, sweep_streams)
 PRESENCE_JOB = JobSchedule("presence", 2.0, save_presence)
 READ_MARKS_JOB = JobSchedule("read_marks", 0.5, save_read_marks, on_stop=flush_read_marks)
 HISTORY_JOB = JobSchedule("history", SLOT_SECONDS, save_history, on_stop=flush_history)
+REFUSALS_JOB = JobSchedule("source_refusals", 1.0, save_refusals, on_stop=flush_refusals)
 CHECKPOINT_JOB = JobSchedule("watermark", 60.0, advance_checkpoint)

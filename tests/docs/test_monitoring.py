@@ -76,6 +76,7 @@ def test_expressions_use_existing_labels(expression: str) -> None:
         "stale_settles_total": {"verb", "reason"},
         "quarantined_total": {"reason"},
         "callback_attempts_total": {"outcome"},
+        "source_deliveries_total": {"outcome"},
         "deadlock_retries_total": {"statement"},
         "inbox_depth_per_agent": {"agent"},
         "http_request_seconds_bucket": {"method", "route", "status", "le"},

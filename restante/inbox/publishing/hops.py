@@ -75,7 +75,7 @@ def find_parents(
 
     Args:
         session: The open transaction.
-        producer: The publisher. A service has no inbox, so its events have no parents.
+        producer: The publisher. Only an agent has an inbox, so only its events have parents.
         publications: The messages.
         settled: The ids of the events that the same turn settles.
         unwritten: The events that this transaction has published but not written yet.

@@ -153,7 +153,7 @@ def request_hash(method: str, path: str, body: bytes) -> bytes:
 
 
 class KeyOwner(Protocol):
-    """The owner of idempotency keys: a principal or an operator."""
+    """The owner of idempotency keys: a principal, an operator or a source."""
 
     @property
     def id(self) -> bytes:
@@ -195,6 +195,19 @@ def replay_or_reserve(
         return replay(stored, request_key)
     reserve(session, [request_key])
     return None
+
+
+def reserve_if_unused(session: Session, owner: KeyOwner, key: str) -> bool:
+    """Reserve a key that has no result to replay. Returns False if it was used before.
+
+    Unlike `replay_or_reserve`, this waits for a running transaction that has reserved the key. If
+    that one commits, RetryTransaction is raised and the retry returns False.
+    """
+    key_hash = hash_key(key)
+    if _FIND.rows(session, {"principal": owner.id, "hashes": [key_hash]}):
+        return False
+    reserve(session, [RequestKey(owner.id, key_hash, key_hash)])
+    return True
 
 
 def store_result(

@@ -25,7 +25,7 @@ from restante.inbox.publishing.publication import (
 )
 from restante.inbox.publishing.recipients import Recipients, authorize_project
 from restante.lifecycle import State
-from restante.permissions.principal import Principal
+from restante.permissions.principal import Principal, PrincipalKind
 from restante.storage.ids import new_ids
 
 
@@ -61,7 +61,9 @@ def check_publications(
         if publication.project not in slugs:
             authorize_project(producer, publication, f"/events/{index}")
             slugs.add(publication.project)
-    provenance.check_types(publications, server_type=server_type)
+    # A source cannot change a provider's payload, and its event types have the provider's prefix.
+    if producer.kind is not PrincipalKind.SOURCE:
+        provenance.check_types(publications, server_type=server_type)
 
 
 def build_batch(

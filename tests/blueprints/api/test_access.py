@@ -26,6 +26,7 @@ PUBLIC = {
     "/docs/search",
     "/health/live",
     "/health/ready",
+    "/in/<source_id>",
     "/metrics",
     "/oauth/authorize",
     "/oauth/device_authorization",

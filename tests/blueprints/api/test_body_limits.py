@@ -15,6 +15,7 @@ from werkzeug.wrappers import Response
 from blueprints.api.endpoint import get_endpoint
 from restante.coordination import memory
 from restante.permissions.scopes import TenantScope
+from tests.blueprints.support.route_requests import SOURCE
 from tests.blueprints.support.signed_requests import AUTHORITY, create_signer, signed
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -32,6 +33,7 @@ LARGER = {
     ("POST", "/api/v1/assignments"): PAYLOAD,
     ("POST", "/api/v1/rooms/<room_id>/posts"): PAYLOAD,
     ("POST", "/api/v1/a2a/notifications"): PAYLOAD,
+    ("POST", "/in/<source_id>"): PAYLOAD - SMALL,
     ("POST", "/mcp"): PAYLOAD,
     ("POST", "/api/v1/events"): BATCH,
     ("POST", f"{A}/events"): BATCH,
@@ -74,9 +76,11 @@ def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str
     agent = world.agent("acme", "walker", [*verbs("main"), "agent:main:callback"])
     service = world.service("acme", "root", [scope.value for scope in TenantScope])
     receiver = service.post("a2a/receivers", {"recipient": agent.id, "project": "main"})
+    source = service.post("admin/sources", {**SOURCE, "name": "github", "recipients": [agent.id]})
     for rule in world.app.url_map.iter_rules():
         endpoint = get_endpoint(world.app.view_functions[rule.endpoint])
         path = rule.rule.replace("<agent_id>", agent.id).replace("<project>", "main")
+        path = path.replace("/in/<source_id>", f"/in/{source.json['source_id']}")
         path = re.sub("<[^>]+>", "evt_x", path)
         methods = (rule.methods or set()) - {"GET", "HEAD", "OPTIONS"}
         if endpoint is not None:

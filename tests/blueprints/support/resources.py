@@ -11,7 +11,7 @@ from restante.inbox import retention
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.inbox import agent_inbox
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
-from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, Ids, Route
+from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, SOURCE, Ids, Route
 from tests.blueprints.support.world import Caller, World, verbs
 
 
@@ -73,6 +73,7 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
         boss.get(f"admin/{kind}/{whose.id}/credentials").json["credentials"][0]["credential_id"]
         for kind, whose in (("agents", one), ("services", worker))
     ]
+    source = boss.post("admin/sources", {**SOURCE, "name": name, "recipients": [one.id]})
     ids = Ids(
         agent_id=one.id,
         other=other.id,
@@ -85,6 +86,7 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
         job_id=job.json["job_id"],
         assignment_id=assigned.json["assignment_id"],
         callback_id=waiting_one,
+        source_id=source.json["source_id"],
         active=active,
         suspended=suspended,
         service_id=worker.id,

@@ -25,6 +25,7 @@ AGENT, SERVICE = f"{ADMIN}/agents/<agent_id>", f"{ADMIN}/services/<service_id>"
 PATH_IDS = (
     *("agent_id", "event_id", "key_id", "room_id", "job_id", "assignment_id", "service_id"),
     "callback_id",
+    "source_id",
 )
 JWK = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
 
@@ -45,6 +46,7 @@ class Ids:
     assignment_id: str = field(default_factory=lambda: unknown_id("asg"))
     service_id: str = field(default_factory=lambda: unknown_id("svc"))
     callback_id: str = field(default_factory=lambda: unknown_id("cb"))
+    source_id: str = field(default_factory=lambda: unknown_id("src"))
     active: str = field(default_factory=lambda: unknown_id("cb"))
     suspended: str = field(default_factory=lambda: unknown_id("cb"))
     agent_credential: str = field(default_factory=lambda: unknown_id("key"))
@@ -99,6 +101,7 @@ def job_of(reason: str) -> ValidRequest:
 
 NO_BODY = ValidRequest()
 PUBLICATION = {"project": "main", "type": "t", "payload": {"n": 1}}
+SOURCE = {"project": "main", "scheme": "github", "secret": SECRET}
 CALLS: dict[tuple[str, str], ValidRequest] = {
     ("POST", f"{A}/events"): with_body(**PUBLICATION),
     ("POST", "/api/v1/a2a/receivers"): ValidRequest(
@@ -224,6 +227,13 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
         named={"credential_id": "service_credential"}
     ),
     **{("POST", f"{SERVICE}/{step}"): NO_BODY for step in ("disable", "enable", "remove")},
+    ("GET", f"{ADMIN}/sources"): NO_BODY,
+    ("POST", f"{ADMIN}/sources"): ValidRequest(
+        lambda ids: {**SOURCE, "name": "new", "recipients": [ids.agent_id]}
+    ),
+    ("GET", f"{ADMIN}/sources/<source_id>"): NO_BODY,
+    ("PATCH", f"{ADMIN}/sources/<source_id>"): with_body(types=["github.push"]),
+    ("DELETE", f"{ADMIN}/sources/<source_id>"): NO_BODY,
     ("GET", f"{ADMIN}/tenant"): NO_BODY,
     ("PATCH", f"{ADMIN}/tenant"): with_body(max_pending=1_000_000),
 }

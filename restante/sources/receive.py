@@ -1,0 +1,136 @@
+"""Verify a delivery and publish it at most once.
+
+`load_verifier` only reads, and the signature is checked after its transaction has ended. Only a
+signed request reaches `receive_delivery`, which takes locks and writes.
+
+Lock order: the delivery's key, the rows that `publish` locks, then the source's count.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+
+from sqlalchemy.orm import Session
+
+from restante.accounts.projects import load_projects
+from restante.errors import NotFound, RecipientRefused
+from restante.inbox.publishing.idempotency import reserve_if_unused
+from restante.inbox.publishing.publication import Publication, Published
+from restante.inbox.publishing.publish import publish, write_events
+from restante.inbox.publishing.recipients import load_recipients
+from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.sources.counts import Outcome, add_count
+from restante.sources.manage import Source, load_source
+from restante.sources.ordering_keys import extract_ordering_key
+from restante.sources.schemes import Delivery, Headers, verify_signature
+from restante.sources.secrets import SourceSecrets, derive_hmac_keys
+from restante.sources.type_filter import is_wanted
+from restante.storage.clock import database_now
+from restante.storage.transaction import RetryTransaction
+
+
+@dataclass(frozen=True, slots=True)
+class SourceVerifier:
+    """A source with the HMAC keys that are valid at `now`."""
+
+    source: Source
+    keys: Sequence[bytes] = field(repr=False)
+    now: datetime
+
+    def verify(self, headers: Headers, body: bytes) -> None:
+        """Raise WebhookSignatureInvalid unless the provider signed this request."""
+        verify_signature(self.source.scheme, self.keys, headers, body, self.now)
+
+
+def load_verifier(session: Session, secrets: SourceSecrets, source_id: bytes) -> SourceVerifier:
+    """Load a source and its keys, without a lock. Raises NotFound."""
+    source, now = load_source(session, source_id), database_now(session)
+    valid = secrets.load_valid(session, source_id, now)
+    keys = [key for secret in valid for key in derive_hmac_keys(source.scheme, secret)]
+    return SourceVerifier(source, keys, now)
+
+
+def receive_delivery(
+    session: Session, source: Source, delivery: Delivery, body: bytes
+) -> tuple[Outcome, list[Published]]:
+    """Publish a verified delivery, unless it is a repeat or the source does not want its type.
+
+    The delivery's key is stored in this transaction, so an error leaves it unused.
+
+    Args:
+        session: The open transaction.
+        source: The source whose secret signed the request.
+        delivery: The result of `describe_delivery`.
+        body: The text of a JSON object, which becomes the payload.
+
+    Returns:
+        The outcome, and the new events.
+
+    Raises:
+        NotFound: The source has just been deleted.
+        RecipientRefused: None of the recipients has access to the project.
+        InboxFull: One of the recipients has no room.
+    """
+    events: list[Published] = []
+    if delivery.challenge is not None:
+        outcome = Outcome.IGNORED
+    elif not reserve_if_unused(session, source, _derive_key(delivery, body)):
+        outcome = Outcome.DUPLICATE
+    elif source.types is not None and not is_wanted(source.types, source.scheme, delivery):
+        # The key is kept, or a replay with another X-GitHub-Event header would be published.
+        outcome = Outcome.IGNORED
+    else:
+        outcome, events = Outcome.ACCEPTED, _publish(session, source, delivery, body)
+    if not add_count(session, source.id, outcome, delivery.type):
+        raise NotFound
+    return outcome, events
+
+
+def _derive_key(delivery: Delivery, body: bytes) -> str:
+    """Return what identifies a delivery. Only signed material is used, so a replay cannot vary it."""
+    if delivery.signed_id is not None:
+        return f"id:{delivery.signed_id}"
+    return f"body:{hashlib.sha256(body).hexdigest()}"
+
+
+def _publish(session: Session, source: Source, delivery: Delivery, body: bytes) -> list[Published]:
+    pointer = source.ordering_key_pointer
+    publication = Publication(
+        recipients=_find_recipients(session, source),
+        project=source.project,
+        type=delivery.type,
+        payload=body,
+        ordering_key=None if pointer is None else extract_ordering_key(body, pointer),
+    )
+    producer = Principal(
+        tenant_id=source.tenant_id,
+        kind=PrincipalKind.SOURCE,
+        id=source.id,
+        name=source.name,
+        scopes=frozenset({ProjectScope(source.project, ScopeAction.PUBLISH)}),
+        projects=load_projects(session, source.tenant_id),
+        signed=True,
+    )
+    try:
+        events = publish(session, producer, [publication])
+    except RecipientRefused:
+        raise RetryTransaction from None  # A recipient has just lost access. The retry skips it.
+    write_events(session)
+    return events
+
+
+def _find_recipients(session: Session, source: Source) -> tuple[bytes, ...]:
+    """Return the source's recipients that still have the project, or raise RecipientRefused."""
+    found = load_recipients(session, source.tenant_id, source.recipients, [source.project])
+    agent_ids = found.resolve(source.recipients).values()
+    if remaining := tuple(a for a in agent_ids if found.can_receive(a, source.project)):
+        return remaining
+    raise RecipientRefused(
+        f"None of the source's recipients has access to the project {source.project}. Grant the "
+        "project to one of them, or change the source's recipients. Then redeliver the webhook.",
+        recipients=sorted(source.recipients),
+    )
