@@ -12,6 +12,7 @@ from restante_agent.cli.events import ack, claim, publish, reject, release, rene
 from restante_agent.cli.listen import listen
 from restante_agent.cli.mcp import mcp
 from restante_agent.cli.memory import memory
+from restante_agent.cli.outbox import outbox
 from restante_agent.cli.output import EXIT_CODES_HELP
 from restante_agent.cli.rooms import room
 from restante_agent.cli.wake import WakeSafeParsing, wake
@@ -39,5 +40,5 @@ for command in (login, logout, whoami, listen, memory, mcp, connect, wake, webho
     main.add_command(command)
 for command in (publish, claim, ack, release, reject, renew, tail, stats):
     main.add_command(command)
-for command in (agents, ask, receipt, assignment, room):
+for command in (agents, ask, receipt, assignment, room, outbox):
     main.add_command(command)

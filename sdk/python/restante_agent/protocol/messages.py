@@ -63,6 +63,7 @@ class Request:
 
     Attributes:
         path: The absolute, percent-encoded path.
+        content: Encoded JSON to send instead of `body`.
         rpc_message: A JSON-RPC message to send instead of `body`. Any JSON-RPC response to it counts
             as a success, whatever its HTTP status.
         scope: Scopes that the token needs beyond the default. A trailing ``?`` marks an optional one.
@@ -75,6 +76,7 @@ class Request:
     path: str
     query: tuple[tuple[str, str], ...] = ()
     body: Mapping[str, Any] | None = None
+    content: bytes | None = None
     rpc_message: bytes | None = None
     headers: Mapping[str, str] = field(default_factory=dict)
     scope: str | None = None

@@ -288,7 +288,8 @@ class ApiSession:
         headers = {"accept": "application/json", "user-agent": USER_AGENT, **request.headers}
         if (traceparent := tracing.get_traceparent()) is not None:
             headers[tracing.TRACEPARENT] = traceparent
-        content = request.rpc_message if request.body is None else jsontext.dumps(request.body)
+        encoded = request.content or request.rpc_message
+        content = encoded if request.body is None else jsontext.dumps(request.body)
         if content is not None:
             headers["content-type"] = "application/json"
         query = f"?{urlencode(request.query)}" if request.query else ""

@@ -1,0 +1,270 @@
+"""The `outbox` commands. They import SQLAlchemy only when they run, because it is optional."""
+
+# ruff: noqa: PLC0415
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from importlib.util import find_spec
+from threading import Timer
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from restante_agent.cli.options import (
+    Connection,
+    env_option,
+    json_option,
+    option_with_default,
+    pass_connection,
+)
+from restante_agent.cli.output import (
+    exit_with_error,
+    print_fields,
+    print_json,
+    print_table,
+    print_text,
+)
+from restante_agent.errors import ConfigurationError, RestanteError
+from restante_agent.jsontext import format_timestamp
+from restante_agent.outbox.schema import build_ddl, get_dialect
+
+if TYPE_CHECKING:
+    from restante_agent.outbox.database import Database
+
+log = logging.getLogger("restante_agent")
+
+STOP_SECONDS = 5.0
+_METRIC_HELP = {
+    "unsent": ("unsent_rows", "Committed rows that have not been published."),
+    "waiting": ("waiting_rows", "Unsent rows that wait for a full inbox."),
+    "failed": ("failed_rows", "Poison rows that have not been replayed."),
+    "oldest_unsent_seconds": ("oldest_unsent_seconds", "Age of the oldest unsent row."),
+}
+
+database_option = env_option(
+    "--database-url",
+    envvar="RESTANTE_OUTBOX_DATABASE_URL",
+    required=True,
+    help="URL of your application's database: postgresql://, mysql://, mariadb:// or sqlite:///.",
+)
+
+
+class _Range(click.FloatRange):
+    """A range that also rejects NaN."""
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> float:
+        number = float(super().convert(value, param, ctx))
+        if math.isnan(number):
+            self.fail("nan is not a number.", param, ctx)
+        return number
+
+
+@click.group()
+def outbox() -> None:
+    """Publish events from your application's database transactions (transactional outbox).
+
+    Create the tables with `init`. Your application then inserts rows into restante_outbox, and
+    `relay` publishes them.
+    """
+
+
+@outbox.command()
+@database_option
+@click.option(
+    "--print", "print_only", is_flag=True, help="Print the SQL for a migration. Do not connect."
+)
+def init(*, database_url: str, print_only: bool) -> None:
+    """Create the tables restante_outbox and restante_outbox_poison, unless they exist."""
+    with _report_errors():
+        if print_only:
+            for statements in build_ddl(get_dialect(database_url)).values():
+                print(*statements, sep=";\n", end=";\n")
+            return
+        with _open_database(database_url) as database:
+            if created := database.create_tables():
+                print_text(f"Created {' and '.join(created)} in {database.name}.")
+            else:
+                print_text(f"The outbox tables already exist in {database.name}.")
+
+
+@outbox.command()
+@pass_connection
+@database_option
+@click.option("--until-empty", is_flag=True, help="Exit when no unsent row is left.")
+@option_with_default(
+    "--poll-interval",
+    type=_Range(0.01, 3600),
+    default=0.2,
+    metavar="SECONDS",
+    help="How often an idle relay looks for new rows.",
+)
+@option_with_default(
+    "--retention-days",
+    type=_Range(0, 3650),
+    default=7.0,
+    metavar="DAYS",
+    help="How long sent rows are kept.",
+)
+def relay(
+    connection: Connection,
+    *,
+    database_url: str,
+    until_empty: bool,
+    poll_interval: float,
+    retention_days: float,
+) -> None:
+    """Publish the outbox's rows, and mark them as sent.
+
+    Rows that Restante refuses move to restante_outbox_poison. The relay waits out every other
+    failure. You can run several relays, all with the same client ID. SIGTERM or Ctrl-C stops the
+    relay after its current request.
+    """
+    logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(message)s")
+    logging.getLogger("httpx2").setLevel(logging.WARNING)
+    with _open_database(database_url) as database, connection.client() as client:
+        from restante_agent.outbox.relay import Relay
+
+        worker = Relay(
+            client, database, poll_seconds=poll_interval, retention_seconds=retention_days * 86400
+        )
+        with _stop_on_signal(worker.stop):
+            worker.run(until_empty=until_empty)
+    log.info("Stopped. Rows sent: %d. Refused: %d.", worker.totals["sent"], worker.totals["failed"])
+
+
+@outbox.command()
+@database_option
+@json_option
+@click.option("--all", "include_replayed", is_flag=True, help="Include rows that were replayed.")
+def failed(*, database_url: str, as_json: bool, include_replayed: bool) -> None:
+    """List the poison rows: those that Restante has refused, with their errors."""
+    with _report_errors(as_json=as_json), _open_database(database_url) as database:
+        from restante_agent.outbox.poison import list_poison
+
+        database.require_tables()
+        rows = list_poison(database, include_replayed=include_replayed)
+    items = [{name: _to_json(value) for name, value in row._asdict().items()} for row in rows]
+    if as_json:
+        print_json(items)
+    elif items:
+        columns = ["idempotency_key", "failed_at", "status", "error"]
+        columns += ["replayed_at"] if include_replayed else []
+        print_table(columns, ([item[name] for name in columns] for item in items))
+    else:
+        print_text("There are no poison rows.", stderr=True)
+
+
+@outbox.command()
+@database_option
+@json_option
+@click.option(
+    "--key",
+    "keys",
+    multiple=True,
+    help="Replay only the row with this idempotency key. Can be repeated. Default: all rows.",
+)
+def replay(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
+    """Queue poison rows again, with their original keys. A relay then publishes them."""
+    result: dict[str, list[str]] = {"replayed": [], "already_in_outbox": []}
+    with _report_errors(as_json=as_json), _open_database(database_url) as database:
+        from restante_agent.outbox import poison
+
+        database.require_tables()
+        for key, is_queued in poison.replay(database, keys):
+            result["replayed" if is_queued else "already_in_outbox"].append(key)
+    if as_json:
+        print_json(result)
+        return
+    for key in result["already_in_outbox"]:
+        print_text(f"Skipped {key!r}, because the outbox has a newer row with this key.")
+    print_text(f"Rows queued again: {len(result['replayed'])}.")
+
+
+@outbox.command()
+@database_option
+@json_option
+@click.option("--prometheus", is_flag=True, help="Print metrics in the Prometheus text format.")
+@click.option(
+    "--max-age",
+    type=_Range(min=0),
+    metavar="SECONDS",
+    help="Exit with 1 if an unsent row is older than this. Use it as a health check.",
+)
+def status(*, database_url: str, as_json: bool, prometheus: bool, max_age: float | None) -> None:
+    """Print the numbers of unsent and failed rows, and the age of the oldest unsent row."""
+    if as_json and prometheus:
+        raise click.UsageError("Pass either --json or --prometheus, but not both.")
+    with _report_errors(as_json=as_json), _open_database(database_url) as database:
+        from restante_agent.outbox.queues import Queues
+
+        database.require_tables()
+        current = Queues(database).fetch_status()
+    if as_json:
+        print_json(current._asdict())
+    elif prometheus:
+        for field, value in current._asdict().items():
+            suffix, description = _METRIC_HELP[field]
+            name = f"restante_outbox_{suffix}"
+            print(f"# HELP {name} {description}\n# TYPE {name} gauge\n{name} {value}")
+    else:
+        print_fields(current._asdict())
+    if max_age is not None and current.oldest_unsent_seconds > max_age:
+        print_text(
+            f"The oldest unsent row is older than {max_age:g} seconds. Check that a relay is "
+            "running, and read its log.",
+            stderr=True,
+        )
+        sys.exit(1)
+
+
+def _open_database(url: str) -> Database:
+    if find_spec("sqlalchemy") is None:
+        raise ConfigurationError(
+            "This command needs the outbox extra, so run `pip install 'restante-agent[outbox]'`."
+        )
+    from restante_agent.outbox.database import Database
+
+    return Database(url)
+
+
+@contextmanager
+def _report_errors(*, as_json: bool = False) -> Iterator[None]:
+    try:
+        yield
+    except RestanteError as error:
+        exit_with_error(error, as_json=as_json)
+
+
+@contextmanager
+def _stop_on_signal(stop: Callable[[], None]) -> Iterator[None]:
+    """Call `stop` on SIGTERM or SIGINT. Exit after a second signal, or after `STOP_SECONDS`."""
+    # An abrupt exit loses nothing: the next relay repeats the request with the same keys.
+    deadline = Timer(STOP_SECONDS, os._exit, (0,))
+
+    def handle(*_: object) -> None:
+        if deadline.is_alive():
+            os._exit(0)
+        deadline.start()
+        stop()
+
+    previous = {number: signal.signal(number, handle) for number in (signal.SIGINT, signal.SIGTERM)}
+    try:
+        yield
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
+        deadline.cancel()
+
+
+def _to_json(value: object) -> object:
+    return format_timestamp(value) if isinstance(value, datetime) else value

@@ -1,0 +1,144 @@
+"""Publish the first rows of one queue, and record what happened to each of them."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Sequence
+
+from restante_agent.client import Client
+from restante_agent.errors import ApiError, InboxFull, RestanteError
+from restante_agent.outbox import poison, sender
+from restante_agent.outbox.database import Database
+from restante_agent.outbox.queues import MAIN_QUEUE, Placement, Queues, StoredRow
+from restante_agent.outbox.rows import Row, parse_row
+
+log = logging.getLogger("restante_agent")
+
+MAX_EVENTS = 1000
+"""The server's limit on the events of one request."""
+FULL_INBOX_SECONDS = 1.0
+"""The pause before a full inbox is tried again."""
+
+
+class Batch:
+    """One attempt to publish the first rows of a queue.
+
+    The server accepts a request whole or not at all. A rejected request is therefore split in
+    halves until the row at fault is alone, which takes about 2 * log2(n) requests. The parts are
+    sent one at a time and in order.
+
+    Attributes:
+        current_key: The key of the first row in the latest request.
+
+    """
+
+    def __init__(
+        self, client: Client, database: Database, queue: str, totals: Counter[str]
+    ) -> None:
+        self._client, self._database, self._queue, self._totals = client, database, queue, totals
+        self._queues = Queues(database)
+        self._full_queues: set[str] = set()
+        self._blockers: dict[str | None, Placement] = {}  # The first waiting row, by ordering hash.
+        self._moves: list[Placement] = []
+        self.current_key: str | None = None
+
+    def publish(self, stored: Sequence[StoredRow], should_stop: Callable[[], bool]) -> bool:
+        """Send, poison or set aside every row. Return False if `should_stop` ended the work early.
+
+        Raises:
+            RestanteError: A failure that says nothing about the rows. They stay where they are.
+
+        """
+        rows = self._parse(stored)
+        if rows and self._queues.find_head(MAIN_QUEUE, skip=True) is not None:
+            self._load_side_queues(rows)
+        # The last part is sent first. In a side queue, one row tests whether the inbox has room.
+        parts = [rows] if self._queue == MAIN_QUEUE else [rows[1:], rows[:1]]
+        while parts:
+            if should_stop():
+                return False
+            part = [row for row in parts.pop() if not self._set_aside_if_blocked(row)]
+            if part and not self._try_to_send(part):
+                parts += part[len(part) // 2 :], part[: len(part) // 2]
+        # This comes last, because a row may enter a side queue only when every earlier row with
+        # its ordering key has left the main queue. `find_blockers` sees only side queues.
+        if self._moves:
+            self._queues.move(self._moves, FULL_INBOX_SECONDS)
+        return True
+
+    def _parse(self, stored: Sequence[StoredRow]) -> list[Row]:
+        rows = []
+        for row in stored:
+            try:
+                rows.append(parse_row(*row))
+            except ApiError as error:
+                self._poison(row.id, row.key.decode(errors="replace"), error)
+        return rows
+
+    def _load_side_queues(self, rows: Sequence[Row]) -> None:
+        hashes = {ordering_hash for row in rows if (ordering_hash := row.ordering_hash)}
+        for blocker in self._queues.find_blockers(hashes, [row.id for row in rows]):
+            self._blockers[blocker.ordering_hash] = blocker
+        if self._queue == MAIN_QUEUE:
+            self._full_queues = self._queues.filter_existing({row.side_queue for row in rows})
+
+    def _set_aside_if_blocked(self, row: Row) -> bool:
+        if not self._blockers and not self._full_queues:
+            return False
+        blocker = self._blockers.get(row.ordering_hash)
+        if blocker is not None and blocker.id < row.id:
+            queue = blocker.queue
+        elif (queue := row.side_queue) not in self._full_queues:
+            return False
+        self._set_aside(row, queue, write=queue != self._queue)
+        return True
+
+    def _set_aside(self, row: Row, queue: str, *, write: bool) -> None:
+        placement = Placement(row.id, queue, row.ordering_hash)
+        if placement.ordering_hash is not None:
+            earlier = self._blockers.get(placement.ordering_hash, placement)
+            self._blockers[placement.ordering_hash] = min(earlier, placement)
+        if write:
+            self._moves.append(placement)
+
+    def _try_to_send(self, rows: Sequence[Row]) -> bool:
+        """Send rows in one request. Return False if they must be split."""
+        if len(rows) > 1 and sum(row.event_count for row in rows) > MAX_EVENTS:
+            return False
+        self.current_key = rows[0].key
+        try:
+            sender.send_rows(self._client, rows)
+        except RestanteError as error:
+            if len(rows) > 1 and sender.may_accept_fewer(error):
+                return False
+            if isinstance(error, InboxFull) and error.recipients:
+                self._wait_for_inbox(rows[0], error)
+            elif isinstance(error, ApiError) and sender.is_refusal(error):
+                self._poison(rows[0].id, rows[0].key, error)
+            else:
+                raise
+        else:
+            self._queues.mark_sent([row.id for row in rows])
+            self._totals["sent"] += len(rows)
+        return True
+
+    def _wait_for_inbox(self, row: Row, error: InboxFull) -> None:
+        if row.side_queue != self._queue:
+            log.warning(
+                "The inbox of %s is full. Row %r waits, and so do later rows with the same "
+                "recipients or ordering key.",
+                ", ".join(error.recipients),
+                row.key,
+            )
+        self._full_queues.add(row.side_queue)
+        self._set_aside(row, row.side_queue, write=True)
+
+    def _poison(self, row_id: int, key: str, error: ApiError) -> None:
+        if poison.move_to_poison(self._database, row_id, error):
+            self._totals["failed"] += 1
+            log.error(
+                "Row %r was refused and moved to the poison table: %s",
+                key,
+                poison.describe_refusal(error),
+            )

@@ -1,0 +1,229 @@
+"""The connection to the application's database, for the `outbox` commands.
+
+Statements commit by themselves, so a relay holds no lock while it waits for the server or is
+frozen. Nothing relies on a PostgreSQL session, so PgBouncer can run in transaction mode.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Self
+
+from sqlalchemy import URL, Connection, Engine, create_engine, event, inspect, make_url, text
+from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
+
+from restante_agent.errors import ConfigurationError, Unreachable
+from restante_agent.outbox import schema
+from restante_agent.outbox.schema import MYSQL, POSTGRESQL, SQLITE, URL_FORMAT, Dialect
+
+CONNECT_SECONDS = 5
+STATEMENT_SECONDS = 60
+SQLITE_BUSY_SECONDS = 2
+_INIT_LOCK = 0x7265_7374_616E_7465
+# Options for the pools and drivers of other libraries, which the relay's drivers reject.
+_FOREIGN_OPTIONS = (
+    "connection_limit",
+    "pgbouncer",
+    "pool_timeout",
+    "prepared_statement_cache_size",
+    "statement_cache_size",
+)
+
+
+class DatabaseUnavailable(Unreachable):
+    """A connection or statement failed in the application's database."""
+
+
+class Database:
+    """The application's database. It connects on first use, and again after a failure.
+
+    Attributes:
+        name: The URL without its password and options, for messages.
+
+    Raises:
+        ConfigurationError: The URL is invalid, or its driver is not installed.
+
+    """
+
+    def __init__(self, url: str) -> None:
+        self.dialect = schema.get_dialect(url)
+        self._url = _parse_url(url, self.dialect)
+        self.name = self._url.set(drivername=self.dialect.name, query={}).render_as_string()
+        self._engine = _create_engine(self._url, self.dialect)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._engine.dispose()
+
+    def create_tables(self) -> list[str]:
+        """Create the tables that do not exist yet, and return their names."""
+        ddl = schema.build_ddl(self.dialect)
+        # Even with IF NOT EXISTS, CREATE INDEX would lock out the application's INSERTs.
+        if missing := self._find_missing_tables():
+            with self.transaction() as connection:
+                if self.dialect is POSTGRESQL:  # Its IF NOT EXISTS fails under concurrency.
+                    connection.execute(text(f"SELECT pg_advisory_xact_lock({_INIT_LOCK})"))
+                for table in missing:
+                    for statement in ddl[table]:
+                        connection.execute(text(statement.replace(":", r"\:")))
+        return missing
+
+    def require_tables(self) -> None:
+        """Raise ConfigurationError unless `create_tables` has run."""
+        if missing := self._find_missing_tables():
+            raise ConfigurationError(
+                f"The table {missing[0]} does not exist in {self.name}. Check the URL, or create "
+                "the tables with `restante-agent outbox init`."
+            )
+
+    def fetch(self, statement: str, **parameters: object) -> Sequence[Any]:
+        """Run a query and return its rows."""
+        with self._connect() as connection:
+            return connection.execute(text(statement), parameters).all()
+
+    def execute(self, statement: str, **parameters: object) -> int:
+        """Run and commit one statement, and return the number of rows that it matched."""
+        with self._connect() as connection:
+            return connection.execute(text(statement), parameters).rowcount
+
+    @contextmanager
+    def transaction(self) -> Iterator[Connection]:
+        """Run the block's statements in one transaction. The block must not wait for anything."""
+        with self._connect() as connection:
+            try:
+                for statement in self.dialect.begin:
+                    connection.execute(text(statement))
+                yield connection
+                connection.execute(text("COMMIT"))
+            except BaseException:
+                with suppress(SQLAlchemyError):
+                    connection.invalidate()  # Closing the connection rolls back.
+                raise
+
+    def _find_missing_tables(self) -> list[str]:
+        tables = [schema.OUTBOX, schema.POISON]
+        is_file = self.dialect is SQLITE and "uri" not in self._url.query
+        if is_file and not Path(self._url.database or "").exists():
+            return tables  # Connecting would create the file.
+        with self._connect() as connection:
+            return [table for table in tables if not inspect(connection).has_table(table)]
+
+    @contextmanager
+    def _connect(self) -> Iterator[Connection]:
+        try:
+            with self._open_connection() as connection:
+                yield connection
+        except DBAPIError as error:
+            # The cause is dropped because SQLAlchemy's message quotes the parameters.
+            raise DatabaseUnavailable(
+                f"The database {self.name} failed: {self._describe(error.orig)}"
+            ) from None
+
+    def _open_connection(self) -> Connection:
+        try:
+            return self._engine.connect()
+        except (TypeError, ValueError, OSError, RuntimeError) as error:
+            raise ConfigurationError(
+                f"The driver cannot use the URL of {self.name}. Check its options. "
+                f"{self._describe(error)}"
+            ) from None
+
+    def _describe(self, error: BaseException | None) -> str:
+        """Return a driver's error as one line without the password."""
+        message = str(error)
+        for password in (self._url.password, *self._url.normalized_query.get("password", ())):
+            message = message.replace(password, "***") if password else message
+        return " ".join(message.split())
+
+
+def to_datetime(value: datetime | str) -> datetime:
+    """Return the value of a time column in UTC."""
+    moment = datetime.fromisoformat(value) if isinstance(value, str) else value
+    return moment.replace(tzinfo=UTC) if moment.tzinfo is None else moment.astimezone(UTC)
+
+
+def to_bytes(value: str | bytes) -> bytes:
+    """Return the bytes of a text column. SQLite also allows blobs and invalid UTF-8 in them."""
+    return value if isinstance(value, bytes) else value.encode(errors="surrogateescape")
+
+
+def _parse_url(given: str, dialect: Dialect) -> URL:
+    """Return the URL with the relay's driver, in place of the one that the application uses."""
+    invalid = ConfigurationError(f"The database URL is invalid. {URL_FORMAT}")
+    try:
+        url = make_url(given).set(drivername=dialect.driver)
+    except (ArgumentError, ValueError):
+        raise invalid from None
+    if dialect is SQLITE:
+        if url.host or url.database in (None, "", ":memory:"):
+            raise invalid
+        return url
+    # After an unescaped @, the rest of the password would appear in messages as another part.
+    after_host = given.partition("://")[2].partition(":")[2].partition("@")[2]
+    if url.password is not None and "@" in after_host:
+        raise invalid
+    options = {name: value for name, value in url.query.items() if name not in _FOREIGN_OPTIONS}
+    if dialect is MYSQL:
+        options["charset"] = "utf8mb4"
+    else:
+        options["client_encoding"] = "utf8"
+        if ssl := options.pop("ssl", None):  # The name that asyncpg and node-postgres use.
+            options["sslmode"] = {"true": "verify-full", "false": "disable"}.get(str(ssl), ssl)
+        if options.get("schema") == "public":  # Prisma adds this by default.
+            del options["schema"]
+    return url.set(query=options)
+
+
+def _create_engine(url: URL, dialect: Dialect) -> Engine:
+    defaults = _get_driver_options(dialect)
+    try:
+        engine = create_engine(
+            url,
+            isolation_level="AUTOCOMMIT",
+            pool_pre_ping=dialect is MYSQL,  # See `wait_timeout` below.
+            connect_args={name: value for name, value in defaults.items() if name not in url.query},
+        )
+    except ImportError:
+        raise ConfigurationError(
+            f"The driver for {dialect.name} is missing, so run "
+            "`pip install 'restante-agent[outbox]'`."
+        ) from None
+    except (ArgumentError, TypeError, ValueError):
+        raise ConfigurationError("An option in the database URL has an invalid value.") from None
+
+    @event.listens_for(engine, "connect")
+    def configure(connection: Any, _record: object) -> None:
+        if dialect is SQLITE:
+            connection.text_factory = lambda raw: raw.decode(errors="surrogateescape")
+        elif dialect is MYSQL:
+            with connection.cursor() as cursor:
+                # The default level takes gap locks, which would block the application's INSERTs.
+                cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+                # MySQL has no timeout that applies only to idle transactions.
+                cursor.execute(f"SET SESSION wait_timeout = {schema.STALLED_TRANSACTION_SECONDS}")
+
+    return engine
+
+
+def _get_driver_options(dialect: Dialect) -> Mapping[str, object]:
+    """Return timeouts that notice a database that has vanished. The URL can override them."""
+    if dialect is SQLITE:
+        return {"timeout": SQLITE_BUSY_SECONDS}
+    if dialect is MYSQL:
+        return {
+            "connect_timeout": CONNECT_SECONDS,
+            "read_timeout": STATEMENT_SECONDS,
+            "write_timeout": STATEMENT_SECONDS,
+        }
+    return {
+        "connect_timeout": CONNECT_SECONDS,
+        "keepalives_idle": STATEMENT_SECONDS // 2,
+        "keepalives_interval": CONNECT_SECONDS,
+        "tcp_user_timeout": STATEMENT_SECONDS * 1000,
+        "prepare_threshold": None,  # A prepared statement belongs to a session.
+    }

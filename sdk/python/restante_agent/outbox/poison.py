@@ -1,0 +1,116 @@
+"""The poison table (dead-letter queue): rows that the server has refused.
+
+Each refusal adds a row. A replay copies the row back to the outbox and sets its `replayed_at`.
+"""
+
+# ruff: noqa: S608 - statements interpolate only constants
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from datetime import datetime
+from typing import NamedTuple
+
+from sqlalchemy import text
+
+from restante_agent.errors import ApiError, ConfigurationError
+from restante_agent.jsontext import escape_controls
+from restante_agent.outbox.database import Database, to_bytes, to_datetime
+from restante_agent.outbox.schema import OUTBOX, POISON
+
+MAX_ERROR_LENGTH = 2000
+
+
+class PoisonRow(NamedTuple):
+    """A refused row, without its publication. `status` is the HTTP status of the refusal."""
+
+    id: int
+    idempotency_key: str
+    status: int
+    error: str
+    created_at: datetime
+    failed_at: datetime
+    replayed_at: datetime | None
+
+
+def move_to_poison(database: Database, row_id: int, error: ApiError) -> bool:
+    """Move an outbox row to the poison table. Return False if another relay has dealt with it."""
+    values = {"id": row_id, "status": error.status, "error": describe_refusal(error)}
+    with database.transaction() as connection:
+        lock = f"UPDATE {OUTBOX} SET leased_until = NULL WHERE id = :id AND sent_at IS NULL"
+        if not connection.execute(text(lock), values).rowcount:
+            return False
+        copy = (
+            f"INSERT INTO {POISON} (outbox_id, idempotency_key, publication, created_at, status, "
+            "error) SELECT id, idempotency_key, publication, created_at, :status, :error "
+            f"FROM {OUTBOX} WHERE id = :id"
+        )
+        connection.execute(text(copy), values)
+        connection.execute(text(f"DELETE FROM {OUTBOX} WHERE id = :id"), values)
+    return True
+
+
+def describe_refusal(error: ApiError) -> str:
+    """Return the error as one line of limited length that every database can store."""
+    message = escape_controls(error)
+    half = MAX_ERROR_LENGTH // 2  # The end has the problem type and the request id.
+    return (
+        message if len(message) <= MAX_ERROR_LENGTH else f"{message[:half]} ... {message[-half:]}"
+    )
+
+
+def list_poison(database: Database, *, include_replayed: bool = False) -> list[PoisonRow]:
+    """Return the poison rows in the order in which they were inserted into the outbox."""
+    rows = database.fetch(
+        f"SELECT {', '.join(PoisonRow._fields)} FROM {POISON} "
+        f"{'' if include_replayed else 'WHERE replayed_at IS NULL'} ORDER BY outbox_id, id"
+    )
+    return [
+        PoisonRow(
+            row.id,
+            to_bytes(row.idempotency_key).decode(errors="replace"),
+            row.status,
+            row.error,
+            to_datetime(row.created_at),
+            to_datetime(row.failed_at),
+            row.replayed_at and to_datetime(row.replayed_at),
+        )
+        for row in rows
+    ]
+
+
+def replay(database: Database, keys: Collection[str] = ()) -> Iterator[tuple[str, bool]]:
+    """Queue poison rows again with their original keys: all of them, or those with these keys.
+
+    Yields:
+        Each row's key, and whether it was queued. If the outbox already has a row with the key,
+        that row stands, and the poison row is only marked.
+
+    Raises:
+        ConfigurationError: No poison row has one of the keys. Nothing was replayed.
+
+    """
+    rows, wanted = list_poison(database, include_replayed=bool(keys)), set(keys)
+    if unknown := wanted - {row.idempotency_key for row in rows}:
+        raise ConfigurationError(
+            f"No poison row has the key {min(unknown)!r}, so nothing was replayed. List the keys "
+            "with `restante-agent outbox failed`."
+        )
+    mark = (
+        f"UPDATE {POISON} SET replayed_at = {database.dialect.now} "
+        "WHERE id = :id AND replayed_at IS NULL"
+    )
+    find = f"SELECT 1 FROM {OUTBOX} JOIN {POISON} AS p USING (idempotency_key) WHERE p.id = :id"
+    copy = (
+        f"INSERT INTO {OUTBOX} (idempotency_key, publication) "
+        f"SELECT idempotency_key, publication FROM {POISON} WHERE id = :id"
+    )
+    for row in rows:
+        if wanted and row.idempotency_key not in wanted:
+            continue
+        with database.transaction() as connection:
+            if not connection.execute(text(mark), {"id": row.id}).rowcount:
+                continue
+            if is_queued := not connection.execute(text(find), {"id": row.id}).all():
+                connection.execute(text(copy), {"id": row.id})
+        yield row.idempotency_key, is_queued

@@ -1,0 +1,200 @@
+"""The relay's statements on `restante_outbox`.
+
+Every read uses an index that starts after the sent rows, and takes no lock. Every write names its
+rows by primary key, so it never meets a row that the application has not committed yet.
+"""
+
+# ruff: noqa: S608 - statements interpolate only constants and integer ids
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import NamedTuple
+
+from restante_agent.outbox.database import Database, to_bytes, to_datetime
+from restante_agent.outbox.schema import MYSQL, OUTBOX, POISON
+
+MAIN_QUEUE = ""
+MAX_IDS = 999
+"""The most ids in one statement. MariaDB turns a longer list into a join, which may scan."""
+
+
+class Head(NamedTuple):
+    """The first row of a queue."""
+
+    id: int
+    queue: str
+    is_leased: bool
+
+
+class StoredRow(NamedTuple):
+    """A row as the application wrote it."""
+
+    id: int
+    key: bytes
+    publication: bytes
+
+
+class Placement(NamedTuple):
+    """A row's place in a side queue."""
+
+    id: int
+    queue: str
+    ordering_hash: str | None
+
+
+class Status(NamedTuple):
+    """The state of an outbox.
+
+    Attributes:
+        unsent: The committed rows that have not been published.
+        waiting: The unsent rows that wait for a full inbox.
+        failed: The poison rows that have not been replayed.
+        oldest_unsent_seconds: The age of the oldest unsent row, or 0 if there is none.
+
+    """
+
+    unsent: int
+    waiting: int
+    failed: int
+    oldest_unsent_seconds: float
+
+
+class Queues:
+    """The unsent rows of an outbox: the main queue, and a side queue for each full inbox."""
+
+    def __init__(self, database: Database) -> None:
+        self._database, self._dialect = database, database.dialect
+        self._by_id = self._use_index("PRIMARY")
+        self._by_queue = self._use_index(f"{OUTBOX}_queue")
+
+    def find_head(self, queue: str = MAIN_QUEUE, *, skip: bool = False) -> Head | None:
+        """Return the head of `queue`. If that is empty or `skip` is set, use the next by name."""
+        rows = self._database.fetch(
+            f"SELECT id, queue, leased_until > {self._dialect.now} FROM {self._by_queue} "
+            f"WHERE queue {'>' if skip else '>='} :queue ORDER BY queue, id LIMIT 1",
+            queue=queue,
+        )
+        return next((Head(row_id, queue, bool(leased)) for row_id, queue, leased in rows), None)
+
+    def lease(self, head: Head, seconds: float) -> bool:
+        """Try to lease a queue. The lease ends early when its head is no longer the first row."""
+        return (
+            self._database.execute(
+                f"UPDATE {self._by_id} SET leased_until = {self._dialect.later} "
+                "WHERE id = :id AND queue = :queue "
+                f"AND (leased_until IS NULL OR leased_until <= {self._dialect.now})",
+                id=head.id,
+                queue=head.queue,
+                seconds=seconds,
+            )
+            > 0
+        )
+
+    def release(self, head: Head) -> None:
+        """End a lease, so that another relay can try the queue at once."""
+        self._database.execute(
+            f"UPDATE {self._by_id} SET leased_until = NULL WHERE id = :id", id=head.id
+        )
+
+    def read(self, queue: str, *, max_rows: int, max_bytes: int) -> list[StoredRow]:
+        """Return the first rows of a queue in order. The first row may exceed `max_bytes`."""
+        # With `queue = :queue`, PostgreSQL may walk the primary key through all the sent rows.
+        sizes = self._database.fetch(
+            f"SELECT id, queue, {self._dialect.size} FROM {self._by_queue} "
+            "WHERE queue >= :queue ORDER BY queue, id LIMIT :max_rows",
+            queue=queue,
+            max_rows=max_rows,
+        )
+        ids: list[int] = []
+        for row_id, row_queue, size in sizes:
+            max_bytes -= size
+            if row_queue != queue or (ids and max_bytes < 0):
+                break
+            ids.append(row_id)
+        if not ids:
+            return []
+        rows = self._database.fetch(
+            f"SELECT id, idempotency_key, publication FROM {self._by_id} "
+            f"WHERE id IN ({_join(ids)}) AND sent_at IS NULL ORDER BY id"
+        )
+        return [StoredRow(row_id, to_bytes(key), to_bytes(text)) for row_id, key, text in rows]
+
+    def find_blockers(self, hashes: Collection[str], batch_ids: Sequence[int]) -> list[Placement]:
+        """Return for each ordering key the first row outside the batch that is in a side queue."""
+        if not hashes:
+            return []
+        names = {f"h{index}": value for index, value in enumerate(hashes)}
+        rows = self._database.fetch(
+            f"SELECT id, queue, ordering_hash FROM {OUTBOX} JOIN ("
+            f"SELECT MIN(id) AS first_id FROM {self._use_index(f'{OUTBOX}_ordering_hash')} "
+            f"WHERE ordering_hash IN (:{', :'.join(names)}) AND id < {max(batch_ids):d} "
+            f"AND id NOT IN ({_join(batch_ids)}) GROUP BY ordering_hash"
+            ") AS firsts ON id = first_id",
+            **names,
+        )
+        return [Placement(*row) for row in rows]
+
+    def filter_existing(self, queues: Collection[str]) -> set[str]:
+        """Return those of the side queues that have rows."""
+        existing: set[str] = set()
+        remaining = sorted(queues)
+        # Each query skips to the next queue that exists, however many rows the queues have.
+        while remaining and (head := self.find_head(remaining[0])) is not None:
+            existing.add(head.queue)
+            remaining = [queue for queue in remaining if queue > head.queue]
+        return existing.intersection(queues)
+
+    def mark_sent(self, ids: Sequence[int]) -> None:
+        """Take rows out of their queues, after the server has accepted them."""
+        self._database.execute(
+            f"UPDATE {self._by_id} SET sent_at = {self._dialect.now}, queue = NULL, "
+            f"ordering_hash = NULL, leased_until = NULL WHERE id IN ({_join(ids)})"
+        )
+
+    def move(self, placements: Sequence[Placement], seconds: float) -> None:
+        """Move unsent rows to side queues, all or none. Each row is next tried after `seconds`."""
+        parameters: dict[str, object] = {"seconds": seconds}
+        queues = hashes = ""
+        for index, (row_id, queue, ordering_hash) in enumerate(placements):
+            parameters |= {f"q{index}": queue, f"h{index}": ordering_hash}
+            queues += f" WHEN {row_id:d} THEN :q{index}"
+            hashes += f" WHEN {row_id:d} THEN :h{index}"
+        self._database.execute(
+            f"UPDATE {self._by_id} SET queue = CASE id{queues} END, "
+            f"ordering_hash = CASE id{hashes} END, leased_until = {self._dialect.later} "
+            f"WHERE id IN ({_join(row.id for row in placements)}) AND sent_at IS NULL",
+            **parameters,
+        )
+
+    def prune(self, retention_seconds: float) -> int:
+        """Delete up to `MAX_IDS` rows that were sent before the retention. Return their number."""
+        rows = self._database.fetch(
+            f"SELECT id FROM {self._use_index(f'{OUTBOX}_sent_at')} "
+            f"WHERE sent_at <= {self._dialect.later} ORDER BY sent_at LIMIT {MAX_IDS}",
+            seconds=-retention_seconds,
+        )
+        if rows:
+            target = OUTBOX if self._dialect is MYSQL else ""  # Only this form takes an index hint.
+            self._database.execute(
+                f"DELETE {target} FROM {self._by_id} WHERE id IN ({_join(row.id for row in rows)})"
+            )
+        return len(rows)
+
+    def fetch_status(self) -> Status:
+        """Count the unsent and the failed rows, and measure the age of the oldest unsent row."""
+        ((unsent, waiting, failed, oldest, now),) = self._database.fetch(
+            "SELECT COUNT(*), COUNT(NULLIF(queue, '')), "
+            f"(SELECT COUNT(*) FROM {POISON} WHERE replayed_at IS NULL), "
+            f"MIN(created_at), {self._dialect.now} FROM {self._by_queue} WHERE queue >= ''"
+        )
+        age = (to_datetime(now) - to_datetime(oldest or now)).total_seconds()
+        return Status(unsent, waiting, failed, round(max(age, 0.0), 3))
+
+    def _use_index(self, index: str) -> str:
+        """Return the table for a statement. MySQL would scan, and so lock, all of a small table."""
+        return f"{OUTBOX} FORCE INDEX ({index})" if self._dialect is MYSQL else OUTBOX
+
+
+def _join(ids: Iterable[int]) -> str:
+    return ",".join([f"{row_id:d}" for row_id in ids])

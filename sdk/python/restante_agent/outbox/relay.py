@@ -1,0 +1,162 @@
+"""The relay's loop: lease a queue, publish its first rows, and wait out failures.
+
+Order does not depend on locks. Suppose that row A was committed before row B was inserted. Then A
+has the lower id, and every read that sees B also sees A. A relay always reads a queue from its
+start, and keeps no cursor. So it sends B only after A, or after it has seen that A was sent or
+refused. A request that is repeated or arrives late creates nothing twice, because each row has an
+idempotency key. This holds for any number of relays, wherever they crash or freeze.
+
+The lease only saves relays from sending the same rows. It can expire at any time without harm.
+
+A row whose inbox is full moves to a side queue, so that the main queue keeps moving. Later rows
+with the same ordering key follow it there.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import Counter
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+
+from restante_agent.client import Client
+from restante_agent.errors import ConfigurationError, RestanteError, get_retry_after
+from restante_agent.jsontext import escape_controls
+from restante_agent.outbox.batch import Batch
+from restante_agent.outbox.database import Database, DatabaseUnavailable
+from restante_agent.outbox.queues import MAIN_QUEUE, MAX_IDS, Head, Queues
+
+log = logging.getLogger("restante_agent")
+
+LEASE_SECONDS = 3.0
+MAX_BATCH_BYTES = 800_000
+"""With its keys, a batch then usually fits the 1 MiB that nginx allows by default."""
+MIN_BACKOFF_SECONDS = 0.25
+MAX_BACKOFF_SECONDS = 5.0
+MAX_RETRY_AFTER_SECONDS = 300.0
+PRUNE_EVERY_SECONDS = 60.0
+
+
+class Relay:
+    """Publishes the rows of an outbox.
+
+    Args:
+        client: The publisher. All relays of an outbox must use the same agent or service, because
+            the server keeps idempotency keys for each publisher separately.
+        database: The application's database.
+        poll_seconds: The pause after the relay has found nothing to do.
+        retention_seconds: How long sent rows are kept.
+
+    Attributes:
+        totals: The numbers of rows that this relay has `sent` and that have `failed`.
+
+    """
+
+    def __init__(
+        self, client: Client, database: Database, *, poll_seconds: float, retention_seconds: float
+    ) -> None:
+        self._client, self._database, self._queues = client, database, Queues(database)
+        self._poll_seconds, self._retention_seconds = poll_seconds, retention_seconds
+        self._batch_rows = MAX_IDS
+        self._last_side_queue = MAIN_QUEUE
+        self._prune_at = 0.0
+        self._failed_key: str | None = None
+        self._is_stopping = False
+        self._wakeups: SimpleQueue[None] = SimpleQueue()  # Unlike Event, it is safe in a signal.
+        self.totals: Counter[str] = Counter()
+
+    def stop(self) -> None:
+        """Make `run` return after the current request. A signal handler may call this."""
+        self._is_stopping = True
+        self._wakeups.put(None)
+
+    def run(self, *, until_empty: bool = False) -> None:
+        """Publish rows until `stop` is called, or with `until_empty` until no unsent row is left.
+
+        Raises:
+            ConfigurationError: The tables do not exist, or a setting is invalid.
+
+        """
+        has_tables, backoff = False, 0.0
+        while not self._is_stopping:
+            try:
+                if not has_tables:
+                    self._database.require_tables()
+                    has_tables = True
+                    log.info("Relaying the outbox in %s.", self._database.name)
+                is_busy = self.run_once()
+                if until_empty and not is_busy and self._queues.find_head() is None:
+                    return
+            except RestanteError as error:
+                if isinstance(error, ConfigurationError) and not has_tables:
+                    raise
+                backoff = min(max(2 * backoff, MIN_BACKOFF_SECONDS), MAX_BACKOFF_SECONDS)
+                self._wait_out(error, backoff)
+                continue
+            if backoff and is_busy:
+                log.info("The relay is working again.")
+                backoff = 0.0
+            if not is_busy:
+                self._sleep(self._poll_seconds)
+
+    def run_once(self) -> bool:
+        """Publish a batch of the main queue and one of a side queue, and prune if that is due.
+
+        Returns:
+            Whether there may be more to do at once.
+
+        Raises:
+            RestanteError: The server or the database has failed. No row is lost.
+
+        """
+        is_busy = False
+        if (head := self._queues.find_head()) is not None:
+            is_busy = head.queue == MAIN_QUEUE and self._publish(head)
+            is_busy |= self._publish_side_queue()
+        if time.monotonic() >= self._prune_at:
+            if self._queues.prune(self._retention_seconds) == MAX_IDS:
+                return True
+            self._prune_at = time.monotonic() + PRUNE_EVERY_SECONDS
+        return is_busy
+
+    def _publish_side_queue(self) -> bool:
+        """Publish a batch of the next side queue that is due. The queues take turns."""
+        while (head := self._queues.find_head(self._last_side_queue, skip=True)) is not None:
+            self._last_side_queue = head.queue
+            if self._publish(head):
+                return True
+        self._last_side_queue = MAIN_QUEUE
+        return False
+
+    def _publish(self, head: Head) -> bool:
+        """Publish a batch of a queue. Return False if the queue is leased."""
+        if head.is_leased or not self._queues.lease(head, LEASE_SECONDS):
+            return False
+        batch, is_complete = Batch(self._client, self._database, head.queue, self.totals), False
+        try:
+            rows = self._queues.read(
+                head.queue, max_rows=self._batch_rows, max_bytes=MAX_BATCH_BYTES
+            )
+            is_complete = batch.publish(rows, lambda: self._is_stopping)
+        except RestanteError:
+            # Start again with one row, in case the size of the batch was the cause.
+            self._batch_rows, self._failed_key = 1, batch.current_key
+            raise
+        finally:
+            if not is_complete:
+                with suppress(DatabaseUnavailable):  # The lease then expires.
+                    self._queues.release(head)
+        self._batch_rows = min(8 * self._batch_rows, MAX_IDS)
+        return True
+
+    def _wait_out(self, error: RestanteError, backoff: float) -> None:
+        seconds = max(backoff, min(get_retry_after(error) or 0.0, MAX_RETRY_AFTER_SECONDS))
+        subject = "" if self._failed_key is None else f" from row {self._failed_key!r}"
+        self._failed_key = None
+        log.warning("Retrying%s in %g s. %s", subject, seconds, escape_controls(error))
+        self._sleep(seconds)
+
+    def _sleep(self, seconds: float) -> None:
+        with suppress(Empty):
+            self._wakeups.get(timeout=seconds)
