@@ -18,7 +18,7 @@ from blueprints.api.body_limits import SMALL_BODY_BYTES
 from blueprints.api.call import REQUEST_ID_HEADER, request_id
 from blueprints.api.endpoint import LATENCY_START_KEY
 from blueprints.mcp import endpoint as mcp
-from blueprints.producers import a2a, coordination, publish, webhooks
+from blueprints.producers import a2a_push, coordination, publish, webhooks
 from blueprints.public import health, home, manual, openapi, reference
 from blueprints.public import problems as problem_pages
 from blueprints.public.problems import add_security_headers
@@ -31,7 +31,7 @@ BLUEPRINTS = (
     agents,
     publish.blueprint,
     webhooks.blueprint,
-    a2a.blueprint,
+    a2a_push.blueprint,
     coordination,
     admin,
     mcp.blueprint,

@@ -12,7 +12,7 @@ from restante.accounts.enrollment import IS_UNREVOKED, require_fresh_token
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.auth.access_tokens import Claims, new_token_id
-from restante.bridges.a2a import PushToken
+from restante.bridges.a2a_push import PushToken
 from restante.errors import TooManyKeys
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope

@@ -27,7 +27,7 @@ from blueprints.api.schemas import TimestampText
 from blueprints.producers.schemas import check_size
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls, resolve_agent_id
 from restante.auth.signatures.errors import SignatureMissing
-from restante.bridges.a2a import TOKEN_HEADER, PushToken, PushTokenCodec, parse_notification
+from restante.bridges.a2a_push import TOKEN_HEADER, PushToken, PushTokenCodec, parse_notification
 from restante.bridges.push_credentials import MAX_LIVE, create_push_credential
 from restante.errors import (
     RecipientRefused,
@@ -46,7 +46,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("a2a", __name__, url_prefix="/api/v1/a2a")
+blueprint = Blueprint("a2a_push", __name__, url_prefix="/api/v1/a2a")
 NOTIFICATIONS_PATH = "/notifications"
 A2A_JSON = "application/a2a+json"
 MAX_LIFETIME_DAYS = 30

@@ -27,7 +27,7 @@ from a2a.types.a2a_pb2 import (
 )
 from werkzeug.test import TestResponse
 
-from restante.bridges.a2a import PushTokenCodec
+from restante.bridges.a2a_push import PushTokenCodec
 from restante.bridges.push_credentials import MAX_LIVE
 from restante.permissions import roles
 from restante_server.jobs.cleanup import CleanupJob
