@@ -10,6 +10,8 @@ from jinja2.ext import Extension
 from werkzeug.middleware.proxy_fix import ProxyFix
 
 from blueprints import console, oauth
+from blueprints.a2a import card as a2a_card
+from blueprints.a2a import endpoint as a2a
 from blueprints.admin import admin
 from blueprints.agents import EventConverter, KeyConverter, agents
 from blueprints.api import middleware, problems
@@ -35,6 +37,8 @@ BLUEPRINTS = (
     coordination,
     admin,
     mcp.blueprint,
+    a2a.blueprint,
+    a2a_card.blueprint,
     health.blueprint,
     openapi.blueprint,
     home.blueprint,

@@ -103,6 +103,7 @@ class EngineContext:
         pending_counts: The latest counts of unsettled events, with the time of each.
         on_notify: Called after a commit with the notifications that it wrote.
         on_finished: Called before a commit with the assignment events that finished in it.
+        on_task_events: Called before a commit with the events of A2A tasks that moved in it.
         on_metrics: Called after a commit with the measurements that it recorded.
         clock_offset: Added to the database's clock, so that tests can advance time.
 
@@ -116,6 +117,7 @@ class EngineContext:
     pending_counts: PendingCounts | None = None
     on_notify: Callable[[Sequence[Any]], None] | None = None
     on_finished: Callable[[Session, Sequence[Any]], None] | None = None
+    on_task_events: Callable[[Session, Sequence[Any]], None] | None = None
     on_metrics: Callable[[Sequence[Any]], None] | None = None
     clock_offset: timedelta = timedelta(0)
 

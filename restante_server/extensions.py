@@ -22,6 +22,7 @@ from flask_sqlalchemy import SQLAlchemy
 from gevent import Timeout, idle, monkey
 from gevent.threadpool import ThreadPoolExecutor as RealThreads
 
+from restante.a2a.progress import handle_task_events
 from restante.accounts.origins import AllowedOrigins
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Authenticator
@@ -126,7 +127,7 @@ class AppState:
         signing_keys: The keys with which clients sign their requests.
         denials: Writes denied requests to the audit log.
         hub: Delivers notifications to the subscribers in this process.
-        streams: The open doorbell (SSE) streams of agents.
+        streams: The open SSE streams of agents (doorbells) and of A2A tasks.
         console_streams: The open SSE streams of the console.
         console_changes: Changes that the console streams have not been notified of yet.
         presence: The agents seen since the last write to the database.
@@ -181,6 +182,7 @@ def install(app: Flask, settings: Settings) -> AppState:
         pending_counts=LRUCache(MAX_CACHED_COUNTS),
         on_notify=hub.publish,
         on_finished=handle_finished_events,
+        on_task_events=handle_task_events,
         on_metrics=combine_listeners(metrics.observe, counters.observe),
     )
     with app.app_context():

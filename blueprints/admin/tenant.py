@@ -61,7 +61,7 @@ class UpdateTenantRequest(RequestModel):
     protocols: Annotated[list[_Protocol], Field(max_length=10)] | None = Field(
         default=None,
         description="The agent protocols to turn on. Without `mcp`, the tenant's requests to "
-        "`/mcp` get 403. A2A push tokens are not affected.",
+        "`/mcp` or `/a2a` get 403. A2A push tokens are not affected.",
     )
 
 

@@ -1,5 +1,5 @@
 """The Model Context Protocol (MCP) server at `POST /mcp`.
 
-Start with `endpoint`, which serves the methods. `messages` parses and checks JSON-RPC messages,
-`auth` authenticates the caller, and `tools` holds the tools. No state is kept between requests.
+Start with `endpoint`, which serves the methods. `messages` checks a request against its protocol
+revision, and `tools` holds the tools. No state is kept between requests.
 """

@@ -7,39 +7,33 @@ of the HTTP request (token, size, rate limit, database) is a problem document, a
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from time import perf_counter
 from typing import Any
 
-from flask import Blueprint, Request, Response, request
+from flask import Blueprint, Response, request
 from mcp_types import SERVER_INFO_META_KEY
 from mcp_types.methods import CACHEABLE_METHODS, CLIENT_REQUESTS
 
 from blueprints.api.auth import requires
-from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import NO_STORE, ApiRequest, ApiResponse
+from blueprints.api.call import NO_STORE, ApiRequest
 from blueprints.api.endpoint import LATENCY_START_KEY
-from blueprints.api.parsing import read_bytes
-from blueprints.api.problems import MalformedJson
-from blueprints.mcp import resources, tools
-from blueprints.mcp.auth import ACCESS, authenticate
-from blueprints.mcp.messages import (
-    CURRENT_VERSION,
-    VERSIONS,
-    ForeignOrigin,
+from blueprints.api.json_rpc import (
     InvalidParams,
     Message,
     MethodNotFound,
-    ParseError,
     RpcError,
-    check_params,
+    check_origin,
     get_id,
-    parse_body,
+    read_body,
     read_message,
-    select_version,
+    respond,
 )
+from blueprints.api.protocol_auth import ACCESS, authenticate
+from blueprints.mcp import resources, tools
+from blueprints.mcp.messages import CURRENT_VERSION, VERSIONS, check_params, select_version
 from restante import __version__
+from restante.permissions.protocols import AgentProtocol
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("mcp", __name__)
@@ -48,7 +42,6 @@ SERVER_INFO = {"name": "restante", "title": "Restante inbox", "version": __versi
 CAPABILITIES: dict[str, Any] = {"tools": {}, "resources": {}}
 CACHE_MS = 300_000
 """How long a client may reuse the lists of tools and resources, which change only with an upgrade."""
-_LOOPBACK = re.compile(r"http://(localhost|127\.0\.0\.1|\[::1\])(:[0-9]+)?")
 
 Result = dict[str, Any]
 
@@ -60,50 +53,22 @@ def serve_mcp() -> Response:
     request.environ[LATENCY_START_KEY] = perf_counter()
     body: dict[str, Any] = {}
     try:
-        _check_origin(request)
-        req = authenticate(request)
+        check_origin(request)
+        req = authenticate(request, AgentProtocol.MCP)
         app_state().rate_limiter.acquire(req.principal.id)
-        body = _read_body(req)
+        body = read_body(req, tools.RAW_ARGUMENTS)
         message = read_message(body)
         version = select_version(message, request.headers)
     except RpcError as error:
-        return _respond(get_id(body), error.status, error=error.serialize())
+        return respond(get_id(body), error.status, error=error.serialize())
     if message.id is None:
         return Response(status=202, headers=NO_STORE)
     try:
-        return _respond(message.id, 200, result=_dispatch(req, message, version))
+        return respond(message.id, 200, result=_dispatch(req, message, version))
     except RpcError as error:
         # Older clients do not read the body of an error status, and take 404 for a lost session.
         status = error.status if version == CURRENT_VERSION else 200
-        return _respond(message.id, status, error=error.serialize())
-
-
-def _respond(id: int | str | None, status: int, **outcome: Result) -> Response:
-    return ApiResponse({"jsonrpc": "2.0", "id": id, **outcome}, status).to_flask()
-
-
-def _check_origin(http_request: Request) -> None:
-    """Raise ForeignOrigin if a web page of another site sent the request.
-
-    An origin that equals the Host header proves nothing, because DNS rebinding controls both. The
-    exceptions are the loopback names, which no attacker's DNS server resolves.
-    """
-    origin = http_request.headers.get("Origin")
-    if origin is None or origin == app_state().settings.public_url:
-        return
-    if origin != f"http://{http_request.headers.get('Host')}" or not _LOOPBACK.fullmatch(origin):
-        raise ForeignOrigin(
-            "Web pages of other origins cannot call this endpoint. Send the request from a "
-            "server or a native client, without an Origin header."
-        )
-
-
-def _read_body(req: ApiRequest) -> dict[str, Any]:
-    try:
-        req.raw_body = read_bytes(req.http_request, BodyLimit.PAYLOAD.size(app_state().settings))
-    except MalformedJson as error:
-        raise ParseError(error.detail) from None
-    return parse_body(req.raw_body, tools.RAW_ARGUMENTS)
+        return respond(message.id, status, error=error.serialize())
 
 
 def _dispatch(req: ApiRequest, message: Message, version: str) -> Result:

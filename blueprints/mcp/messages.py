@@ -1,4 +1,4 @@
-"""Parse the JSON-RPC message of an MCP request, and find the protocol revision that it uses.
+"""Find the protocol revision that an MCP request uses, and check the request against it.
 
 In revision 2026-07-28, each request names its revision in `params._meta` and repeats its routing
 fields in headers. The older revisions agree on one in `initialize`, and send only the
@@ -10,21 +10,14 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any
 
-import orjson
 from mcp_types import CLIENT_CAPABILITIES_META_KEY, PROTOCOL_VERSION_META_KEY, jsonrpc
 from mcp_types.methods import validate_client_request
 from pydantic import ValidationError
 from werkzeug.datastructures import Headers
 
-from blueprints.api.raw_json import (
-    MAX_ENVELOPE_PARTS,
-    EnvelopeTooComplex,
-    InvalidJsonObject,
-    read_object,
-)
+from blueprints.api.json_rpc import InvalidParams, Message, RpcError
 
 CURRENT_VERSION = "2026-07-28"
 HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18")
@@ -34,43 +27,6 @@ VERSIONS = (CURRENT_VERSION, *HANDSHAKE_VERSIONS)
 VERSION_HEADER = "MCP-Protocol-Version"
 _NAME_FIELDS = {"tools/call": "name", "prompts/get": "name", "resources/read": "uri"}
 _BASE64_VALUE = re.compile(r"=\?base64\?(.*)\?=")
-
-
-class RpcError(Exception):
-    """A JSON-RPC error (JSON-RPC 2.0, section 5.1). `status` is its HTTP status."""
-
-    code: ClassVar[int]
-    status: ClassVar[int] = 400
-
-    def __init__(self, message: str, **data: Any) -> None:
-        super().__init__(message)
-        self.data = data
-
-    def serialize(self) -> dict[str, Any]:
-        """Return the `error` field of the response."""
-        fields = {"code": self.code, "message": str(self)}
-        return {**fields, "data": self.data} if self.data else fields
-
-
-class ParseError(RpcError):
-    code = jsonrpc.PARSE_ERROR
-
-
-class InvalidRequest(RpcError):
-    code = jsonrpc.INVALID_REQUEST
-
-
-class ForeignOrigin(InvalidRequest):
-    status = 403
-
-
-class MethodNotFound(RpcError):
-    code = jsonrpc.METHOD_NOT_FOUND
-    status = 404
-
-
-class InvalidParams(RpcError):
-    code = jsonrpc.INVALID_PARAMS
 
 
 class HeaderMismatch(RpcError):
@@ -86,60 +42,6 @@ class UnsupportedVersion(RpcError):
             supported=VERSIONS,
             requested=requested[:100],
         )
-
-
-@dataclass(frozen=True, slots=True)
-class Message:
-    """A JSON-RPC request, or a notification if `id` is None."""
-
-    id: int | str | None
-    method: str
-    params: dict[str, Any]
-
-
-def parse_body(text: bytes, raw: frozenset[str]) -> dict[str, Any]:
-    """Parse a body as one JSON object, in which the fields named in `raw` become `RawJson`.
-
-    Raises:
-        ParseError: The body is not JSON.
-        InvalidRequest: The body is a batch or a single value, repeats a field or is too complex.
-    """
-    try:
-        return read_object(text, raw)
-    except EnvelopeTooComplex:
-        raise InvalidRequest(
-            f"The message has more than {MAX_ENVELOPE_PARTS:,} fields and array items outside "
-            "its payloads. Send a smaller one."
-        ) from None
-    except InvalidJsonObject as error:
-        if isinstance(error.__context__, orjson.JSONDecodeError):
-            raise ParseError(str(error)) from None
-        if text.lstrip().startswith(b"["):
-            raise InvalidRequest(
-                "MCP does not support batches. Send one message per request."
-            ) from None
-        raise InvalidRequest(str(error)) from None
-
-
-def get_id(body: Mapping[str, Any]) -> int | str | None:
-    """Return the message's id, or None if it has no valid one."""
-    return body["id"] if type(body.get("id")) in (int, str) else None
-
-
-def read_message(body: Mapping[str, Any]) -> Message:
-    """Return the request or notification in a parsed body. Raises InvalidRequest."""
-    if body.get("jsonrpc") != "2.0":
-        raise InvalidRequest('The field jsonrpc must be "2.0".')
-    if type(body.get("method")) is not str:
-        raise InvalidRequest("The field method must be a string.")
-    if "id" in body and get_id(body) is None:
-        raise InvalidRequest(
-            "The field id must be a string or a 64-bit integer. Leave it out in a notification."
-        )
-    params = body.get("params")
-    if params is not None and type(params) is not dict:
-        raise InvalidRequest("The field params must be an object.")
-    return Message(get_id(body), body["method"], params or {})
 
 
 def select_version(message: Message, headers: Headers) -> str:

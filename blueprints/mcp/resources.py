@@ -6,7 +6,7 @@ from typing import Any
 
 from blueprints.api.auth import audit_denial
 from blueprints.api.call import ApiRequest
-from blueprints.mcp.messages import InvalidParams
+from blueprints.api.json_rpc import InvalidParams
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
 from blueprints.mcp.tools.leases import Event, parse_event

@@ -32,7 +32,7 @@ from blueprints.oauth.server import (
     server,
 )
 from blueprints.oauth.token import IssueTokenMixin
-from restante.auth.audiences import InvalidTarget, check_login_audience, parse_resource
+from restante.auth.audiences import InvalidTarget, check_login_audience, choose_login_audience
 from restante.auth.oauth.authorization_codes import (
     StoredCode,
     generate_code,
@@ -75,8 +75,9 @@ class _Grant(IssueTokenMixin, AuthorizationCodeGrant[Any, Any, Any]):
     def validate_authorization_request_payload(self, redirect_uri: str) -> None:
         payload = self.request.payload
         try:
-            for resource in payload.datalist.get("resource", ()):
-                parse_resource(resource, issuer=app_state().settings.public_url)
+            self.audience = choose_login_audience(
+                payload.datalist.get("resource", ()), issuer=app_state().settings.public_url
+            )
             names = drop_foreign_scopes(split_scopes(payload.scope))
             self.request.scope = validate_login_scopes(" ".join(names)) or ""
         except InvalidTarget as error:
@@ -170,7 +171,7 @@ def read_authorization_request(
 ) -> LoginRequest:
     """Validate a client's authorization request. Raises InvalidAuthorizationRequest."""
     grant = _validate(parameters, client)
-    return LoginRequest(client, grant.redirect_uri, grant.request.scope.split())
+    return LoginRequest(client, grant.redirect_uri, grant.request.scope.split(), grant.audience)
 
 
 def build_authorization_response(

@@ -1,4 +1,4 @@
-"""The metadata of the authorization server (RFC 8414) and of /mcp (RFC 9728), and the public keys.
+"""The metadata of the authorization server (RFC 8414), of /mcp and /a2a (RFC 9728), and its keys.
 
 All URLs come from the settings.
 """
@@ -60,15 +60,26 @@ def metadata() -> Response:
     )
 
 
+@blueprint.get(f"{RESOURCE_METADATA_PATH}/a2a")
+@requires(public("A2A clients find the authorization server here"))
+def a2a_metadata() -> Response:
+    """Return the resource URL of the A2A endpoints and their authorization server."""
+    return _describe_resource(Audience.A2A)
+
+
 @blueprint.get(f"{RESOURCE_METADATA_PATH}/mcp")
 @requires(public("MCP clients find the authorization server here"))
 def mcp_metadata() -> Response:
     """Return the MCP endpoint's resource URL and its authorization server."""
+    return _describe_resource(Audience.MCP)
+
+
+def _describe_resource(audience: Audience) -> Response:
     issuer = app_state().settings.public_url
     # Scopes contain a tenant's project names, so there is no `scopes_supported`.
     return _cacheable_json(
         {
-            "resource": Audience.MCP.build_url(issuer),
+            "resource": audience.build_url(issuer),
             "authorization_servers": [issuer],
             "bearer_methods_supported": ["header"],
             "resource_name": "Restante",

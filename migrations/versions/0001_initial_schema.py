@@ -31,6 +31,7 @@ def upgrade() -> None:
     create_quarantine_tables()
     create_coordination_tables()
     create_schedule_tables()
+    create_a2a_tables()
     create_webhook_tables()
     create_source_tables()
     create_notification_tables()
@@ -429,6 +430,7 @@ def create_inbox_tables() -> None:
         sa.Column("cancel_requested", sa.Boolean, nullable=False, server_default="0"),
         sa.Column("redriven", sa.Boolean, nullable=False, server_default="0"),
         sa.Column("claim_only", sa.Boolean, nullable=False, server_default="0"),
+        sa.Column("has_task", sa.Boolean, nullable=False, server_default="0"),
         sa.CheckConstraint("state BETWEEN 1 AND 8", name="state"),
         sa.CheckConstraint(
             "(state = 4) = (claim_expires_at IS NOT NULL)", name="claimed_has_deadline"
@@ -842,6 +844,49 @@ def create_schedule_tables() -> None:
         sa.Index(None, "due_at"),
         sa.Index(None, "tenant_id", "next_at"),
         sa.Index(None, "tenant_id", "schedule_id"),
+    )
+
+
+def create_a2a_tables() -> None:
+    create_table(
+        "restante_a2a_task",
+        sa.Column("task_id", ID, primary_key=True),
+        sa.Column("tenant_id", ID, nullable=False),
+        sa.Column("agent_id", ID, nullable=False),
+        sa.Column("caller_id", ID, nullable=False),
+        sa.Column("project_id", ID, nullable=False),
+        sa.Column("context_id", BLOB, nullable=False),
+        sa.Column("context_hash", HASH, nullable=False),
+        sa.Column("state", ascii_text(32), nullable=False),
+        sa.Column("status_at", INSTANT, nullable=False),
+        sa.Column("status_number", sa.BigInteger, nullable=False),
+        sa.Column("last_number", sa.BigInteger, nullable=False),
+        sa.Column("message_count", sa.Integer, nullable=False),
+        sa.Column("stored_bytes", sa.Integer, nullable=False),
+        sa.Column("idle_since", INSTANT),
+        sa.Index(None, "caller_id", "agent_id", "status_at", "task_id"),
+        sa.Index(None, "caller_id", "context_hash"),
+        sa.Index(None, "idle_since"),
+    )
+    create_table(
+        "restante_a2a_entry",
+        sa.Column("task_id", ID, primary_key=True),
+        sa.Column("number", sa.BigInteger, primary_key=True, autoincrement=False),
+        sa.Column("kind", ascii_text(8), nullable=False),
+        sa.Column("created_at", INSTANT, nullable=False),
+        sa.Column("state", ascii_text(32)),
+        sa.Column("artifact_hash", HASH),
+        sa.Column("body", BLOB),
+    )
+    create_table(
+        "restante_a2a_message",
+        sa.Column("event_id", ID, primary_key=True),
+        sa.Column("task_id", ID, nullable=False),
+        sa.Column("key_hash", HASH, nullable=False),
+        sa.Column("body_hash", HASH, nullable=False),
+        sa.Column("is_open", sa.Boolean, nullable=False),
+        sa.UniqueConstraint("key_hash"),
+        sa.Index(None, "task_id"),
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import StrEnum
 
 from restante.errors import RestanteError
@@ -11,11 +12,13 @@ class Audience(StrEnum):
     """The endpoints at which an access token is valid.
 
     An API token is valid everywhere, and its requests must be signed if the tenant requires that.
-    An MCP token is valid only at /mcp and needs no signature, because MCP clients cannot sign.
+    An MCP token is valid only at /mcp, and an A2A token only under /a2a. These two need no
+    signature, because the protocols' clients cannot sign.
     """
 
     API = "api"
     MCP = "mcp"
+    A2A = "a2a"
 
     def build_url(self, issuer: str) -> str:
         """Return the resource URL, which is also the token's `aud` claim."""
@@ -30,14 +33,28 @@ def parse_resource(resource: str | None, *, issuer: str) -> Audience | None:
     """Return the audience that a `resource` parameter names, or None if it is missing or empty.
 
     Raises:
-        InvalidTarget: The parameter is not the URL of the MCP endpoint.
+        InvalidTarget: The parameter is not the resource URL of MCP or A2A.
     """
     if not resource:
         return None
-    mcp_url = Audience.MCP.build_url(issuer)
-    if resource != mcp_url:
-        raise InvalidTarget(f"The resource is unknown. Use {mcp_url}, or omit the parameter.")
-    return Audience.MCP
+    by_url = {audience.build_url(issuer): audience for audience in (Audience.MCP, Audience.A2A)}
+    if resource not in by_url:
+        raise InvalidTarget(
+            f"The resource is unknown. Use {' or '.join(by_url)}, or omit the parameter."
+        )
+    return by_url[resource]
+
+
+def choose_login_audience(resources: Iterable[str], *, issuer: str) -> Audience:
+    """Return the audience of a browser login from its `resource` parameters. The default is MCP.
+
+    Raises:
+        InvalidTarget: A resource is unknown, or the parameters name different resources.
+    """
+    audiences = {parse_resource(resource, issuer=issuer) for resource in resources} - {None}
+    if len(audiences) > 1:
+        raise InvalidTarget("A login is valid for only one resource. Start one login for each.")
+    return next(filter(None, audiences), Audience.MCP)
 
 
 def check_login_audience(requested: Audience | None, approved: Audience) -> None:

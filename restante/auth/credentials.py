@@ -101,7 +101,7 @@ class Credential:
     """A credential. `kind` is client_secret, public_jwk, device or a2a_push.
 
     A device login has a `host`, an A2A push token has a `description`, and both have `expires_at`.
-    A browser login is a device login whose `description` names its MCP client.
+    A browser login is a device login whose `description` names its MCP or A2A client.
     """
 
     id: bytes

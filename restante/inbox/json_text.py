@@ -15,7 +15,8 @@ MAX_DEPTH = 64
 STRING = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
 
 
-def _compile_nested(levels: int) -> re.Pattern[bytes]:
+def compile_nested(levels: int) -> re.Pattern[bytes]:
+    """Return a pattern that matches an array or object of at most `levels` levels."""
     pattern = rb""
     for _ in range(levels):
         inner = rb"|" + pattern if pattern else b""
@@ -23,7 +24,7 @@ def _compile_nested(levels: int) -> re.Pattern[bytes]:
     return re.compile(pattern)
 
 
-NESTED = _compile_nested(MAX_DEPTH)
+NESTED = compile_nested(MAX_DEPTH)
 """Matches an array or object of at most `MAX_DEPTH` levels, in linear time."""
 
 _SEPARATORS: Any = re.compile(r"[\s,:]*")  # Typed as Any, because it always matches.

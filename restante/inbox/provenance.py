@@ -20,6 +20,7 @@ from restante.permissions.principal import Principal
 from restante.storage.ids import Prefix, encode_id
 
 WORK_ASSIGNMENT = "work_assignment"
+A2A_REQUEST = "a2a.request"
 
 SERVER_TYPES = frozenset(
     {
@@ -29,7 +30,7 @@ SERVER_TYPES = frozenset(
         WORK_ASSIGNMENT,
         "callback_suspended",
         "unread_escalation",
-        "a2a.request",
+        A2A_REQUEST,
     }
 )
 SERVER_TYPE_PREFIX = "restante."

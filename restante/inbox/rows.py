@@ -78,6 +78,8 @@ class EndingEvent(EventPosition, Protocol):
     def fence_base(self) -> int | None: ...
     @property
     def claim_only(self) -> bool: ...
+    @property
+    def has_task(self) -> bool: ...
 
 
 class LockedEventRow(NamedTuple):
@@ -108,6 +110,7 @@ class LockedEventRow(NamedTuple):
     cancel_requested: bool
     redriven: bool
     claim_only: bool
+    has_task: bool
 
 
 class SettleRow(NamedTuple):
@@ -138,6 +141,7 @@ class SettleRow(NamedTuple):
     cancel_requested: bool
     redriven: bool
     claim_only: bool
+    has_task: bool
     options: bytes | None
     now: datetime
 

@@ -4,6 +4,7 @@ The caller must hold the locks of the event's row and of its ordering key.
 
 The inbox does not depend on the code for work assignments. That code registers
 `EngineContext.on_finished`, which is called before the commit with the assignments that have ended.
+A2A tasks follow their events in the same way (see `task_events`).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from restante.inbox.failures import Failure, TimelineKind
 from restante.inbox.ordering import OrderingKey, OrderingKeyId
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.inbox.rows import EndingEvent, LockedEvent, load_envelope, update_event
+from restante.inbox.task_events import emit_task_event
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import ClaimEnd, State, backoff_ceiling
 from restante.notifications.notify import notify
@@ -53,7 +55,9 @@ def emit_finished(
     result: bytes | None = None,
     reason: str | None = None,
 ) -> None:
-    """Queue a call to `on_finished`, if the event is a work assignment."""
+    """Pass the end of an event on to its work assignment or A2A task, if it has one."""
+    if row.has_task:
+        emit_task_event(session, row.event_id, state, result=result, reason=reason)
     if row.claim_only and context(session).on_finished is not None:
         _FINISHED.setdefault(session, []).append(FinishedEvent(row.event_id, state, result, reason))
         before_commit(session, _call_on_finished)
@@ -100,6 +104,7 @@ TRANSITION_COLUMNS = (
     agent_inbox.c.cancel_requested,
     agent_inbox.c.redriven,
     agent_inbox.c.claim_only,
+    agent_inbox.c.has_task,
 )
 """The columns that a transition needs."""
 
@@ -232,6 +237,8 @@ def requeue(
         due_at=min(timers, default=None),
         **columns,
     )
+    if row.has_task:
+        emit_task_event(session, row.event_id, state)
     if state is State.CLAIMABLE:
         notify(session, row.recipient_id, row.project_id)
     return TransitionResult(state, until if delayed else None)

@@ -21,7 +21,8 @@ NO_PROJECT = bytes(16)
 """A project id that wakes nobody. Streams still learn the head, so the sweep stays quiet too."""
 
 OUTCOME = b"\xff" * 16
-"""The `project_id` of a notification whose `recipient_id` is an event or assignment that has ended."""
+"""The `project_id` of a notification whose `recipient_id` is an event or assignment that has
+ended, or an A2A task that has changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +53,7 @@ def notify(
 
 
 def notify_outcome(session: Session, subject_id: bytes) -> None:
-    """Notify the requests that wait for this event or assignment when the transaction commits."""
+    """Notify the requests that wait for this event, assignment or task, after the commit."""
     notify(session, subject_id, OUTCOME)
 
 

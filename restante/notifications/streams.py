@@ -11,6 +11,7 @@ from enum import StrEnum
 from typing import Generic, Protocol, TypeVar
 
 from restante.notifications.hub import Hub, Subscription
+from restante.notifications.notify import OUTCOME
 from restante.storage.ids import new_id
 
 MAX_STREAMS_PER_AGENT = 8
@@ -110,6 +111,11 @@ class Stream(Subscription, Generic[SubscriberT]):
         self.sweep_at = now + self.sweep_interval_seconds
         self.connection: StreamConnection | None = None
 
+    @property
+    def follows_task(self) -> bool:
+        """Whether the stream follows an A2A task. It then checks its own authorisation."""
+        return OUTCOME in self.project_ids
+
     def request_heartbeat(self) -> None:
         """Ask the stream to send a heartbeat."""
         self.heartbeat_pending = True
@@ -172,6 +178,11 @@ class OpenStreams(Generic[SubscriberT]):
     def __len__(self) -> int:
         return len(self._streams)
 
+    @property
+    def has_room(self) -> bool:
+        """Whether the process accepts another stream."""
+        return len(self._streams) < self.limit and not self.hub.draining
+
     def open(
         self, recipient_id: bytes, project_ids: Iterable[bytes], *, subscriber: SubscriberT
     ) -> Stream[SubscriberT] | None:
@@ -193,7 +204,7 @@ class OpenStreams(Generic[SubscriberT]):
         )
         stream.heartbeat_at = now + self.heartbeat_seconds * random.uniform(0.5, 0.9)  # noqa: S311 - jitter
         with self._lock:
-            if len(self._streams) >= self.limit or self.hub.draining:
+            if not self.has_room:
                 return None
             self._streams[stream.stream_id] = stream
             self._opened.append(stream)

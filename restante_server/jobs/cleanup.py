@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from datetime import timedelta
 from functools import partial
 
+from restante.a2a import retention as a2a_retention
 from restante.auth.oauth.refresh_tokens import prune_families
 from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignments
 from restante.inbox.publishing import supersede
@@ -119,10 +120,13 @@ class CleanupJob(BackgroundJob):
         deleted["read_mark"] = self._database.run(prune_marks)
         deleted["refresh_family"] = self._database.run(prune_families)
         assignments = deleted["assignment"] = self._database.run(prune_assignments)
+        tasks = deleted["a2a_task"] = self._database.run(a2a_retention.prune_tasks)
         deleted["notification"] = self._database.run(self._notification_pruner.run)
         deleted["self_test"] = self._database.run(prune_self_tests)
         deleted["node"] = self._database.run(prune_nodes)
         deleted["more"] = int(
-            max(deleted.values()) >= BATCH_SIZE or assignments >= PRUNE_BATCH_SIZE
+            max(deleted.values()) >= BATCH_SIZE
+            or assignments >= PRUNE_BATCH_SIZE
+            or tasks >= a2a_retention.BATCH_SIZE
         )
         return deleted

@@ -16,6 +16,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import FrameType
 
+from restante.a2a.progress import handle_task_events
 from restante.context import EngineContext
 from restante.coordination.rerouting import handle_finished_events
 from restante.instrumentation import combine_listeners
@@ -221,6 +222,7 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Ma
             key_schedule=key_schedule_from_settings(settings),
             on_notify=peers.broadcast,
             on_finished=handle_finished_events,
+            on_task_events=handle_task_events,
             on_metrics=combine_listeners(metrics.observe, counters.observe),
         ),
     )

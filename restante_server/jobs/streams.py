@@ -97,9 +97,12 @@ class HeartbeatJob(BackgroundJob, Generic[SubscriberT]):
             for stream in nearly_due
             if stream.ending is None and not stream.heartbeat_pending
         ]
-        revoked = 0
-        for first in range(0, len(due), MAX_STREAMS_PER_CHECK):
-            revoked += self._check_and_beat(due[first : first + MAX_STREAMS_PER_CHECK])
+        for stream in due:
+            if stream.follows_task:
+                self._beat_and_reschedule(stream, now)
+        checked, revoked = [stream for stream in due if not stream.follows_task], 0
+        for first in range(0, len(checked), MAX_STREAMS_PER_CHECK):
+            revoked += self._check_and_beat(checked[first : first + MAX_STREAMS_PER_CHECK])
         return {"beats": len(due) - revoked, "revoked": revoked}
 
     def _check_and_beat(self, streams: Sequence[Stream[SubscriberT]]) -> int:

@@ -1,4 +1,4 @@
-"""Browser logins of MCP clients: GET /oauth/authorize and its consent page.
+"""Browser logins of MCP and A2A clients: GET /oauth/authorize and its consent page.
 
 A request is too long for the `next` parameter, so it waits in a cookie while the operator signs in.
 Once it is validated, it is saved as a draft. The consent form names only that draft, so the request
@@ -289,5 +289,5 @@ def _render_expired() -> Response:
         "error.html",
         404,
         title="Login request not found",
-        text="The request has expired. Start the login again in your MCP client.",
+        text="The request has expired. Start the login again in your client.",
     )

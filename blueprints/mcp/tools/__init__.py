@@ -12,7 +12,7 @@ from typing import Any
 
 from blueprints.api.auth import audit_denial
 from blueprints.api.call import ApiRequest
-from blueprints.mcp.messages import InvalidParams
+from blueprints.api.json_rpc import InvalidParams
 from blueprints.mcp.tools import asking, inbox, memory, publishing, rooms, settling
 from blueprints.mcp.tools.arguments import RAW_ARGUMENTS
 from blueprints.mcp.tools.context import ToolContext

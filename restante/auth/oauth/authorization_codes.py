@@ -63,17 +63,17 @@ def generate_code() -> str:
 
 def save_code(session: Session, code: str, approval: Approval, *, code_challenge: str) -> None:
     """Store the code of an approved login. `code_challenge` is an S256 challenge (RFC 7636)."""
-    client = approval.request.client
+    client, audience = approval.request.client, approval.request.audience
     source = get_document_host(client.client_id) or client.client_id
     session.connection().execute(
         insert(authorization_code).values(
             code_hash=hash_oauth_secret(code),
             client=client.client_id,
             # The name comes last, so that a long one cannot push the verified part out.
-            description=sanitize_text(f"MCP client {source}: {client.name}", 190),
+            description=sanitize_text(f"{audience.name} client {source}: {client.name}", 190),
             redirect_uri=approval.request.redirect_uri,
             code_challenge=code_challenge,
-            audience=Audience.MCP.value,
+            audience=audience.value,
             tenant_id=approval.tenant_id,
             principal_id=approval.principal_id,
             granted_scopes=" ".join(approval.scopes),

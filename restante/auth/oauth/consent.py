@@ -15,6 +15,7 @@ from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
+from restante.auth.audiences import Audience
 from restante.auth.oauth.device_approval import require_agent
 from restante.auth.oauth.public_clients import PublicClient
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
@@ -34,6 +35,7 @@ class LoginRequest:
     client: PublicClient
     redirect_uri: str
     scopes: Sequence[str]
+    audience: Audience
 
     @property
     def redirect_host(self) -> str:

@@ -296,7 +296,7 @@ def _is_within_grace(session: Session, token: Any, now: datetime) -> bool:
 def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) -> frozenset[Scope]:
     approved = {scope for text in family.scopes.split() if (scope := parse_scope(text)) is not None}
     texts = split_scopes(requested_scope)
-    if family.audience == Audience.MCP:
+    if family.audience != Audience.API:
         texts = drop_foreign_scopes(texts)
     requested = _parse_requested_scopes(texts, approved) if texts else approved
     return effective_scopes(

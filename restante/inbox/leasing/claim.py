@@ -38,6 +38,7 @@ from restante.inbox.summary import (
     check_cursor,
     refresh_summaries,
 )
+from restante.inbox.task_events import emit_task_event
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
@@ -366,6 +367,9 @@ def _grant_leases(session: Session, claims: Sequence[_Claim]) -> None:
             )
             for row in item.rows
         ]
+        for row in item.rows:
+            if row.has_task:
+                emit_task_event(session, row.event_id, State.CLAIMED)
         if request.traceparent is not None:
             failures.add_claim_entries(
                 session, item.rows, now, consumer=request.consumer, traceparent=request.traceparent

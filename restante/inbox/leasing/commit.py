@@ -81,6 +81,8 @@ def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[
         and (row.expires_at is None or row.expires_at > now)
     ]
     reports.send_reports(session, completed, State.COMPLETED, now, reason=None)
+    for row in completed:
+        transitions.emit_finished(session, row, State.COMPLETED)
     if completed:
         values = {
             "recipient": agent.id,

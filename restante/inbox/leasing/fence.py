@@ -52,6 +52,7 @@ class AckRow(NamedTuple):
     available_at: datetime
     first_claimed_at: datetime | None
     claim_only: bool
+    has_task: bool
     options: bytes | None
     now: datetime
 
@@ -218,6 +219,7 @@ _LOCK_FOR_ACK = CompiledStatement(
         agent_inbox.c.available_at,
         agent_inbox.c.first_claimed_at,
         agent_inbox.c.claim_only,
+        agent_inbox.c.has_task,
     ).with_for_update(nowait=True),
     AckRow,
 )

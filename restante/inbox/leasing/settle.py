@@ -263,7 +263,7 @@ def _complete(
     for settlement, row in acked:
         by_inbox[row.recipient_id].append(row)
         by_result[row.recipient_id, settlement.result].append(row.sequence_number)
-        if row.claim_only:
+        if row.claim_only or row.has_task:
             emit_finished(session, row, State.COMPLETED, result=settlement.result)
     COMPLETE.defer_merged(
         session,

@@ -102,6 +102,7 @@ def append(
             event.available_at,
         )
         claim_only = event.claim_only
+        # An event that has a task also has an ordering key.
         if not (event.key_hash or event.expires_at or claim_only or event.claim_generation):
             basic_rows.append(row)
         else:
@@ -114,6 +115,7 @@ def append(
                     event.expires_at,
                     due_at,
                     claim_only,
+                    event.has_task,
                     event.claim_generation,
                 )
             )
@@ -170,6 +172,7 @@ _INSERT_EXTENDED = BulkInsert(
     "expires_at",
     "due_at",
     "claim_only",
+    "has_task",
     "claim_generation",
 )
 _INSERT_CONTENT = BulkInsert(

@@ -123,6 +123,7 @@ def build_batch(
         supersedes_hash = publication.supersedes_hash(producer)
         max_attempts = publication.max_attempts or default_max_attempts
         claim_only = publication.type == provenance.WORK_ASSIGNMENT
+        has_task = publication.type == provenance.A2A_REQUEST
         for payload, recipient_id in product(
             (publication.payload, *publication.extra_payloads), publication.recipients
         ):
@@ -155,6 +156,7 @@ def build_batch(
                     supersedes_hash,
                     claim_only,
                     loop is not None,
+                    has_task,
                 )
             )
             if loop is not None:

@@ -256,4 +256,6 @@ class NewEvent:
     claim_only: bool = False
     # True for an event beyond its project's `max_hops`, which starts in quarantine.
     quarantined: bool = False
+    # True for a message of an A2A task.
+    has_task: bool = False
     claim_generation: int = 0

@@ -1,6 +1,7 @@
 """Table definitions, one module per feature. Importing this package fills the metadata."""
 
 from restante.storage.tables import (
+    a2a,
     accounts,
     audit,
     auth,
@@ -16,6 +17,7 @@ from restante.storage.tables import (
 from restante.storage.types import metadata
 
 __all__ = [
+    "a2a",
     "accounts",
     "audit",
     "auth",

@@ -76,6 +76,8 @@ agent_inbox = Table(
     Column("redriven", Boolean, nullable=False, server_default="0"),
     # Set for assignments, which need an ack. Committing a cursor does not complete them.
     Column("claim_only", Boolean, nullable=False, server_default="0"),
+    # Set for a message of an A2A task. The task follows the event's state.
+    Column("has_task", Boolean, nullable=False, server_default="0"),
     CheckConstraint("state BETWEEN 1 AND 8", name="state"),
     CheckConstraint("(state = 4) = (claim_expires_at IS NOT NULL)", name="claimed_has_deadline"),
     CheckConstraint("(state = 4) = (consumer IS NOT NULL)", name="claimed_has_consumer"),

@@ -1,4 +1,4 @@
-"""Authenticate requests to `/mcp`."""
+"""Authenticate requests to the MCP and A2A endpoints."""
 
 from __future__ import annotations
 
@@ -20,25 +20,26 @@ from restante.permissions.protocols import AgentProtocol, ProtocolDisabled
 from restante_server.extensions import app_state
 
 ACCESS = Access()
-"""Any agent or service may call the endpoint. Each tool checks the scopes that it needs."""
+"""Any agent or service may call the endpoint. Each tool or method checks the scopes that it needs."""
 
 
-def authenticate(http_request: Request) -> ApiRequest:
+def authenticate(http_request: Request, protocol: AgentProtocol) -> ApiRequest:
     """Return the request with its caller, which has been confirmed against the database.
 
-    A token for `/mcp` needs no signature. An API token must be signed as under `/api/v1`.
+    A token for the protocol's own audience needs no signature. An API token must be signed as under
+    `/api/v1`.
 
     Raises:
         Unauthenticated: The token is missing or invalid.
         SignatureError: The signature is invalid, or is missing although the tenant requires one.
-        ProtocolDisabled: The tenant has turned MCP off.
+        ProtocolDisabled: The tenant has turned the protocol off.
     """
-    caller = identify(http_request, Audience.MCP)
+    caller = identify(http_request, Audience(protocol.value))
     if is_signed(http_request.environ):
         limit = BodyLimit.PAYLOAD.size(app_state().settings)
         check_signature(http_request, caller, lambda: read_content(http_request, limit))
     confirm_now(caller)
-    if AgentProtocol.MCP not in caller.principal.protocols:
+    if protocol not in caller.principal.protocols:
         raise ProtocolDisabled
     check_unsigned(http_request, caller.principal)
     return ApiRequest(http_request, caller, {})

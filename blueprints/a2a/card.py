@@ -1,0 +1,87 @@
+"""Serve an agent's public agent card (A2A 1.0, section 8)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import orjson
+from flask import Blueprint, Response, request
+
+from blueprints.a2a.endpoint import VERSION
+from blueprints.api.auth import public, requires
+from blueprints.oauth.authorization_code import PATH as AUTHORIZATION_PATH
+from blueprints.oauth.server import TOKEN_PATH
+from restante import __version__
+from restante.a2a.agents import A2AAgent, find_agent
+from restante.auth.audiences import Audience
+from restante.permissions.protocols import AgentProtocol, ProtocolDisabled
+from restante.storage.ids import Prefix, encode_id
+from restante_server.extensions import app_state
+
+blueprint = Blueprint("a2a_card", __name__)
+
+CACHE_SECONDS = 60
+MEDIA_TYPES = ["text/plain", "application/json"]
+
+
+@blueprint.get("/a2a/<agent_id>/.well-known/agent-card.json")
+@requires(public("A2A clients learn here how to authenticate, and each agent opts in"))
+def get_agent_card(agent_id: str) -> Response:
+    """Return the card, or 304 if the client's copy is current."""
+    state = app_state()
+    agent = state.database.run(lambda session: find_agent(session, agent_id))
+    if AgentProtocol.A2A not in agent.protocols:
+        raise ProtocolDisabled
+    card = build_card(agent, state.settings.public_url)
+    response = Response(orjson.dumps(card), mimetype="application/json")
+    response.headers["Cache-Control"] = f"public, max-age={CACHE_SECONDS}"
+    response.add_etag()
+    if request.if_none_match.contains_weak(response.get_etag()[0] or ""):
+        response.status_code = 304
+    return response
+
+
+def build_card(agent: A2AAgent, public_url: str) -> dict[str, Any]:
+    """Build an agent's card. Each capability becomes a skill."""
+    resource = Audience.A2A.build_url(public_url)
+    description = agent.description or f"The agent {agent.name}."
+    schemes = _build_security_schemes(public_url, resource)
+    return {
+        "name": agent.name,
+        "description": description,
+        "version": __version__,
+        "supportedInterfaces": [
+            {
+                "url": f"{resource}/{encode_id(Prefix.AGENT, agent.id)}",
+                "protocolBinding": "JSONRPC",
+                "protocolVersion": VERSION,
+            }
+        ],
+        "capabilities": {"streaming": True, "pushNotifications": False, "extendedAgentCard": False},
+        "securitySchemes": schemes,
+        "securityRequirements": [{"schemes": {name: {"list": []}}} for name in schemes],
+        "defaultInputModes": MEDIA_TYPES,
+        "defaultOutputModes": MEDIA_TYPES,
+        # A card must have at least one skill.
+        "skills": [
+            {"id": name, "name": name, "description": description, "tags": [name]}
+            for name in agent.capabilities or ["general"]
+        ],
+    }
+
+
+def _build_security_schemes(public_url: str, resource: str) -> dict[str, Any]:
+    """Return the two ways to get a token. Scopes contain project names, so none are listed."""
+    token = {"tokenUrl": public_url + TOKEN_PATH, "scopes": {}}
+    login = {"authorizationUrl": public_url + AUTHORIZATION_PATH, "pkceRequired": True}
+    return {
+        name: {
+            "oauth2SecurityScheme": {
+                "description": "Request a token that may publish to this agent, with "
+                f"resource={resource}.",
+                "flows": {name: flow},
+                "oauth2MetadataUrl": f"{public_url}/.well-known/oauth-authorization-server",
+            }
+        }
+        for name, flow in (("clientCredentials", token), ("authorizationCode", token | login))
+    }

@@ -1,0 +1,87 @@
+"""Serve A2A's JSON-RPC binding at `POST /a2a/{agent_id}` (A2A 1.0, section 9).
+
+A mistake in the message is a JSON-RPC error with the status 200, because A2A clients do not read
+the body of an error status. A failure of the HTTP request (token, permission, size, rate limit,
+full inbox, database) is a problem document, as in the API.
+"""
+
+from __future__ import annotations
+
+import re
+from time import perf_counter
+from typing import Any
+
+from flask import Blueprint, Response, request
+
+from blueprints.a2a.call import A2ACall, serialize_error
+from blueprints.a2a.methods import METHODS
+from blueprints.api.auth import requires
+from blueprints.api.endpoint import LATENCY_START_KEY
+from blueprints.api.json_rpc import (
+    ForeignOrigin,
+    InvalidRequest,
+    MethodNotFound,
+    RpcError,
+    check_origin,
+    get_id,
+    read_body,
+    read_message,
+    respond,
+)
+from blueprints.api.problems import UnsupportedMediaType
+from blueprints.api.protocol_auth import ACCESS, authenticate
+from restante.a2a.agents import find_agent
+from restante.a2a.errors import A2AError, ContentTypeNotSupported, VersionNotSupported
+from restante.permissions.protocols import AgentProtocol
+from restante_server.extensions import app_state
+
+blueprint = Blueprint("a2a", __name__)
+
+VERSION = "1.0"
+VERSION_PARAMETER = "A2A-Version"
+_SUPPORTED_VERSION = re.compile(re.escape(VERSION) + r"(\.[0-9]+)?")
+_RAW_FIELDS = frozenset({"message", "metadata"})
+
+
+@blueprint.post("/a2a/<agent_id>")
+@requires(ACCESS)
+def serve_a2a(agent_id: str) -> Response:
+    """Respond to one JSON-RPC request, with JSON or with an SSE stream."""
+    request.environ[LATENCY_START_KEY] = perf_counter()
+    state = app_state()
+    body: dict[str, Any] = {}
+    try:
+        check_origin(request)
+        # The card is public, so a 404 before the token is checked reveals nothing.
+        state.database.run(lambda session: find_agent(session, agent_id))
+        req = authenticate(request, AgentProtocol.A2A)
+        state.rate_limiter.acquire(req.principal.id)
+        body = read_body(req, _RAW_FIELDS)
+        message = read_message(body)
+        if message.id is None:
+            raise InvalidRequest("The request has no id. A2A has no notifications, so add one.")
+        _check_version()
+        if message.method not in METHODS:
+            raise MethodNotFound(
+                f"The method {message.method[:100]!r} does not exist in A2A {VERSION}. To start a "
+                "task, use SendMessage."
+            )
+        return METHODS[message.method](A2ACall(state, req, agent_id, message))
+    except UnsupportedMediaType as error:
+        return respond(None, 415, error=serialize_error(ContentTypeNotSupported(error.detail)))
+    except A2AError as error:
+        return respond(get_id(body), 200, error=serialize_error(error))
+    except RpcError as error:
+        status = error.status if isinstance(error, ForeignOrigin) else 200
+        return respond(get_id(body), status, error=error.serialize())
+
+
+def _check_version() -> None:
+    """Raise VersionNotSupported unless the client speaks A2A 1.0 (section 3.6)."""
+    version = request.headers.get(VERSION_PARAMETER) or request.args.get(VERSION_PARAMETER)
+    if not version or not _SUPPORTED_VERSION.fullmatch(version):
+        sent = f"is {version[:20]!r}" if version else "is missing, which means 0.3"
+        raise VersionNotSupported(
+            f"The {VERSION_PARAMETER} header {sent}. This agent supports only A2A {VERSION}. "
+            f"Send {VERSION_PARAMETER}: {VERSION}."
+        )

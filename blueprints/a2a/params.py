@@ -1,0 +1,100 @@
+"""The parameters of the A2A methods."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Annotated, Any, TypeVar
+
+from pydantic import BeforeValidator, Field, ValidationError
+
+from blueprints.api.fields import coerce_whole_float
+from blueprints.api.raw_json import RawJson
+from restante.a2a import exact_json
+from restante.a2a.errors import InvalidParams
+from restante.a2a.models import (
+    CallerMessage,
+    Identifier,
+    ProtoModel,
+    StateField,
+    TaskState,
+    describe_error,
+)
+
+DEFAULT_PAGE_SIZE = 50
+MAX_PAGE_SIZE = 100
+
+ModelT = TypeVar("ModelT", bound=ProtoModel)
+
+
+def _read_integer(value: Any) -> Any:
+    """Accept the other forms of an integer in ProtoJSON: 5.0 and "5"."""
+    if type(value) is str and value.isascii() and value.isdigit() and len(value) <= 10:
+        return int(value)
+    return coerce_whole_float(value)
+
+
+def _read_timestamp(value: Any) -> datetime:
+    """Convert an RFC 3339 timestamp to naive UTC."""
+    try:
+        moment = datetime.fromisoformat(value)
+        if moment.tzinfo is not None:
+            return moment.astimezone(UTC).replace(tzinfo=None)
+    except (TypeError, ValueError, OverflowError):
+        pass
+    raise ValueError("Input should be an RFC 3339 timestamp, such as 2030-01-31T12:00:00Z")
+
+
+def _read_exactly(value: Any) -> Any:
+    return exact_json.loads(value.text) if isinstance(value, RawJson) else value
+
+
+HistoryLength = Annotated[int, Field(ge=0, lt=2**31), BeforeValidator(_read_integer)]
+
+
+class SendConfiguration(ProtoModel):
+    """How the caller wants the response to a message."""
+
+    return_immediately: bool = False
+    history_length: HistoryLength | None = None
+    task_push_notification_config: Any = None
+
+
+class SendParams(ProtoModel):
+    """The parameters of SendMessage and SendStreamingMessage."""
+
+    message: Annotated[CallerMessage, BeforeValidator(_read_exactly)]
+    configuration: SendConfiguration = SendConfiguration()
+
+
+class TaskParams(ProtoModel):
+    """The parameters of CancelTask and SubscribeToTask."""
+
+    id: Annotated[str, Field(min_length=1)]
+
+
+class GetTaskParams(TaskParams):
+    """The parameters of GetTask."""
+
+    history_length: HistoryLength | None = None
+
+
+class ListTasksParams(ProtoModel):
+    """The parameters of ListTasks."""
+
+    context_id: Identifier = ""
+    status: StateField = TaskState.UNSPECIFIED
+    status_timestamp_after: Annotated[datetime, BeforeValidator(_read_timestamp)] | None = None
+    page_size: Annotated[int, Field(ge=1, le=MAX_PAGE_SIZE), BeforeValidator(_read_integer)] = (
+        DEFAULT_PAGE_SIZE
+    )
+    page_token: str = ""
+    history_length: HistoryLength | None = None
+    include_artifacts: bool = False
+
+
+def read_params(model: type[ModelT], params: dict[str, Any]) -> ModelT:
+    """Validate a method's parameters. Raises InvalidParams."""
+    try:
+        return model.model_validate(params)
+    except ValidationError as error:
+        raise InvalidParams(describe_error(error, "params")) from None

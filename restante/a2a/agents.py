@@ -1,0 +1,120 @@
+"""Find the agents that have an A2A endpoint, and check who may call them."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from restante.accounts.clients import ClientStatus
+from restante.accounts.grants import get_grants
+from restante.errors import NotFound
+from restante.permissions.principal import NoSingleScope, Principal, Project
+from restante.permissions.protocols import AgentProtocol, select_protocols
+from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables.accounts import principal, tenant
+
+_NOT_FOUND = (
+    "No A2A agent has this ID. Check the ID, or ask an administrator to turn on the agent's a2a "
+    "setting."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class A2AAgent:
+    """An agent that has an A2A endpoint. `protocols` are those that its tenant has turned on."""
+
+    id: bytes
+    tenant_id: bytes
+    name: str
+    description: str | None
+    capabilities: list[str]
+    protocols: tuple[AgentProtocol, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Channel:
+    """A caller's permission to work with one agent.
+
+    Attributes:
+        projects: The projects in which the caller may publish and the agent may claim, by slug.
+            There is at least one.
+    """
+
+    caller: Principal
+    agent_id: bytes
+    projects: tuple[Project, ...]
+
+    @property
+    def project_ids(self) -> list[bytes]:
+        """The ids of `projects`."""
+        return [project.id for project in self.projects]
+
+    def choose_project(self, slug: str | None) -> Project:
+        """Return the named project, or else the first one. Raises InsufficientScope."""
+        if slug is None:
+            return self.projects[0]
+        project = self.caller.require(ScopeAction.PUBLISH, slug)
+        if project not in self.projects:
+            raise NoSingleScope(
+                f"The agent may not claim events in the project {slug}. Name another project in "
+                f"metadata.project, or ask an administrator to grant it agent:{slug}:claim."
+            )
+        return project
+
+
+def find_agent(session: Session, public_id: str) -> A2AAgent:
+    """Return an agent of any tenant. Raises NotFound if it is unknown, removed or not A2A."""
+    query = (
+        select(
+            principal.c.principal_id,
+            principal.c.tenant_id,
+            principal.c.name,
+            principal.c.description,
+            principal.c.capabilities,
+            tenant.c.protocols,
+        )
+        .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
+        .where(
+            principal.c.principal_id == (decode_id(Prefix.AGENT, public_id) or bytes(16)),
+            principal.c.a2a,
+            principal.c.status != ClientStatus.REMOVED.value,
+        )
+    )
+    row = session.connection().execute(query).first()
+    if row is None:
+        raise NotFound(_NOT_FOUND)
+    return A2AAgent(
+        row.principal_id,
+        row.tenant_id,
+        row.name,
+        row.description,
+        json.loads(row.capabilities or "[]"),
+        select_protocols(row.protocols.split()),
+    )
+
+
+def open_channel(session: Session, caller: Principal, public_id: str) -> Channel:
+    """Check that a caller may work with an agent.
+
+    Raises:
+        NotFound: The caller's tenant has no such A2A agent.
+        InsufficientScope: The caller may not publish in any project in which the agent may claim.
+    """
+    agent = find_agent(session, public_id)
+    if agent.tenant_id != caller.tenant_id:
+        raise NotFound(_NOT_FOUND)
+    allowed = caller.allowed_projects(ScopeAction.PUBLISH)
+    if not allowed:
+        raise caller.build_action_error(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
+    grants = set(map(str, get_grants(session, agent.id)))
+    projects = tuple(p for p in allowed if grants & {f"agent:{p.slug}:claim", "agent:*:claim"})
+    if not projects:
+        raise NoSingleScope(
+            "The token may not publish in any project in which this agent may claim events. "
+            "Request a token with the publish scope for one of the agent's projects."
+        )
+    return Channel(caller, agent.id, projects)

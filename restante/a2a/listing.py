@@ -1,0 +1,91 @@
+"""List a caller's tasks with one agent, the latest status first."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import astuple, dataclass
+from datetime import datetime
+
+from sqlalchemy import ColumnElement, func, select
+from sqlalchemy.orm import Session
+
+from restante.a2a.agents import Channel
+from restante.a2a.errors import InvalidParams
+from restante.a2a.models import TaskState
+from restante.a2a.tasks import Task
+from restante.a2a.views import run_timers
+from restante.errors import PageTokenInvalid
+from restante.inbox.page_size import fit_page
+from restante.inbox.publishing.publication import hash_key
+from restante.storage import pagination
+from restante.storage.tables.a2a import a2a_task
+
+
+@dataclass(frozen=True, slots=True)
+class TaskFilter:
+    """The conditions of a list. `since` is the earliest time of a task's status, in naive UTC."""
+
+    context_id: str = ""
+    state: TaskState = TaskState.UNSPECIFIED
+    since: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class TaskPage:
+    """A page of tasks. `total` is the number of matching tasks on all pages."""
+
+    tasks: Sequence[Task]
+    next_page_token: str | None
+    total: int
+
+
+def list_tasks(
+    session: Session, channel: Channel, task_filter: TaskFilter, *, limit: int, token: str | None
+) -> TaskPage:
+    """Return up to `limit` tasks. A page also ends when its tasks hold `PAGE_BYTES`.
+
+    Raises:
+        InvalidParams: The token is not from a list with the same caller, agent and filter.
+    """
+    list_key = (
+        "a2a tasks",
+        channel.caller.public_id,
+        channel.agent_id.hex(),
+        *map(repr, astuple(task_filter)),
+    )
+    try:
+        after = pagination.decode(session, list_key, token)
+    except PageTokenInvalid:
+        raise InvalidParams(
+            "The pageToken is invalid. Send the nextPageToken of the previous page, with the same "
+            "filters."
+        ) from None
+    run_timers(session, channel)
+    conditions, connection = _build_conditions(channel, task_filter), session.connection()
+    status_at, task_id = a2a_task.c.status_at, a2a_task.c.task_id
+    query = select(a2a_task).where(*conditions).order_by(status_at.desc(), task_id.desc())
+    if after is not None:
+        last_at, last_id = datetime.fromisoformat(after[0]), bytes.fromhex(after[1])
+        query = query.where(status_at <= last_at, (status_at < last_at) | (task_id < last_id))
+    tasks = [Task(**row._asdict()) for row in connection.execute(query.limit(limit + 1))]
+    fitting = fit_page(tasks[:limit], lambda task: task.stored_bytes)
+    page, next_token = pagination.paginate(
+        session, list_key, tasks, len(fitting), lambda task: [task.status_at, task.task_id.hex()]
+    )
+    count = select(func.count()).select_from(a2a_task).where(*conditions)
+    return TaskPage(page, next_token, connection.execute(count).scalar_one())
+
+
+def _build_conditions(channel: Channel, task_filter: TaskFilter) -> list[ColumnElement[bool]]:
+    conditions = [
+        a2a_task.c.caller_id == channel.caller.id,
+        a2a_task.c.agent_id == channel.agent_id,
+        a2a_task.c.project_id.in_(channel.project_ids),
+    ]
+    if task_filter.context_id:
+        conditions.append(a2a_task.c.context_hash == hash_key(task_filter.context_id))
+    if task_filter.state is not TaskState.UNSPECIFIED:
+        conditions.append(a2a_task.c.state == task_filter.state.value)
+    if task_filter.since is not None:
+        conditions.append(a2a_task.c.status_at >= task_filter.since)
+    return conditions

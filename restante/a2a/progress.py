@@ -1,0 +1,162 @@
+"""Change a task when one of its events moves, or when its caller cancels it.
+
+This runs in the transaction that moves the event. A task follows only its open events, and an ended
+task has none. A late ack or a redrive therefore changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
+
+from restante.a2a.agents import Channel
+from restante.a2a.errors import TaskNotCancelable
+from restante.a2a.models import AgentMessage, Part, TaskState
+from restante.a2a.results import Outcome, read_result
+from restante.a2a.tasks import (
+    MAX_TASK_BYTES,
+    Task,
+    TaskWriter,
+    find_open_events,
+    find_task,
+    lock_events,
+    lock_ordering_key,
+    lock_task,
+)
+from restante.errors import EventFinal
+from restante.inbox import failures
+from restante.inbox.cancel import withdraw
+from restante.inbox.task_events import TaskEvent
+from restante.lifecycle import PENDING_STATES, State
+from restante.storage.mysql.statements import not_null
+from restante.storage.tables.a2a import a2a_message
+
+SERVER_ACTOR = "restante"
+
+
+def handle_task_events(session: Session, events: Sequence[TaskEvent]) -> None:
+    """Apply the new states of locked events to their tasks (`EngineContext.on_task_events`)."""
+    rows = session.connection().execute(
+        select(a2a_message.c.event_id, a2a_message.c.task_id).where(
+            a2a_message.c.event_id.in_(sorted({event.event_id for event in events})),
+            a2a_message.c.is_open,
+        )
+    )
+    task_ids = {row.event_id: row.task_id for row in rows}
+    by_task: dict[bytes, list[TaskEvent]] = {}
+    for event in events:
+        if event.event_id in task_ids:
+            by_task.setdefault(task_ids[event.event_id], []).append(event)
+    # The end of one event can cancel the task's other events, which must be locked before the task.
+    ending = {t for t, moved in by_task.items() if any(e.state >= State.QUARANTINED for e in moved)}
+    open_events = find_open_events(session, ending) if ending else {}
+    lock_events(session, open_events.keys() - task_ids.keys())
+    for task_id, moved in sorted(by_task.items()):
+        writer = lock_task(session, task_id)
+        remaining = {event_id for event_id, owner in open_events.items() if owner == task_id}
+        for event in moved:
+            if not writer.task.is_terminal:
+                _follow_event(session, writer, event, remaining)
+        writer.save()
+
+
+def cancel_task(session: Session, channel: Channel, public_id: str) -> Task:
+    """Cancel a task at once, and return it. The holder of a claimed event is asked to stop.
+
+    Raises:
+        TaskNotFound: The caller has no such task with this agent.
+        TaskNotCancelable: The task has already ended.
+    """
+    task = find_task(session, channel, public_id)
+    lock_ordering_key(session, task)
+    open_events = find_open_events(session, [task.task_id])
+    lock_events(session, open_events)
+    writer = lock_task(session, task.task_id)
+    if writer.task.is_terminal:
+        raise TaskNotCancelable(
+            f"The task cannot be canceled, because it has already ended in {writer.task.state}."
+        )
+    writer.set_status(TaskState.CANCELED)
+    writer.save()
+    _cancel_events(session, open_events, channel.caller.public_id, "a2a_task_canceled")
+    return writer.task
+
+
+def _follow_event(
+    session: Session, writer: TaskWriter, event: TaskEvent, open_events: set[bytes]
+) -> None:
+    """Apply one event's new state. If the event has ended, it is removed from `open_events`."""
+    if event.state is State.CLAIMED:
+        writer.set_status(TaskState.WORKING)
+        return
+    if event.state in PENDING_STATES:
+        writer.set_status(TaskState.SUBMITTED)
+        return
+    open_events.discard(event.event_id)
+    _close_events(session, [event.event_id])
+    outcome = _get_outcome(session, event)
+    for artifact in outcome.artifacts:
+        writer.add_artifact(artifact)
+    if outcome.state is TaskState.INPUT_REQUIRED and writer.task.stored_bytes >= MAX_TASK_BYTES:
+        outcome = Outcome.with_text(
+            TaskState.FAILED,
+            f"The agent asked for more input, but the task has reached its limit of "
+            f"{MAX_TASK_BYTES:,} bytes. Start a new task in the same context.",
+        )
+    if outcome.state is TaskState.INPUT_REQUIRED:
+        writer.set_status(outcome.state, outcome.message)
+        if open_events:  # The caller has already sent the next message.
+            writer.set_status(TaskState.SUBMITTED)
+        return
+    if open_events:
+        outcome = _mention_unanswered(outcome, len(open_events))
+        _cancel_events(session, open_events, SERVER_ACTOR, "a2a_task_ended")
+    writer.set_status(outcome.state, outcome.message)
+
+
+def _get_outcome(session: Session, event: TaskEvent) -> Outcome:
+    if event.state is State.COMPLETED:
+        return read_result(event.result)
+    if event.state is State.CANCELLED:
+        reason = failures.load_cancel_reason(session, event.event_id) or event.reason
+        return Outcome.with_text(TaskState.CANCELED, f"The request was cancelled: {reason}")
+    if event.state is State.EXPIRED:
+        text = f"The request expired before the agent handled it ({event.reason})."
+        return Outcome.with_text(TaskState.FAILED, text)
+    error = not_null(failures.load_last_failure(session, event.event_id).error)
+    if error["quarantine_reason"] == "rejected":
+        return Outcome.with_text(TaskState.REJECTED, error["message"])
+    text = f"The request failed ({error['quarantine_reason']}): {error['message']}"
+    return Outcome.with_text(TaskState.FAILED, text)
+
+
+def _mention_unanswered(outcome: Outcome, count: int) -> Outcome:
+    """Tell the caller, in the last status message, that some of its messages get no answer."""
+    note = Part(
+        text=f"The task ended before the agent had answered all its messages ({count} left). "
+        "Send them again in a new task."
+    )
+    if outcome.message is None:
+        return replace(outcome, message=AgentMessage(parts=[note]))
+    parts = [*outcome.message.parts, note]
+    return replace(outcome, message=outcome.message.model_copy(update={"parts": parts}))
+
+
+def _close_events(session: Session, event_ids: Collection[bytes]) -> None:
+    """Stop following events."""
+    for event_id in sorted(event_ids):
+        session.connection().execute(
+            update(a2a_message).where(a2a_message.c.event_id == event_id).values(is_open=False)
+        )
+
+
+def _cancel_events(session: Session, event_ids: Collection[bytes], actor: str, reason: str) -> None:
+    """Cancel the remaining events of a task that has ended."""
+    _close_events(session, event_ids)
+    for event_id in sorted(event_ids, reverse=True):
+        with suppress(EventFinal):  # It has ended in this transaction too.
+            withdraw(session, event_id, actor=actor, reason=reason)

@@ -1,0 +1,98 @@
+"""Turn the result of an ack into a task's next status and artifacts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+from pydantic import ConfigDict, Field, ValidationError, field_validator
+
+from restante.a2a import exact_json
+from restante.a2a.models import (
+    TERMINAL_STATES,
+    AgentMessage,
+    Artifact,
+    Part,
+    ProtoModel,
+    StateField,
+    TaskState,
+    describe_error,
+)
+from restante.inbox.json_text import compile_nested
+
+MAX_DATA_DEPTH = 32
+"""The levels of nesting that clients can parse. Protobuf stops at 100, and needs three for each."""
+MAX_ARTIFACTS = 100
+
+_SHALLOW_DATA = compile_nested(MAX_DATA_DEPTH)
+# The data of an artifact is at /a2a/artifacts/0/parts/0/data.
+_SHALLOW_RESULT = compile_nested(MAX_DATA_DEPTH + 6)
+_RESULT_STATES = (*TERMINAL_STATES, TaskState.INPUT_REQUIRED)
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The effect of an event's end on its task."""
+
+    state: TaskState
+    message: AgentMessage | None = None
+    artifacts: Sequence[Artifact] = ()
+
+    @classmethod
+    def with_text(cls, state: TaskState, text: str) -> Outcome:
+        """Return an outcome whose message is one text."""
+        return cls(state, AgentMessage(parts=[Part(text=text)]))
+
+
+class A2AResult(ProtoModel):
+    """The `a2a` field of a result, with which an agent sets the outcome itself."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    state: StateField = TaskState.COMPLETED
+    message: AgentMessage | None = None
+    artifacts: Annotated[list[Artifact], Field(max_length=MAX_ARTIFACTS, fail_fast=True)] = []
+
+    @field_validator("state")
+    @classmethod
+    def _check_state(cls, state: TaskState) -> TaskState:
+        if state not in _RESULT_STATES:
+            raise ValueError(f"Input should be one of {', '.join(_RESULT_STATES)}, but is {state}")
+        return state
+
+    @field_validator("message", mode="before")
+    @classmethod
+    def _accept_text(cls, message: Any) -> Any:
+        return {"parts": [{"text": message}]} if type(message) is str else message
+
+
+def read_result(result: bytes | None) -> Outcome:
+    """Return the outcome for the JSON text of a result. An invalid `a2a` result fails the task."""
+    text = (result or b"null").strip()
+    value = exact_json.loads(text)
+    if value is None:
+        return Outcome(TaskState.COMPLETED)
+    if type(value) is dict and value.keys() == {"a2a"}:
+        return _read_a2a_result(text, value["a2a"])
+    if type(value) is str:
+        part = Part(text=value)
+    elif type(value) in (dict, list) and not _SHALLOW_DATA.match(text):
+        part = Part(text=text.decode(), media_type="application/json")
+    else:
+        part = Part(data=value)
+    return Outcome(TaskState.COMPLETED, artifacts=[Artifact(name="result", parts=[part])])
+
+
+def _read_a2a_result(text: bytes, fields: Any) -> Outcome:
+    if not _SHALLOW_RESULT.match(text):
+        return _fail(f"Its data is nested deeper than {MAX_DATA_DEPTH} levels.")
+    try:
+        result = A2AResult.model_validate(fields)
+    except ValidationError as error:
+        return _fail(describe_error(error, "a2a"))
+    return Outcome(result.state, result.message, result.artifacts)
+
+
+def _fail(problem: str) -> Outcome:
+    return Outcome.with_text(TaskState.FAILED, f"The agent's a2a result is malformed. {problem}")

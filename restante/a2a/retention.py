@@ -1,0 +1,39 @@
+"""Delete old tasks."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from sqlalchemy import delete, select
+from sqlalchemy.orm import Session
+
+from restante.context import context
+from restante.storage.clock import database_now
+from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
+
+BATCH_SIZE = 100
+
+
+def prune_tasks(session: Session) -> int:
+    """Delete a batch of tasks that ended or asked for input before the retention period.
+
+    A task that waits for its agent is kept. It fails when retention expires its event.
+
+    Returns:
+        The number of deleted tasks.
+    """
+    connection = session.connection()
+    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    found = connection.execute(
+        select(a2a_task.c.task_id)
+        .where(a2a_task.c.idle_since < cutoff)
+        .order_by(a2a_task.c.idle_since)
+        .limit(BATCH_SIZE)
+        .with_for_update(skip_locked=True)
+    )
+    task_ids = found.scalars().all()
+    for task_id in task_ids:
+        # With a list of ids, the database may scan a small table and wait for other tasks' rows.
+        for table in (a2a_message, a2a_entry, a2a_task):
+            connection.execute(delete(table).where(table.c.task_id == task_id))
+    return len(task_ids)

@@ -1,0 +1,199 @@
+"""Publish a caller's message as an event of the type `a2a.request`, in a new or existing task."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from typing import Any
+
+from sqlalchemy import insert, select
+from sqlalchemy.orm import Session
+
+from restante.a2a import exact_json
+from restante.a2a.agents import Channel
+from restante.a2a.errors import InvalidParams, UnsupportedOperation
+from restante.a2a.models import CallerMessage, TaskState
+from restante.a2a.tasks import (
+    MAX_MESSAGES,
+    MAX_TASK_BYTES,
+    Task,
+    create_task,
+    find_open_events,
+    find_task,
+    lock_events,
+    lock_ordering_key,
+    lock_task,
+)
+from restante.accounts.names import NO_CONTROLS_PATTERN
+from restante.context import context
+from restante.errors import PayloadTooLarge
+from restante.inbox.json_text import MAX_DEPTH, NESTED
+from restante.inbox.provenance import A2A_REQUEST
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.publication import Publication, Published, hash_key
+from restante.inbox.publishing.publish import publish, write_events
+from restante.inbox.task_events import emit_task_event, update_tasks
+from restante.lifecycle import State
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.tables.a2a import a2a_message
+
+MAX_CORRELATION_ID_LENGTH = 200
+
+
+def send_message(
+    session: Session, channel: Channel, message: CallerMessage, *, traceparent: str | None = None
+) -> Task:
+    """Add a message to its task, or start a task with it, and return the task.
+
+    A repeat of an earlier message changes nothing, and returns that message's task.
+
+    Raises:
+        InvalidParams: The `messageId` was used for another message, or the message names another
+            context or project than its task has.
+        TaskNotFound: The caller has no such task with this agent.
+        UnsupportedOperation: The task has ended or is full.
+        InsufficientScope: The message names a project that the caller or the agent cannot use.
+        PayloadTooLarge: The message does not fit into a payload.
+        InboxFull: The inbox or the tenant has no room.
+    """
+    hashes = {
+        "key_hash": hashlib.sha256(
+            channel.caller.id + channel.agent_id + message.message_id.encode()
+        ).digest(),
+        "body_hash": hashlib.sha256(exact_json.dumps(message.serialize(), sort_keys=True)).digest(),
+    }
+    # With this lock, a concurrent repeat waits here and then finds the first request's message.
+    lock_inboxes(session, [channel.agent_id])
+    if (earlier := _find_earlier_task(session, message, **hashes)) is not None:
+        return find_task(session, channel, earlier)
+    task = (_continue_task if message.task_id else _build_task)(session, channel, message)
+    event = _publish(session, channel, task, message, traceparent)
+    session.connection().execute(
+        insert(a2a_message),
+        {"event_id": event.event_id, "task_id": task.task_id, "is_open": True, **hashes},
+    )
+    if event.state is State.QUARANTINED and message.task_id:
+        # This ends the task and cancels its other events, which must be locked before the task.
+        lock_events(session, find_open_events(session, [task.task_id]))
+    writer = lock_task(session, task.task_id) if message.task_id else create_task(session, task)
+    writer.add_message(message)
+    if not writer.task.is_active:
+        writer.set_status(TaskState.SUBMITTED)
+    writer.save()
+    if event.state is not State.QUARANTINED:
+        return writer.task
+    emit_task_event(session, event.event_id, State.QUARANTINED)
+    update_tasks(session)
+    return find_task(session, channel, task.public_id)
+
+
+def _find_earlier_task(
+    session: Session, message: CallerMessage, *, key_hash: bytes, body_hash: bytes
+) -> str | None:
+    """Return the public id of the task that already has this message, or None."""
+    query = select(a2a_message).where(a2a_message.c.key_hash == key_hash)
+    row = session.connection().execute(query).first()
+    if row is None:
+        return None
+    if row.body_hash != body_hash:
+        raise InvalidParams(
+            f"The messageId {message.message_id[:100]!r} was already used for a different message. "
+            "Use a new messageId for each message."
+        )
+    return encode_id(Prefix.TASK, row.task_id)
+
+
+def _build_task(session: Session, channel: Channel, message: CallerMessage) -> Task:
+    context_id = message.context_id or encode_id(Prefix.CONTEXT, new_id())
+    return Task(
+        task_id=new_id(),
+        tenant_id=channel.caller.tenant_id,
+        agent_id=channel.agent_id,
+        caller_id=channel.caller.id,
+        project_id=channel.choose_project(_get_option(message, "project")).id,
+        context_id=context_id.encode(),
+        context_hash=hash_key(context_id),
+        status_at=database_now(session),
+    )
+
+
+def _continue_task(session: Session, channel: Channel, message: CallerMessage) -> Task:
+    """Lock the ordering key of a message's task, and return the task if it accepts the message."""
+    task = find_task(session, channel, message.task_id)
+    if message.context_id and message.context_id.encode() != task.context_id:
+        raise InvalidParams("The contextId is not that of the task. Leave it out, or correct it.")
+    slug = _get_option(message, "project")
+    if slug is not None and channel.choose_project(slug).id != task.project_id:
+        raise InvalidParams(
+            f"The task is not in the project {slug}. Leave out metadata.project, or start a new task."
+        )
+    lock_ordering_key(session, task)
+    task = find_task(session, channel, message.task_id)  # It may have ended before the lock.
+    if task.is_terminal:
+        raise UnsupportedOperation(
+            f"The task has ended in {task.state}. Leave out taskId to start a new task."
+        )
+    if task.message_count >= MAX_MESSAGES or task.stored_bytes >= MAX_TASK_BYTES:
+        raise UnsupportedOperation(
+            f"The task has reached its limit of {MAX_MESSAGES} messages or {MAX_TASK_BYTES:,} "
+            "bytes. Leave out taskId to start a new task in the same context."
+        )
+    return task
+
+
+def _publish(
+    session: Session, channel: Channel, task: Task, message: CallerMessage, traceparent: str | None
+) -> Published:
+    context_id = task.context_id.decode()
+    payload = {"task_id": task.public_id, "context_id": context_id, "message": message.serialize()}
+    causation_id = _get_option(message, "causation_id")
+    if causation_id is not None and decode_id(Prefix.EVENT, causation_id) is None:
+        raise InvalidParams("The field metadata.causation_id must be an event ID (evt_…).")
+    publication = Publication(
+        recipients=(channel.agent_id,),
+        project=next(p.slug for p in channel.projects if p.id == task.project_id),
+        type=A2A_REQUEST,
+        payload=_serialize_payload(session, payload),
+        correlation_id=_derive_correlation_id(context_id),
+        causation_id=causation_id,
+        ordering_key=task.public_id,
+        traceparent=traceparent,
+    )
+    (event,) = publish(session, channel.caller, [publication], server_type=A2A_REQUEST)
+    write_events(session)
+    return event
+
+
+def _serialize_payload(session: Session, payload: dict[str, Any]) -> bytes:
+    text, limit = exact_json.dumps(payload), context(session).limits.max_payload_bytes
+    if len(text) > limit:
+        raise PayloadTooLarge(
+            f"The message makes a payload of {len(text)} bytes, and the limit is {limit}. Send a "
+            "smaller message, or store its content elsewhere and send a part with a url.",
+            pointer="/params/message",
+            limit_bytes=limit,
+        )
+    if not NESTED.match(text):
+        raise InvalidParams(
+            f"The message is nested deeper than {MAX_DEPTH - 1} levels. Reduce the nesting, or "
+            "encode the deeper part as a string."
+        )
+    return text
+
+
+def _derive_correlation_id(context_id: str) -> str:
+    """Return the context id, or its hash if it is not a valid correlation id."""
+    if len(context_id) <= MAX_CORRELATION_ID_LENGTH and re.fullmatch(
+        NO_CONTROLS_PATTERN, context_id
+    ):
+        return context_id
+    return f"sha256:{hash_key(context_id).hex()}"
+
+
+def _get_option(message: CallerMessage, name: str) -> str | None:
+    """Return a field of the message's metadata that Restante reads, or None if it is missing."""
+    value = (message.metadata or {}).get(name)
+    if value is not None and (type(value) is not str or not 1 <= len(value) <= 64):
+        raise InvalidParams(f"The field metadata.{name} must be a string of 1 to 64 characters.")
+    return value

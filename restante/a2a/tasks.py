@@ -1,0 +1,238 @@
+"""Find, lock and write tasks.
+
+A task is a row with its current state, and a numbered list of entries. All events of a task share
+one ordering key. A transaction must hold that key's lock to add a message or to end the task, so
+only a claim can change the task meanwhile.
+
+Lock order: the inbox, the ordering key, the events, then the task.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import asdict, dataclass
+from datetime import datetime
+from enum import StrEnum
+from typing import Any
+
+from sqlalchemy import delete, insert, select, update
+from sqlalchemy.orm import Session
+
+from restante.a2a import exact_json
+from restante.a2a.agents import Channel
+from restante.a2a.errors import TaskNotFound
+from restante.a2a.models import (
+    ACTIVE_STATES,
+    TERMINAL_STATES,
+    AgentMessage,
+    Artifact,
+    CallerMessage,
+    TaskState,
+)
+from restante.context import PAGE_BYTES
+from restante.inbox import ordering
+from restante.inbox.publishing.publication import hash_key
+from restante.inbox.rows import select_by_event_id
+from restante.notifications.notify import notify_outcome
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
+from restante.storage.tables.inbox import agent_inbox
+
+MAX_MESSAGES = 100
+"""The number of messages that a caller can send to one task."""
+MAX_TASK_BYTES = PAGE_BYTES
+"""The size of its messages and artifacts at which a task cannot continue."""
+KEPT_RETRY_ENTRIES = 20
+"""A status without a message is needed only by streams, so only the latest ones are kept."""
+
+
+class EntryKind(StrEnum):
+    """The content of an entry. A `MESSAGE` is from the caller, and a `STATUS` from the agent."""
+
+    MESSAGE = "message"
+    STATUS = "status"
+    ARTIFACT = "artifact"
+
+
+@dataclass(slots=True, kw_only=True)
+class Task:
+    """A row of `a2a_task`. The defaults are those of a new task that has no entries yet."""
+
+    task_id: bytes
+    tenant_id: bytes
+    agent_id: bytes
+    caller_id: bytes
+    project_id: bytes
+    context_id: bytes
+    context_hash: bytes
+    status_at: datetime
+    state: str = TaskState.UNSPECIFIED
+    status_number: int = 0
+    last_number: int = 0
+    message_count: int = 0
+    stored_bytes: int = 0
+    idle_since: datetime | None = None
+
+    @property
+    def public_id(self) -> str:
+        """The id as A2A clients see it. It is also the ordering key of the task's events."""
+        return encode_id(Prefix.TASK, self.task_id)
+
+    @property
+    def ids(self) -> dict[str, str]:
+        """The fields with which a message or an update refers to this task."""
+        return {"taskId": self.public_id, "contextId": self.context_id.decode()}
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the task waits for its agent."""
+        return self.state in ACTIVE_STATES
+
+    @property
+    def is_terminal(self) -> bool:
+        """Whether the task has ended. It then never changes again."""
+        return self.state in TERMINAL_STATES
+
+
+def find_task(session: Session, channel: Channel, public_id: str) -> Task:
+    """Return one of the caller's tasks with the agent, without a lock. Raises TaskNotFound."""
+    task_id = decode_id(Prefix.TASK, public_id) or bytes(16)
+    row = (
+        session.connection().execute(select(a2a_task).where(a2a_task.c.task_id == task_id)).first()
+    )
+    if (
+        row is None
+        or (row.caller_id, row.agent_id) != (channel.caller.id, channel.agent_id)
+        or row.project_id not in channel.project_ids
+    ):
+        raise TaskNotFound(public_id)
+    return Task(**row._asdict())
+
+
+def find_open_events(session: Session, task_ids: Collection[bytes]) -> dict[bytes, bytes]:
+    """Return the task id of each event that these tasks still follow, by event id."""
+    rows = session.connection().execute(
+        select(a2a_message.c.event_id, a2a_message.c.task_id).where(
+            a2a_message.c.task_id.in_(sorted(task_ids)), a2a_message.c.is_open
+        )
+    )
+    return {row.event_id: row.task_id for row in rows}
+
+
+def lock_ordering_key(session: Session, task: Task) -> None:
+    """Lock the ordering key of a task's events."""
+    ordering.lock_keys(session, [(task.agent_id, task.project_id, hash_key(task.public_id))])
+
+
+def lock_events(session: Session, event_ids: Collection[bytes]) -> None:
+    """Lock events whose ordering keys are locked. Only a claim can be holding one of them."""
+    if event_ids:
+        session.connection().execute(
+            select_by_event_id(agent_inbox.c.state)
+            .where(agent_inbox.c.event_id.in_(sorted(event_ids)))
+            .with_for_update()
+        ).all()
+
+
+def create_task(session: Session, task: Task) -> TaskWriter:
+    """Insert a new task, and return a writer for its first entries."""
+    session.connection().execute(insert(a2a_task), asdict(task))
+    return TaskWriter(session, task)
+
+
+def lock_task(session: Session, task_id: bytes) -> TaskWriter:
+    """Lock a task and return its writer. Raises TaskNotFound if the task has just been pruned."""
+    query = select(a2a_task).where(a2a_task.c.task_id == task_id).with_for_update()
+    row = session.connection().execute(query).first()
+    if row is None:
+        raise TaskNotFound(encode_id(Prefix.TASK, task_id))
+    return TaskWriter(session, Task(**row._asdict()))
+
+
+class TaskWriter:
+    """Adds entries to a locked task. Nothing is written until `save` is called."""
+
+    def __init__(self, session: Session, task: Task) -> None:
+        self.task = task
+        self._session = session
+        self._now = max(database_now(session), task.status_at)
+        self._entries: list[dict[str, Any]] = []
+
+    def add_message(self, message: CallerMessage) -> None:
+        """Add a caller's message to the history."""
+        self.task.message_count += 1
+        self._add(EntryKind.MESSAGE, message.serialize() | self.task.ids)
+
+    def add_artifact(self, artifact: Artifact) -> None:
+        """Add an artifact. It replaces an earlier one with the same id."""
+        artifact_id = artifact.artifact_id or encode_id(Prefix.ARTIFACT, new_id())
+        body = artifact.serialize() | {"artifactId": artifact_id}
+        self._add(EntryKind.ARTIFACT, body, artifact_hash=hash_key(artifact_id))
+
+    def set_status(self, state: TaskState, message: AgentMessage | None = None) -> None:
+        """Change the task's status. Its message also becomes part of the history."""
+        task, body = self.task, None
+        if message is not None:
+            message_id = message.message_id or encode_id(Prefix.MESSAGE, new_id())
+            body = message.serialize() | {"messageId": message_id, "role": message.role} | task.ids
+        self._add(EntryKind.STATUS, body, state=state.value)
+        task.state, task.status_at, task.status_number = state.value, self._now, task.last_number
+        task.idle_since = None if task.is_active else self._now
+
+    def save(self) -> None:
+        """Write the new entries, and wake the requests and streams that follow the task."""
+        if not self._entries:
+            return
+        task, connection = self.task, self._session.connection()
+        connection.execute(insert(a2a_entry), self._entries)
+        connection.execute(
+            update(a2a_task)
+            .where(a2a_task.c.task_id == task.task_id)
+            .values({name: getattr(task, name) for name in _CHANGING_COLUMNS})
+        )
+        # An agent can claim and release an event any number of times.
+        if task.state == TaskState.SUBMITTED and task.status_number > KEPT_RETRY_ENTRIES:
+            connection.execute(
+                delete(a2a_entry).where(
+                    a2a_entry.c.task_id == task.task_id,
+                    a2a_entry.c.number <= task.status_number - KEPT_RETRY_ENTRIES,
+                    a2a_entry.c.body.is_(None),
+                )
+            )
+        self._entries = []
+        notify_outcome(self._session, task.task_id)
+
+    def _add(
+        self,
+        kind: EntryKind,
+        content: dict[str, Any] | None,
+        *,
+        state: str | None = None,
+        artifact_hash: bytes | None = None,
+    ) -> None:
+        body = None if content is None else exact_json.dumps(content)
+        self.task.last_number += 1
+        self.task.stored_bytes += len(body or b"")
+        self._entries.append(
+            {
+                "task_id": self.task.task_id,
+                "number": self.task.last_number,
+                "kind": kind.value,
+                "created_at": self._now,
+                "state": state,
+                "artifact_hash": artifact_hash,
+                "body": body,
+            }
+        )
+
+
+_CHANGING_COLUMNS = (
+    "state",
+    "status_at",
+    "status_number",
+    "last_number",
+    "message_count",
+    "stored_bytes",
+    "idle_since",
+)

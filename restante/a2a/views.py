@@ -1,0 +1,132 @@
+"""Read a task as A2A's JSON: as a whole, or as the updates that a stream sends."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import orjson
+from sqlalchemy import func, select, tuple_
+from sqlalchemy.orm import Session
+
+from restante.a2a.agents import Channel
+from restante.a2a.tasks import EntryKind, Task, find_open_events, find_task
+from restante.inbox.envelope import format_timestamp
+from restante.inbox.rows import select_by_event_id
+from restante.inbox.task_events import update_tasks
+from restante.inbox.timers import run_due
+from restante.inbox.waiting import LOCKED_TIMER_SECONDS
+from restante.storage.clock import database_now
+from restante.storage.tables.a2a import a2a_entry
+from restante.storage.tables.inbox import agent_inbox
+
+Json = dict[str, Any]
+
+
+def read_task(session: Session, channel: Channel, public_id: str) -> tuple[Task, float | None]:
+    """Return a task after running its due timers, so that it is current without maintenance.
+
+    Returns:
+        The task, and the seconds until its next timer, or None if it has none.
+
+    Raises:
+        TaskNotFound: The caller has no such task with this agent.
+    """
+    task = find_task(session, channel, public_id)
+    if not task.is_active:
+        return task, None
+    event_ids = sorted(find_open_events(session, [task.task_id]))
+    query = select_by_event_id(func.min(agent_inbox.c.due_at))
+    due_at = (
+        session.connection().execute(query.where(agent_inbox.c.event_id.in_(event_ids))).scalar()
+    )
+    if due_at is None:
+        return task, None
+    if (seconds := (due_at - database_now(session)).total_seconds()) > 0:
+        return task, seconds
+    run_timers(session, channel)
+    return find_task(session, channel, public_id), LOCKED_TIMER_SECONDS
+
+
+def run_timers(session: Session, channel: Channel) -> None:
+    """Run the due timers of the agent's inbox, and update the tasks that they affect."""
+    run_due(session, channel.agent_id, nowait=True)
+    update_tasks(session)
+
+
+def serialize_task(session: Session, task: Task, history_length: int | None = None) -> Json:
+    """Return one task with its artifacts. See `serialize_tasks`."""
+    return serialize_tasks(session, [task], history_length, include_artifacts=True)[0]
+
+
+def serialize_tasks(
+    session: Session, tasks: Sequence[Task], history_length: int | None, *, include_artifacts: bool
+) -> list[Json]:
+    """Return tasks as they were when their rows were read, with one query.
+
+    `history_length` is the number of latest messages to include. None includes all of them.
+    """
+    if not tasks:
+        return []
+    is_history = a2a_entry.c.kind != EntryKind.ARTIFACT.value
+    wanted = tuple_(a2a_entry.c.task_id, a2a_entry.c.number).in_(
+        [(task.task_id, task.status_number) for task in tasks]
+    )
+    if history_length != 0:
+        wanted |= is_history
+    if include_artifacts:
+        wanted |= ~is_history
+    entries: dict[bytes, list[Any]] = {task.task_id: [] for task in tasks}
+    for entry in session.connection().execute(
+        select(a2a_entry)
+        .where(a2a_entry.c.task_id.in_(sorted(entries)), a2a_entry.c.body.is_not(None), wanted)
+        .order_by(a2a_entry.c.task_id, a2a_entry.c.number)
+    ):
+        entries[entry.task_id].append(entry)
+    return [_build_task(task, entries[task.task_id], history_length) for task in tasks]
+
+
+def list_updates(session: Session, task: Task, after_number: int) -> list[Json]:
+    """Return a stream's responses for the entries after `after_number`, up to the task's last."""
+    if task.last_number <= after_number:
+        return []
+    entries = session.connection().execute(
+        select(a2a_entry)
+        .where(
+            a2a_entry.c.task_id == task.task_id,
+            a2a_entry.c.number.between(after_number + 1, task.last_number),
+            a2a_entry.c.kind != EntryKind.MESSAGE.value,
+        )
+        .order_by(a2a_entry.c.number)
+    )
+    return [_build_update(task, entry) for entry in entries]
+
+
+def _build_task(task: Task, entries: Sequence[Any], history_length: int | None) -> Json:
+    status = {"state": task.state, "timestamp": format_timestamp(task.status_at)}
+    fields: Json = {"id": task.public_id, "contextId": task.context_id.decode(), "status": status}
+    history, artifacts = [], {}
+    for entry in entries:
+        if entry.number > task.last_number:
+            break
+        if entry.kind == EntryKind.ARTIFACT:
+            artifacts[entry.artifact_hash] = orjson.Fragment(entry.body)
+        else:
+            history.append(orjson.Fragment(entry.body))
+        if entry.number == task.status_number:
+            fields["status"]["message"] = history[-1]
+    if artifacts:
+        fields["artifacts"] = list(artifacts.values())
+    if history_length != 0:
+        fields["history"] = history[-(history_length or 0) :]
+    return fields
+
+
+def _build_update(task: Task, entry: Any) -> Json:
+    if entry.kind == EntryKind.ARTIFACT:
+        artifact = orjson.Fragment(entry.body)
+        return {"artifactUpdate": {**task.ids, "artifact": artifact, "lastChunk": True}}
+    status = {"state": entry.state, "timestamp": format_timestamp(entry.created_at)}
+    if entry.body is not None:
+        status["message"] = orjson.Fragment(entry.body)
+    return {"statusUpdate": {**task.ids, "status": status}}

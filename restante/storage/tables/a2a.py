@@ -1,0 +1,87 @@
+"""Tables for the tasks of the Agent2Agent (A2A) endpoints.
+
+A task can span several events, and an event loses its payload when it is completed. A task
+therefore keeps its own copy of its messages. `restante.a2a.retention` prunes all three tables.
+"""
+
+from __future__ import annotations
+
+from sqlalchemy import Boolean, Column, Index, Integer, Table
+
+from restante.storage.types import (
+    TABLE_OPTIONS,
+    Blob,
+    Hash,
+    Id,
+    Instant,
+    Number,
+    ascii_text,
+    metadata,
+)
+
+# One task that a caller has given to an agent.
+a2a_task = Table(
+    "restante_a2a_task",
+    metadata,
+    Column("task_id", Id, primary_key=True),
+    Column("tenant_id", Id, nullable=False),
+    Column("agent_id", Id, nullable=False),
+    Column("caller_id", Id, nullable=False),
+    Column("project_id", Id, nullable=False),
+    # The contextId in UTF-8, and its hash.
+    Column("context_id", Blob, nullable=False),
+    Column("context_hash", Hash, nullable=False),
+    # The state, time and number of the latest status entry.
+    Column("state", ascii_text(32), nullable=False),
+    Column("status_at", Instant, nullable=False),
+    Column("status_number", Number, nullable=False),
+    # The number of the latest entry of any kind.
+    Column("last_number", Number, nullable=False),
+    # The number of the caller's messages, and the size of all entries. Both are limited.
+    Column("message_count", Integer, nullable=False),
+    Column("stored_bytes", Integer, nullable=False),
+    # When the task ended or asked for input. NULL while one of its events is pending or claimed.
+    Column("idle_since", Instant, nullable=True),
+    # Lists a caller's tasks with one agent.
+    Index(None, "caller_id", "agent_id", "status_at", "task_id"),
+    # Lists a caller's tasks in one context.
+    Index(None, "caller_id", "context_hash"),
+    # Finds tasks to prune.
+    Index(None, "idle_since"),
+    **TABLE_OPTIONS,
+)
+
+# One step of a task: a message from the caller, a status or an artifact. It never changes.
+a2a_entry = Table(
+    "restante_a2a_entry",
+    metadata,
+    Column("task_id", Id, primary_key=True),
+    Column("number", Number, primary_key=True, autoincrement=False),
+    # "message", "status" or "artifact".
+    Column("kind", ascii_text(8), nullable=False),
+    Column("created_at", Instant, nullable=False),
+    # The state of a status.
+    Column("state", ascii_text(32), nullable=True),
+    # The hash of an artifact's id. A later artifact with the same id replaces this one.
+    Column("artifact_hash", Hash, nullable=True),
+    # The JSON of the message or artifact. For a status, it is the agent's message or NULL.
+    Column("body", Blob, nullable=True),
+    **TABLE_OPTIONS,
+)
+
+# One message from a caller, and the event that carries it to the agent.
+a2a_message = Table(
+    "restante_a2a_message",
+    metadata,
+    Column("event_id", Id, primary_key=True),
+    Column("task_id", Id, nullable=False),
+    # The hash of the caller, the agent and the messageId.
+    Column("key_hash", Hash, nullable=False, unique=True),
+    # Detects a messageId that is reused for a different message.
+    Column("body_hash", Hash, nullable=False),
+    # Whether the task still follows the event.
+    Column("is_open", Boolean, nullable=False),
+    # Finds a task's events.
+    Index(None, "task_id"),
+    **TABLE_OPTIONS,
+)
