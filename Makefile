@@ -83,6 +83,8 @@ demo: venv ## Deliver GitHub webhook payloads to offline agents while killing pr
 acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL, in about 30 minutes
 	@for backend in mariadb mysql; do for name in crash demo webhooks; do \
 		$(BIN)/python -m tests.acceptance.full $$name $$backend || exit 1; done; done
+	@for backend in postgresql mariadb mysql; do \
+		$(BIN)/python -m tests.acceptance.full outbox $$backend || exit 1; done
 	@exec $(BIN)/python -m pytest --full tests/browser
 
 .PHONY: chaos

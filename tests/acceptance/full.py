@@ -6,16 +6,24 @@ import argparse
 import sys
 import tempfile
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from tests.acceptance import fire_ledger, real_input_ledger, webhook_fire, webhook_ledger
+from tests.acceptance import (
+    fire_ledger,
+    outbox_crash,
+    real_input_ledger,
+    webhook_fire,
+    webhook_ledger,
+)
 from tests.acceptance.arena import arena
 from tests.acceptance.fire import FULL, burn
 from tests.acceptance.github_bodies import BodiesUnavailable, bodies
 from tests.acceptance.real_input import deliver
 from tests.acceptance.seeds import new_seed, say
+from tests.support import postgres
 from tests.support.servers import start
 from tests.support.serving import RestanteCommand
 from tests.support.unavailable import Unavailable
@@ -55,7 +63,23 @@ def webhooks(backend: str, *, seed: int, folder: Path) -> None:
         server.kill()
 
 
-ACCEPTANCES: dict[str, Callable[..., None]] = {"crash": crash, "demo": demo, "webhooks": webhooks}
+def outbox(backend: str, *, seed: int, folder: Path) -> None:
+    """Relay 10,000 transactions from `backend`. For PostgreSQL, Restante itself uses MariaDB."""
+    with ExitStack() as stack:
+        is_postgres = backend == "postgresql"
+        one = stack.enter_context(arena("mariadb" if is_postgres else backend, folder, seed=seed))
+        server = stack.enter_context(postgres.running(settings=())) if is_postgres else one.server
+        assert server is not None
+        url = server.create_database("application")
+        say(outbox_crash.run_outbox_crash(one, url, outbox_crash.FULL, seed=seed, say=say))
+
+
+ACCEPTANCES: dict[str, Callable[..., None]] = {
+    "crash": crash,
+    "demo": demo,
+    "outbox": outbox,
+    "webhooks": webhooks,
+}
 
 
 def run(name: str, backend: str) -> None:
@@ -73,6 +97,7 @@ def main() -> None:
         help=(
             "crash: publish and settle 10,000 events. "
             "demo: deliver GitHub payloads to offline agents. "
+            "outbox: relay 10,000 transactions from an outbox table. "
             "webhooks: deliver 5,000 events to webhooks. "
             "Each scenario kills processes while it runs."
         ),
@@ -80,10 +105,12 @@ def main() -> None:
     parser.add_argument(
         "backend",
         nargs="?",
-        choices=["mariadb", "mysql", "sqlite"],
+        choices=["mariadb", "mysql", "postgresql", "sqlite"],
         help="database to test on (default: mariadb)",
     )
     args = parser.parse_args()
+    if args.backend == ("sqlite" if args.name == "outbox" else "postgresql"):
+        parser.error(f"The {args.name} scenario does not run on {args.backend}.")
     try:
         try:
             run(args.name, args.backend or "mariadb")

@@ -96,7 +96,7 @@ def running(
             [*as_user, programs / "initdb", "--no-sync", *options, data],
             failing="initializing PostgreSQL",
         )
-        command = [*as_user, programs / "postgres", "-D", data, "-p", str(port)]
+        command: list[str | Path] = [*as_user, programs / "postgres", "-D", data, "-p", str(port)]
         for setting in ("listen_addresses=127.0.0.1", "unix_socket_directories=", *settings):
             command += ["-c", setting]
         server = PostgresServer(Process(command, log=folder / "server.log", cwd=folder), port)
