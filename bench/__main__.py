@@ -28,6 +28,7 @@ from bench.scenarios import (
     growth,
     herd,
     idle,
+    outbox,
     polls,
     streams,
     throughput,
@@ -46,6 +47,7 @@ SCENARIOS = {
     "idle": idle.run,
     "streams": streams.run,
     "fanout": fanout.run,
+    "outbox": outbox.run,
     "polls": polls.run,
     "herd": herd.run,
     "webhooks": webhooks.run,
@@ -102,7 +104,7 @@ def _parse_arguments() -> argparse.Namespace:
     add(
         "--rounds",
         type=int,
-        help="rounds for the worker and throughput scenarios (default: 5, or 1 with --short)",
+        help="rounds for the worker, throughput and outbox scenarios (default: 5, or 1 with --short)",
     )
     add(
         "--seconds",
