@@ -14,7 +14,16 @@ from collections.abc import Callable
 
 from tests.acceptance import github_bodies, verifiers
 from tests.chaos import clocks
-from tests.support import axe_core, chromium, debian, identity_providers, mariadb, mysql, postgres
+from tests.support import (
+    axe_core,
+    chromium,
+    debian,
+    identity_providers,
+    mariadb,
+    mysql,
+    node_postgres,
+    postgres,
+)
 from tests.support.generated_clients import install as generators
 from tests.support.mcp_clients import launch
 from tests.support.mcp_conformance.install import install_conformance_suite
@@ -31,6 +40,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "MariaDB": mariadb.ensure,
     "MySQL": mysql.ensure,
     "PostgreSQL": postgres.ensure,
+    "node-postgres": node_postgres.install,
     "Chromium": chromium.program,
     "jq": ensure_jq,
     "nginx": debian.nginx,

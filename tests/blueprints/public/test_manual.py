@@ -181,7 +181,7 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
         ("fan-out", "how-to/publish-events"),
         ("backpressure", "how-to/publish-events"),
         ("request reply", "how-to/publish-events"),
-        ("outbox", "how-to/publish-in-a-transaction"),
+        ("outbox", "how-to/publish-with-an-outbox"),
         ("django", "how-to/publish-from-django"),
         ("langgraph", "how-to/use-langgraph"),
         ("monitoring", "how-to/monitor"),
