@@ -27,6 +27,7 @@ from tests.support import (
 from tests.support.generated_clients import install as generators
 from tests.support.mcp_clients import launch
 from tests.support.mcp_conformance.install import install_conformance_suite
+from tests.support.octokit import install_octokit
 from tests.support.unavailable import Unavailable
 
 
@@ -52,6 +53,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "oidc-provider": identity_providers.install_npm_provider,
     "oidc-provider-mock": identity_providers.install_mock_provider,
     "webhook verifiers": verifiers.install_verifiers,
+    "Octokit's webhook signer": install_octokit,
     "GitHub webhook examples": github_bodies.bodies,
     "Claude Code and Codex": launch.install_coding_agents,
     "MCP conformance suite": install_conformance_suite,

@@ -9,11 +9,12 @@ from base64 import b64decode, b64encode
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from secrets import token_bytes
+from typing import Any
 
-from sqlalchemy import delete, func, insert, or_, select, update
+from sqlalchemy import Row, delete, func, insert, or_, select, update
 from sqlalchemy.orm import Session
 
-from restante.crypto import Encryptor
+from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import ValidationFailed
 from restante.sources.schemes import Scheme
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -97,17 +98,34 @@ class SourceSecrets:
         )
 
     def load_valid(self, session: Session, source_id: bytes, now: datetime) -> list[str]:
-        """Return the secrets that are valid at `now`. Raises DecryptionFailed."""
+        """Return the secrets that are valid at `now`.
+
+        Raises:
+            DecryptionFailed: None of them can be decrypted. Setting a new secret repairs this.
+        """
         rows = session.connection().execute(
             select(source_secret.c.secret_id, source_secret.c.secret_encrypted).where(
                 source_secret.c.source_id == source_id,
                 or_(source_secret.c.expires_at.is_(None), source_secret.c.expires_at > now),
             )
         )
-        return [
-            self._encryptor.decrypt(encrypted, encryption_context(secret_id)).decode()
-            for secret_id, encrypted in rows
-        ]
+        decrypted = [self._decrypt(row) for row in rows]
+        if decrypted and not any(decrypted):
+            raise DecryptionFailed
+        return [secret for secret in decrypted if secret is not None]
+
+    def find_undecryptable(self, session: Session) -> list[str]:
+        """Return the public ids of all sources whose current secret cannot be decrypted."""
+        query = select(source_secret).where(source_secret.c.expires_at.is_(None))
+        rows = session.connection().execute(query)
+        return [encode_id(Prefix.SOURCE, row.source_id) for row in rows if not self._decrypt(row)]
+
+    def _decrypt(self, row: Row[Any]) -> str | None:
+        context = encryption_context(row.secret_id)
+        try:
+            return self._encryptor.decrypt(row.secret_encrypted, context).decode()
+        except DecryptionFailed:
+            return None
 
 
 def load_old_secret_expiries(

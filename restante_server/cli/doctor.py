@@ -28,6 +28,7 @@ from restante.egress.policy import parse_allowlist
 from restante.errors import NotFound, Overloaded
 from restante.inbox.timers import oldest_due
 from restante.operations import incarnation
+from restante.sources.secrets import SourceSecrets
 from restante.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante.storage import migrate
 from restante.storage.clock import database_now
@@ -262,6 +263,7 @@ class Doctor:
         database = Database(engine)
         self.findings += check_clock(database)
         self.findings += check_server_keys(settings, database)
+        self.findings += check_source_secrets(settings, database)
         self.findings += check_database_load(settings, database)
         try:
             current = database.run(incarnation.current)
@@ -328,6 +330,18 @@ def check_server_keys(settings: Settings, database: Database) -> Iterator[Findin
         database.run(lambda session: signing.check_decryptable(session, database_now(session)))
     except DecryptionFailed as error:
         yield _fatal("secret_key", error.detail)
+
+
+def check_source_secrets(settings: Settings, database: Database) -> Iterator[Finding]:
+    """Warn about sources that cannot verify deliveries, because their secret key is missing."""
+    if source_ids := database.run(SourceSecrets(settings.secret_keys).find_undecryptable):
+        yield Finding(
+            Severity.WARNING,
+            "source_secrets",
+            f"The secrets of some sources ({len(source_ids)} in total, such as {source_ids[0]}) "
+            "were encrypted with a different key, so their deliveries fail. Put that key in "
+            "RESTANTE_SECRET_KEY_PREVIOUS, or set each source's secret again.",
+        )
 
 
 def check_database_load(settings: Settings, database: Database) -> Iterator[Finding]:

@@ -82,11 +82,19 @@ class Stage:
         )
         return _client(Prefix.AGENT, created)
 
-    def administrator(self) -> dict[str, Any]:
-        """A service that may change the tenant, its agents and its settings."""
-        scopes = ("tenant:agents:read", "tenant:agents:write", "tenant:grants:write")
+    def administrator(
+        self,
+        scopes: Sequence[str] = (
+            "tenant:agents:read",
+            "tenant:agents:write",
+            "tenant:grants:write",
+        ),
+    ) -> dict[str, Any]:
+        """Create a service. By default it may change the tenant, its agents and its settings."""
         created = self.database.run(
-            lambda session: create_service(session, self._tenant.id, name="adm", scopes=scopes)
+            lambda session: create_service(
+                session, self._tenant.id, name="adm", scopes=tuple(scopes)
+            )
         )
         return _client(Prefix.SERVICE, created)
 

@@ -18,7 +18,9 @@ import trustme
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.proxies import Caddy, HAProxy, Nginx, Proxy
 from tests.acceptance.stage import Stage
+from tests.acceptance.test_sources import SECRET, GitHub
 from tests.support.listening import Listener
+from tests.support.octokit import sign_with_octokit
 from tests.support.ports import free_port
 from tests.support.serving import RestanteCommand, Served
 from tests.support.unavailable import had
@@ -182,6 +184,23 @@ def test_stream_and_doctor_work_through_proxy(
 
 
 @pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)
+@pytest.fixture(scope="module")
+def github(stage: tuple[Stage, int], tls: ssl.SSLContext) -> GitHub:
+    return GitHub(stage[0], tls)
+
+
+def test_inbound_webhook_works_through_proxy(
+    before: Callable[..., Proxy], stage: tuple[Stage, int], tls: ssl.SSLContext, github: GitHub
+) -> None:
+    one, port = stage
+    proxy = before(urlsplit(one.served.url).netloc, port)
+    wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
+    body = f'{{ "zen": "\u00e4" ,\r\n"proxy": "{type(proxy).__name__}" }}\n'.encode()
+    accepted = github.count("accepted")
+    assert github.deliver("ping", body, *sign_with_octokit(SECRET, [body])) == 200
+    assert github.count("accepted") == accepted + 1
+
+
 def test_proxy_reload_closes_streams_after_grace_period(
     before: Callable[..., Proxy], stage: tuple[Stage, int], tls: ssl.SSLContext
 ) -> None:

@@ -19,6 +19,7 @@ PAGE = (ROOT / "docs/reference/doctor.md").read_text().partition("## Findings")[
 TEST_FILES = [
     "acceptance/test_commands.py",
     "acceptance/test_doctor_self_test.py",
+    "blueprints/admin/test_sources.py",
     "restante/storage/test_diagnostics.py",
     "restante_server/cli/test_doctor.py",
     "restante_server/cli/test_doctor_host.py",

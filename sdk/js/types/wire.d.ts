@@ -9,6 +9,7 @@ export type EventStatus =
   | "scheduled" | "pending" | "claimed" | "completed" | "quarantined" | "cancelled" | "expired";
 
 export interface Producer {
+  /** "agent", "service", "source" (an inbound webhook), "operator" or "server". */
   kind: string;
   id: string;
   name: string | null;

@@ -42,7 +42,10 @@ class EventStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Producer:
-    """The publisher of an event, as verified by the server."""
+    """The publisher of an event, as verified by the server.
+
+    `kind` is `agent`, `service`, `source` (an inbound webhook), `operator` or `server`.
+    """
 
     kind: str = ""
     id: str = ""

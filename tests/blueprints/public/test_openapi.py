@@ -43,6 +43,8 @@ PAGES = {
     "/signed-out",
 }
 
+PUBLIC_PATHS = {rule.replace("<", "{").replace(">", "}") for rule in PUBLIC}
+
 
 @pytest.fixture(scope="module")
 def app(tmp_path_factory: pytest.TempPathFactory) -> Flask:
@@ -118,7 +120,7 @@ def test_every_operation_documents_its_scopes(app: Flask, document: dict[str, An
         "scopes"
     ]
     for label, operation in operations(document):
-        if label.partition(" ")[2] in PUBLIC:
+        if label.partition(" ")[2] in PUBLIC_PATHS:
             assert operation["security"] in ([], [{"client": []}, {}]), label
             continue
         named = [scope for way in operation["security"] for scope in way["token"]]
@@ -129,7 +131,7 @@ def test_every_operation_documents_its_scopes(app: Flask, document: dict[str, An
 def test_authenticated_operations_document_signatures(document: dict[str, Any]) -> None:
     assert "content-digest" in document["info"]["description"]
     for label, operation in operations(document):
-        if label.partition(" ")[2] not in PUBLIC:
+        if label.partition(" ")[2] not in PUBLIC_PATHS:
             refused = operation["responses"]["401"]
             assert "Accept-Signature" in refused["headers"], label
             shown = refused["content"]["application/problem+json"]["examples"]

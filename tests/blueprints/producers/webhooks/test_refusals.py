@@ -1,0 +1,99 @@
+"""Refused deliveries are counted by cause, and a flood of them costs few writes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from restante.errors import Overloaded
+from restante.sources import refusals
+from restante_server.jobs.schedule import REFUSALS_JOB
+from tests.blueprints.api.test_body_limits import send
+from tests.blueprints.support.callbacks import problem
+from tests.blueprints.support.sources import OTHER_SECRET, build_body, create_sender
+from tests.blueprints.support.world import Caller, World
+
+pytestmark = pytest.mark.usefixtures("alice")
+BODY = build_body()
+LIMIT = 256 * 1024
+
+
+def test_body_that_is_no_json_object_is_400(world: World, alice: Caller) -> None:
+    sender = create_sender(world)
+    bodies = (
+        *(b"", b"null", b"[]", b'"x"', b"{", b"{}{}", b'{"a": NaN}', b'{"a": 1e999}', b"\xff"),
+        *(b'{"a": "\\ud800"}', b"\xef\xbb\xbf{}", b"[" * 100_000),
+        b' {"a":' + b"[" * 64 + b"]" * 64 + b"}",
+    )
+    for body in bodies:
+        assert problem(sender.send(body)) == (400, "malformed-json"), body[:20]
+    assert (alice.claim(), sender.counts()) == ([], {"malformed": len(bodies)})
+    assert sender.deliver(b' {"a":' + b"[" * 63 + b"]" * 63 + b"}") == "accepted"
+
+
+def test_form_encoded_body_is_told_to_choose_json(world: World) -> None:
+    sender = create_sender(world)
+    response = sender.send(b"payload=%7B%7D", {"Content-Type": "application/x-www-form-urlencoded"})
+    assert problem(response) == (415, "unsupported-media-type")
+    count = sender.call("GET").json["deliveries"]["malformed"]
+    assert "choose the content type application/json" in count["last_detail"]
+    assert (count["count"], count["last_detail"]) == (1, response.json["detail"])
+    assert count["last_at"] is not None
+
+
+@pytest.mark.parametrize("chunked", [False, True])
+def test_oversized_body_is_413_and_counted(world: World, *, chunked: bool) -> None:
+    sender = create_sender(world)
+    for size, status in ((LIMIT + 1, 413), (LIMIT, 200)):
+        body, path = BODY.ljust(size), f"/in/{sender.source_id}"
+        response, _ = send(world, "POST", path, body, chunked=chunked, **sender.sign(body))
+        assert response.status_code == status
+    assert sender.counts() == {"too_large": 1, "accepted": 1}
+
+
+def test_flood_of_forgeries_causes_few_writes_and_blocks_no_delivery(
+    world: World, counted: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sender, state = create_sender(world), world.house
+    monkeypatch.setattr(state.source_refusals._writes, "per_second", 1e-9)  # No time passes.
+    forged = sender.sign(BODY, secret=OTHER_SECRET)
+    with counted() as statements:
+        assert {sender.post(BODY, forged).status_code for _ in range(60)} == {401}
+    writes = [text.split()[:2] for text in statements if not text.startswith("SELECT")]
+    assert writes == [["UPDATE", "restante_source_count"]] * refusals.BURST_WRITES
+    assert sender.deliver(BODY) == "accepted"
+    assert sender.send(b"[]").status_code == 400
+    expected = {"accepted": 1, "malformed": 1}
+    assert sender.counts() == expected | {"bad_signature": refusals.BURST_WRITES}
+    job = REFUSALS_JOB.bind(state.database, state.source_refusals)
+    assert [job.run_once(), job.run_once()] == [{"counts": 1}, {"counts": 0}]
+    assert sender.counts() == expected | {"bad_signature": 60}
+
+
+def test_refusal_is_counted_later_if_its_write_fails(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise Overloaded
+
+    sender, state = create_sender(world), world.house
+    with monkeypatch.context() as patch:
+        patch.setattr(refusals, "add_count", fail)
+        assert sender.post(BODY, {}).status_code == 401
+    assert sender.counts() == {}
+    REFUSALS_JOB.bind(state.database, state.source_refusals).finish()
+    assert sender.counts() == {"bad_signature": 1}
+
+
+def test_metric_counts_deliveries_by_outcome(world: World) -> None:
+    def read(outcome: str) -> float:
+        label = f'source_deliveries_total{{outcome="{outcome}"}} '
+        return float(world.client.get("/metrics").text.split(label)[1].split()[0])
+
+    sender, before = create_sender(world), (read("accepted"), read("bad_signature"))
+    sender.deliver(BODY)
+    for _ in range(2):
+        sender.post(BODY, {})
+    assert (read("accepted"), read("bad_signature")) == (before[0] + 1, before[1] + 2)

@@ -1,0 +1,121 @@
+"""Deliveries to a source that run at the same time as each other or as a change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from sqlalchemy import delete
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.entries import IN_PROCESS
+from restante.errors import NotFound, ValidationFailed
+from restante.permissions.scopes import TenantScope
+from restante.sources import manage, receive
+from restante.sources.counts import Outcome, add_count
+from restante.sources.schemes import Delivery, Scheme
+from restante.sources.secrets import SourceSecrets
+from restante.storage.tables.accounts import granted_scope
+from tests.factories import Mailbox, Tenant
+from tests.races.players import Player, at_once, stop_before
+from tests.support.serving import SECRET_KEY
+
+pytestmark = pytest.mark.servers_only
+
+
+def administer(tenant: Tenant) -> Administrator:
+    return Administrator(tenant.id, IN_PROCESS, frozenset(TenantScope))
+
+
+def creating(*mailboxes: Mailbox) -> Callable[[Session], manage.Source]:
+    return lambda session: manage.create_source(
+        session,
+        administer(mailboxes[0].tenant),
+        SourceSecrets([SECRET_KEY]),
+        name="hooks",
+        project="p",
+        recipients=[mail.agent.public_id for mail in mailboxes],
+        scheme=Scheme.GITHUB,
+        secret=SECRET_KEY,
+    )
+
+
+def delivering(source: manage.Source, name: str = "push") -> Callable[[Session], Outcome]:
+    return lambda s: receive.receive_delivery(s, source, Delivery(f"github.{name}"), b"{}")[0]
+
+
+@pytest.fixture
+def source(mail: Mailbox) -> manage.Source:
+    return mail.run(creating(mail))
+
+
+def test_duplicate_waits_for_the_first_delivery(mail: Mailbox, source: manage.Source) -> None:
+    first = Player(mail.database, delivering(source), holding=True)
+    second = Player(mail.database, delivering(source, "release"))
+    second.wait_until_blocked()
+    assert (first.commit(), second.answer()) == (Outcome.ACCEPTED, Outcome.DUPLICATE)
+    assert mail.inbox_row().head == 1
+
+
+def test_one_duplicate_is_published_if_the_first_rolls_back(
+    mail: Mailbox, source: manage.Source
+) -> None:
+    first = Player(mail.database, delivering(source), holding=True)
+    others = [Player(mail.database, delivering(source)) for _ in range(2)]
+    for other in others:
+        other.wait_until_blocked()
+    first.roll_back()
+    assert sorted(other.answer() for other in others) == [Outcome.ACCEPTED, Outcome.DUPLICATE]
+    assert mail.inbox_row().head == 1
+
+
+def test_simultaneous_duplicates_all_succeed(mail: Mailbox, source: manage.Source) -> None:
+    outcomes = at_once(mail.database, [delivering(source)] * 6)
+    assert sorted(outcomes) == [Outcome.ACCEPTED, *[Outcome.DUPLICATE] * 5]
+    assert mail.inbox_row().head == 1
+
+
+def test_counting_a_forgery_does_not_block_a_delivery(mail: Mailbox, source: manage.Source) -> None:
+    forgery = Player(
+        mail.database, lambda s: add_count(s, source.id, Outcome.BAD_SIGNATURE, ""), holding=True
+    )
+    assert Player(mail.database, delivering(source)).answer() is Outcome.ACCEPTED
+    assert forgery.commit()
+
+
+def test_delivery_during_deletion_publishes_nothing(mail: Mailbox, source: manage.Source) -> None:
+    admin = administer(mail.tenant)
+    deletion = Player(
+        mail.database, lambda s: manage.delete_source(s, admin, source.public_id), holding=True
+    )
+    delivery = Player(mail.database, delivering(source))
+    delivery.wait_until_blocked()
+    deletion.commit()
+    with pytest.raises(NotFound):
+        delivery.answer()
+    assert mail.inbox_row().head == 0
+
+
+def test_recipient_that_just_lost_the_project_is_skipped(
+    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other = mail.tenant.agent()
+    source = mail.run(creating(mail, other))
+    revoke = delete(granted_scope).where(granted_scope.c.principal_id == other.id)
+    with stop_before(monkeypatch, receive, "publish") as stop:
+        delivery = Player(mail.database, delivering(source))
+        stop.wait_until_reached()
+        mail.run(lambda s: s.connection().execute(revoke))
+        stop.let_go()
+        assert delivery.answer() is Outcome.ACCEPTED
+    assert (mail.inbox_row().head, other.inbox_row().head) == (1, 0)
+
+
+def test_concurrent_creations_with_one_name_create_one_source(mail: Mailbox) -> None:
+    first = Player(mail.database, creating(mail), holding=True)
+    second = Player(mail.database, creating(mail))
+    second.wait_until_blocked()
+    first.commit()
+    with pytest.raises(ValidationFailed, match="must be unique"):
+        second.answer()
