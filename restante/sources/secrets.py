@@ -9,9 +9,8 @@ from base64 import b64decode, b64encode
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from secrets import token_bytes
-from typing import Any
 
-from sqlalchemy import Row, delete, func, insert, or_, select, update
+from sqlalchemy import delete, func, insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.crypto import DecryptionFailed, Encryptor
@@ -109,7 +108,7 @@ class SourceSecrets:
                 or_(source_secret.c.expires_at.is_(None), source_secret.c.expires_at > now),
             )
         )
-        decrypted = [self._decrypt(row) for row in rows]
+        decrypted = [self._decrypt(row.secret_id, row.secret_encrypted) for row in rows]
         if decrypted and not any(decrypted):
             raise DecryptionFailed
         return [secret for secret in decrypted if secret is not None]
@@ -118,12 +117,15 @@ class SourceSecrets:
         """Return the public ids of all sources whose current secret cannot be decrypted."""
         query = select(source_secret).where(source_secret.c.expires_at.is_(None))
         rows = session.connection().execute(query)
-        return [encode_id(Prefix.SOURCE, row.source_id) for row in rows if not self._decrypt(row)]
+        return [
+            encode_id(Prefix.SOURCE, row.source_id)
+            for row in rows
+            if not self._decrypt(row.secret_id, row.secret_encrypted)
+        ]
 
-    def _decrypt(self, row: Row[Any]) -> str | None:
-        context = encryption_context(row.secret_id)
+    def _decrypt(self, secret_id: bytes, encrypted: bytes) -> str | None:
         try:
-            return self._encryptor.decrypt(row.secret_encrypted, context).decode()
+            return self._encryptor.decrypt(encrypted, encryption_context(secret_id)).decode()
         except DecryptionFailed:
             return None
 

@@ -34,7 +34,7 @@ def authority() -> trustme.CA:
     return trustme.CA()
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def tls(authority: trustme.CA) -> ssl.SSLContext:
     context = ssl.create_default_context()
     authority.configure_trust(context)
@@ -183,7 +183,6 @@ def test_stream_and_doctor_work_through_proxy(
     assert [finding for finding in found if finding["level"] != "note"] == []
 
 
-@pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)
 @pytest.fixture(scope="module")
 def github(stage: tuple[Stage, int], tls: ssl.SSLContext) -> GitHub:
     return GitHub(stage[0], tls)
@@ -201,6 +200,7 @@ def test_inbound_webhook_works_through_proxy(
     assert github.count("accepted") == accepted + 1
 
 
+@pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)
 def test_proxy_reload_closes_streams_after_grace_period(
     before: Callable[..., Proxy], stage: tuple[Stage, int], tls: ssl.SSLContext
 ) -> None:
