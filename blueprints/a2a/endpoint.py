@@ -15,7 +15,7 @@ from flask import Blueprint, Response, request
 
 from blueprints.a2a.call import A2ACall, serialize_error
 from blueprints.a2a.methods import METHODS
-from blueprints.api.auth import requires
+from blueprints.api.auth import any_of, requires
 from blueprints.api.endpoint import LATENCY_START_KEY
 from blueprints.api.json_rpc import (
     ForeignOrigin,
@@ -29,10 +29,11 @@ from blueprints.api.json_rpc import (
     respond,
 )
 from blueprints.api.problems import UnsupportedMediaType
-from blueprints.api.protocol_auth import ACCESS, authenticate
-from restante.a2a.agents import find_agent
+from blueprints.api.protocol_auth import authenticate
+from restante.a2a.agents import find_agent, open_channel
 from restante.a2a.errors import A2AError, ContentTypeNotSupported, VersionNotSupported
 from restante.permissions.protocols import AgentProtocol
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("a2a", __name__)
@@ -44,7 +45,7 @@ _RAW_FIELDS = frozenset({"message", "metadata"})
 
 
 @blueprint.post("/a2a/<agent_id>")
-@requires(ACCESS)
+@requires(any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH))
 def serve_a2a(agent_id: str) -> Response:
     """Respond to one JSON-RPC request, with JSON or with an SSE stream."""
     request.environ[LATENCY_START_KEY] = perf_counter()
@@ -52,10 +53,12 @@ def serve_a2a(agent_id: str) -> Response:
     body: dict[str, Any] = {}
     try:
         check_origin(request)
-        # The card is public, so a 404 before the token is checked reveals nothing.
-        state.database.run(lambda session: find_agent(session, agent_id))
+        if "Authorization" not in request.headers:
+            # Do not ask a client to log in for an agent that it could not call afterwards.
+            state.database.run(lambda session: find_agent(session, agent_id))
         req = authenticate(request, AgentProtocol.A2A)
         state.rate_limiter.acquire(req.principal.id)
+        state.database.run(lambda session: open_channel(session, req.principal, agent_id))
         body = read_body(req, _RAW_FIELDS)
         message = read_message(body)
         if message.id is None:

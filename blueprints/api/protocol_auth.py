@@ -5,7 +5,6 @@ from __future__ import annotations
 from flask import Request
 
 from blueprints.api.auth import (
-    Access,
     check_signature,
     check_unsigned,
     confirm_now,
@@ -18,9 +17,6 @@ from blueprints.api.parsing import read_content
 from restante.auth.audiences import Audience
 from restante.permissions.protocols import AgentProtocol, ProtocolDisabled
 from restante_server.extensions import app_state
-
-ACCESS = Access()
-"""Any agent or service may call the endpoint. Each tool or method checks the scopes that it needs."""
 
 
 def authenticate(http_request: Request, protocol: AgentProtocol) -> ApiRequest:

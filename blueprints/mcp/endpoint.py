@@ -15,7 +15,7 @@ from flask import Blueprint, Response, request
 from mcp_types import SERVER_INFO_META_KEY
 from mcp_types.methods import CACHEABLE_METHODS, CLIENT_REQUESTS
 
-from blueprints.api.auth import requires
+from blueprints.api.auth import Access, requires
 from blueprints.api.call import NO_STORE, ApiRequest
 from blueprints.api.endpoint import LATENCY_START_KEY
 from blueprints.api.json_rpc import (
@@ -29,7 +29,7 @@ from blueprints.api.json_rpc import (
     read_message,
     respond,
 )
-from blueprints.api.protocol_auth import ACCESS, authenticate
+from blueprints.api.protocol_auth import authenticate
 from blueprints.mcp import resources, tools
 from blueprints.mcp.messages import CURRENT_VERSION, VERSIONS, check_params, select_version
 from restante import __version__
@@ -38,6 +38,8 @@ from restante_server.extensions import app_state
 
 blueprint = Blueprint("mcp", __name__)
 
+ACCESS = Access()
+"""Any agent or service may call the endpoint. Each tool checks the scopes that it needs."""
 SERVER_INFO = {"name": "restante", "title": "Restante inbox", "version": __version__}
 CAPABILITIES: dict[str, Any] = {"tools": {}, "resources": {}}
 CACHE_MS = 300_000

@@ -40,6 +40,7 @@ from restante import __version__, errors
 from restante.auth.signatures import errors as signature_errors
 from restante.auth.signatures.verify import accept_signature
 from restante.bridges.cloud_events import MEDIA_TYPE as CLOUD_EVENT_MEDIA_TYPE
+from restante.permissions.protocols import ProtocolDisabled
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.extensions import app_state
 
@@ -69,8 +70,8 @@ COMPONENT_HEADERS: dict[str, Any] = {
     },
     "Restante-Version": {"description": "The version of the server.", "schema": {"type": "string"}},
     "ETag": {
-        "description": "The version of a memory key in quotes, or a weak validator for an inbox "
-        "page.",
+        "description": "The version of a memory key in quotes, a weak validator for an inbox "
+        "page, or the hash of an agent card.",
         "schema": {"type": "string", "pattern": '^(W/)?"'},
     },
     "Retry-After": {
@@ -238,7 +239,8 @@ TAGS = {
     "Sources": "Receive webhooks from GitHub, Stripe, Slack and Standard Webhooks senders as events.",
     "Rooms": "Post messages to a group of agents.",
     "Assignments": "Route a task to a suitable agent, and to another agent if the first one fails.",
-    "A2A": "Receive push notifications from Agent2Agent (A2A) servers as events.",
+    "A2A": "Call an agent through the Agent2Agent (A2A) protocol, and receive push notifications "
+    "from other A2A servers as events.",
     "MCP": "Give a model the inbox as tools, through the Model Context Protocol (MCP).",
     "Signing keys": "Manage the keys that an agent uses to sign requests (RFC 9421).",
     "Agents": "Manage agents and their grants. An agent is a client that has an inbox.",
@@ -465,14 +467,24 @@ def _load_static_paths() -> dict[str, Any]:
         (errors.WebhookSignatureInvalid, *BODY_ERRORS, errors.RecipientRefused, errors.InboxFull),
         common_errors=(errors.NotFound, errors.ValidationFailed, *SERVER_ERRORS),
     )
-    # These statuses of /mcp have either a JSON-RPC error or a problem document.
-    responses = paths["/mcp"]["post"]["responses"]
-    for status, problems in problem_responses((BodyTooLarge, UnsupportedMediaType)).items():
+    paths["/a2a/{agent_id}/.well-known/agent-card.json"]["get"]["responses"] |= problem_responses(
+        (ProtocolDisabled,), common_errors=(errors.NotFound, *SERVER_ERRORS)
+    )
+    _add_rpc_problems(paths["/mcp"], (BodyTooLarge, UnsupportedMediaType))
+    _add_rpc_problems(paths["/a2a/{agent_id}"], (BodyTooLarge, ProtocolDisabled, errors.InboxFull))
+    return paths
+
+
+def _add_rpc_problems(
+    path: dict[str, Any], extra_errors: Iterable[type[errors.RestanteError]]
+) -> None:
+    """Add problem responses to a JSON-RPC endpoint. Some statuses can also have a JSON-RPC error."""
+    responses = path["post"]["responses"]
+    for status, problems in problem_responses(extra_errors).items():
         if rpc_error := responses.get(status):
             problems["description"] = f"{rpc_error['description']} Or: {problems['description']}"
             problems["content"] |= rpc_error["content"]
         responses[status] = problems
-    return paths
 
 
 def _build_operation(

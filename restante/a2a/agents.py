@@ -104,12 +104,12 @@ def open_channel(session: Session, caller: Principal, public_id: str) -> Channel
         NotFound: The caller's tenant has no such A2A agent.
         InsufficientScope: The caller may not publish in any project in which the agent may claim.
     """
-    agent = find_agent(session, public_id)
-    if agent.tenant_id != caller.tenant_id:
-        raise NotFound(_NOT_FOUND)
     allowed = caller.allowed_projects(ScopeAction.PUBLISH)
     if not allowed:
         raise caller.build_action_error(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
+    agent = find_agent(session, public_id)
+    if agent.tenant_id != caller.tenant_id:
+        raise NotFound(_NOT_FOUND)
     grants = set(map(str, get_grants(session, agent.id)))
     projects = tuple(p for p in allowed if grants & {f"agent:{p.slug}:claim", "agent:*:claim"})
     if not projects:

@@ -31,7 +31,7 @@ from restante.errors import EventFinal
 from restante.inbox import failures
 from restante.inbox.cancel import withdraw
 from restante.inbox.task_events import TaskEvent
-from restante.lifecycle import PENDING_STATES, State
+from restante.lifecycle import State
 from restante.storage.mysql.statements import not_null
 from restante.storage.tables.a2a import a2a_message
 
@@ -90,11 +90,10 @@ def _follow_event(
     session: Session, writer: TaskWriter, event: TaskEvent, open_events: set[bytes]
 ) -> None:
     """Apply one event's new state. If the event has ended, it is removed from `open_events`."""
-    if event.state is State.CLAIMED:
-        writer.set_status(TaskState.WORKING)
-        return
-    if event.state in PENDING_STATES:
-        writer.set_status(TaskState.SUBMITTED)
+    if event.state < State.QUARANTINED:
+        state = TaskState.WORKING if event.state is State.CLAIMED else TaskState.SUBMITTED
+        if state != writer.task.state:
+            writer.set_status(state)
         return
     open_events.discard(event.event_id)
     _close_events(session, [event.event_id])

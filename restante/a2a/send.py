@@ -69,14 +69,14 @@ def send_message(
         return find_task(session, channel, earlier)
     task = (_continue_task if message.task_id else _build_task)(session, channel, message)
     event = _publish(session, channel, task, message, traceparent)
-    session.connection().execute(
-        insert(a2a_message),
-        {"event_id": event.event_id, "task_id": task.task_id, "is_open": True, **hashes},
-    )
     if event.state is State.QUARANTINED and message.task_id:
         # This ends the task and cancels its other events, which must be locked before the task.
         lock_events(session, find_open_events(session, [task.task_id]))
     writer = lock_task(session, task.task_id) if message.task_id else create_task(session, task)
+    session.connection().execute(
+        insert(a2a_message),
+        {"event_id": event.event_id, "task_id": task.task_id, "is_open": True, **hashes},
+    )
     writer.add_message(message)
     if not writer.task.is_active:
         writer.set_status(TaskState.SUBMITTED)

@@ -15,7 +15,7 @@ from app import create_app
 from restante_server.config import Settings
 from tests.attacks.arena import Attacker
 from tests.attacks.wire import Answer, bearer
-from tests.blueprints.support.route_requests import Ids, Route, routes
+from tests.blueprints.support.route_requests import A2A, PROTOCOL_RULES, Ids, Route, routes
 from tests.support.serving import SECRET_KEY
 
 VERBS = ("read", "claim", "publish", "memory", "callback", "peer_memory")
@@ -53,22 +53,28 @@ def test_every_route_rejects_missing_invalid_and_foreign_tokens(
         "for another": ours.bent(aud="https://other.example"),
         "typ": ours.with_header(typ="JWT"),
     }
-    for_mcp = ours.bent(aud=f"{alice.arena.issuer}/mcp")
+    for_protocol = {
+        rule: ours.bent(aud=f"{alice.arena.issuer}/{name}") for rule, name in PROTOCOL_RULES.items()
+    }
     absent, theirs = Ids(), Ids(agent_id=rival.id)
     walked = routes(application(tmp_path))
     for route in walked:
         for kind, token in bad.items():
             answer = send(route, ours, token, theirs)
+            if route.rule == A2A and token is None:  # The rival has no A2A endpoint to log in to.
+                assert answer.problem == "404 not-found"
+                continue
             assert answer.problem == "401 unauthenticated", (str(route), kind)
-            if route.rule == "/mcp":
-                url = f"{alice.arena.issuer}/.well-known/oauth-protected-resource/mcp"
+            if name := PROTOCOL_RULES.get(route.rule):
+                url = f"{alice.arena.issuer}/.well-known/oauth-protected-resource/{name}"
                 error = "" if token is None else ', error="invalid_token"'
                 challenge = f'Bearer resource_metadata="{url}"{error}'
                 assert answer.headers["WWW-Authenticate"] == challenge, kind
             else:
                 assert answer.is_invalid_token == (token is not None), (str(route), kind)
-        is_refused = send(route, ours, for_mcp, theirs).status == 401
-        assert is_refused == (route.rule != "/mcp"), str(route)
+        for rule, token in for_protocol.items():
+            is_refused = send(route, ours, token, theirs).status == 401
+            assert is_refused == (route.rule != rule), str(route)
         if route.access.own_agent_only:
             foreign, nobodys = (send(route, ours, ours.token, ids) for ids in (theirs, absent))
             assert foreign.problem == nobodys.problem == "404 not-found", str(route)

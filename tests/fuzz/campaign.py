@@ -33,6 +33,7 @@ class Campaign:
         for route in routes(self.targets.world.app):
             self._fuzz(str(route), partial(self.targets.api, route))
         self._fuzz_group("mcp", self.targets.mcp_tools)
+        self._fuzz_group("a2a", self.targets.a2a_methods)
 
     def fuzz_pages(self) -> None:
         """Fuzz the OAuth endpoints, the public pages and the console."""

@@ -20,7 +20,9 @@ from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.blueprints.console.support.html import Element, parse
 from tests.blueprints.console.support.resources import seed_resources
-from tests.blueprints.support.route_requests import Ids, Route
+from tests.blueprints.support.a2a import HEADERS as A2A_HEADERS
+from tests.blueprints.support.a2a import A2AClient, build_message
+from tests.blueprints.support.route_requests import A2A, Ids, Route
 from tests.blueprints.support.world import World
 from tests.fuzz.mutations import Request, Target, schema_paths, value_paths
 
@@ -114,6 +116,32 @@ class Targets:
                 body_paths=tuple(("params", "arguments", *path) for path in paths if path),
                 parameters=tuple(Options.model_fields) if tool["name"] == "claim" else (),
                 statuses=frozenset(map(int, self._operation("POST", "/mcp")["responses"])),
+            )
+
+    def a2a_methods(self) -> Iterator[Target]:
+        """Yield a target for each form of A2A parameters. None of the requests waits."""
+        agent = self.home.agent
+        task = A2AClient(agent, agent.id).send()
+        headers = {**A2A_HEADERS, "Authorization": f"Bearer {agent.token}"}
+        message = build_message(
+            taskId=task["id"],
+            contextId=task["contextId"],
+            metadata={"project": "main", "causation_id": self.home.ids.claimed},
+            parts=[{"raw": "eA==", "mediaType": "text/plain"}, {"data": {"n": 1}}],
+        )
+        filters = {"contextId": "c", "status": 1, "statusTimestampAfter": "2030-01-01T00:00:00Z"}
+        for method, params in {
+            "SendMessage": {"message": message, "configuration": {"returnImmediately": True}},
+            "GetTask": {"id": task["id"], "historyLength": 1},
+            "ListTasks": {**filters, "pageSize": 1, "pageToken": "", "includeArtifacts": True},
+            "CancelTask": {"id": task["id"]},
+        }.items():
+            paths = [path for path in value_paths(params) if path and path[0] != "configuration"]
+            yield Target(
+                Request("POST", f"/a2a/{agent.id}", headers),
+                body={"jsonrpc": "2.0", "id": 1, "method": method, "params": params},
+                body_paths=tuple(("params", *path) for path in paths),
+                statuses=frozenset(map(int, self._operation("POST", A2A)["responses"])),
             )
 
     def oauth(self) -> Iterator[Target]:

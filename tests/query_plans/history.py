@@ -18,6 +18,9 @@ AT = object()
 """Stands for the time of the row."""
 
 HISTORY: dict[str, dict[str, Any]] = {
+    "a2a_entry": {},
+    "a2a_message": {},
+    "a2a_task": {"idle_since": AT},
     "archived_event": {"state": State.COMPLETED},
     "assignment": {"state": "completed", "ended_at": AT},
     "assignment_event": {},

@@ -7,17 +7,19 @@ from flask import Flask
 from werkzeug.routing import Rule
 
 from app import create_app
-from blueprints.api.auth import get_access
+from blueprints.api.auth import RESOURCE_METADATA_PATH, get_access
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.config import Settings
-from tests.blueprints.support.route_requests import token_rules
+from tests.blueprints.support.route_requests import A2A, token_rules
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.serving import SECRET_KEY
 
 PUBLIC = {
     "/",
     "/.well-known/oauth-authorization-server",
+    "/.well-known/oauth-protected-resource/a2a",
     "/.well-known/oauth-protected-resource/mcp",
+    "/a2a/<agent_id>/.well-known/agent-card.json",
     "/api/docs",
     "/api/v1/a2a/notifications",
     "/api/v1/openapi.json",
@@ -105,7 +107,11 @@ def test_missing_scope_returns_403_before_the_body_is_read(world: World) -> None
                 "/problems/insufficient-scope",
             ), path
             needed = response.json["required_scope"]
-            field = f'Bearer realm="restante", error="insufficient_scope", scope="{needed}"'
+            challenge = 'realm="restante"'
+            if rule.rule == A2A:
+                metadata_url = f"{world.house.settings.public_url}{RESOURCE_METADATA_PATH}/a2a"
+                challenge = f'resource_metadata="{metadata_url}"'
+            field = f'Bearer {challenge}, error="insufficient_scope", scope="{needed}"'
             assert response.headers["WWW-Authenticate"] == field, path
             assert needed.startswith(("agent:main:", "tenant:")), path
             assert needed in response.json["detail"], path

@@ -12,7 +12,13 @@ from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import granted_scope
 from tests.blueprints.support.bad_tokens import bad_credentials, remove_key
 from tests.blueprints.support.resources import Resources, create_resources
-from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, Route, routes
+from tests.blueprints.support.route_requests import (
+    ALL_TENANT,
+    ALL_VERBS,
+    PROTOCOL_RULES,
+    Route,
+    routes,
+)
 from tests.blueprints.support.side_effects import ChangeWatcher
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -46,7 +52,7 @@ def test_every_route_rejects_invalid_tokens(world: World, home: Resources) -> No
             assert_problem(response, kind.status, kind.problem, what)
             if kind.status == 401:
                 expected = kind.error
-                if route.rule == "/mcp" and expected.startswith("Bearer realm"):
+                if route.rule in PROTOCOL_RULES and expected.startswith("Bearer realm"):
                     expected = "Bearer resource_metadata="
                 assert expected in response.headers["WWW-Authenticate"], what
                 assert (kind.name in ("none", "of another scheme")) == (

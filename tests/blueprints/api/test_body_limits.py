@@ -15,7 +15,8 @@ from werkzeug.wrappers import Response
 from blueprints.api.endpoint import get_endpoint
 from restante.coordination import memory
 from restante.permissions.scopes import TenantScope
-from tests.blueprints.support.route_requests import SOURCE
+from tests.blueprints.support.a2a import turn_on_a2a
+from tests.blueprints.support.route_requests import PROTOCOL_RULES, SOURCE
 from tests.blueprints.support.signed_requests import AUTHORITY, create_signer, signed
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -35,6 +36,7 @@ LARGER = {
     ("POST", "/api/v1/a2a/notifications"): PAYLOAD,
     ("POST", "/in/<source_id>"): PAYLOAD - SMALL,
     ("POST", "/mcp"): PAYLOAD,
+    ("POST", "/a2a/<agent_id>"): PAYLOAD,
     ("POST", "/api/v1/events"): BATCH,
     ("POST", f"{A}/events"): BATCH,
     ("POST", f"{A}/inbox/claim"): BATCH,
@@ -74,6 +76,7 @@ def send(
 def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str]]:
     """Yield the method, rule, headers and a path of each route that accepts more than GET."""
     agent = world.agent("acme", "walker", [*verbs("main"), "agent:main:callback"])
+    turn_on_a2a(world, agent)
     service = world.service("acme", "root", [scope.value for scope in TenantScope])
     receiver = service.post("a2a/receivers", {"recipient": agent.id, "project": "main"})
     source = service.post("admin/sources", {**SOURCE, "name": "github", "recipients": [agent.id]})
@@ -86,7 +89,7 @@ def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str
         if endpoint is not None:
             token = (agent if endpoint.access.own_agent_only else service).token
             headers = {"Content-Type": JSON, "Authorization": f"Bearer {token}"}
-        elif path == "/mcp":
+        elif rule.rule in PROTOCOL_RULES:
             headers = {"Content-Type": JSON, "Authorization": f"Bearer {agent.token}"}
         elif path.startswith("/api/"):
             headers = {"Content-Type": JSON, "X-A2A-Notification-Token": receiver.json["token"]}

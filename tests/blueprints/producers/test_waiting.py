@@ -7,24 +7,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from sqlalchemy import func, select
-from sqlalchemy.pool import QueuePool
 
-from blueprints.api import endpoint
 from restante.inbox import retention, timers
-from restante.notifications.hub import Subscription
 from restante.notifications.notify import OUTCOME
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.notifications import notification
 from tests.blueprints.support.assignments import assign, settle
+from tests.blueprints.support.waits import Waits, replace_waits
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
 from tests.support.databases import TestDatabase
-
-Step = Callable[[], object]
 
 
 @pytest.fixture
@@ -33,39 +28,9 @@ def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World
         yield one
 
 
-class Waits:
-    """Runs one of `steps` in each wait. A wait that gets no notification lasts its whole time."""
-
-    def __init__(self, world: World) -> None:
-        self.world, self.now = world, 0.0
-        self.steps: list[Step] = []
-        self.notified: list[bool] = []
-
-    def wait(self, subscription: Subscription, seconds: float) -> None:
-        pool = self.world.house.database.engine.pool
-        assert not isinstance(pool, QueuePool) or pool.checkedout() == 0
-        if self.steps:
-            self.steps.pop(0)()
-        self.notified.append(subscription.consume())
-        if not self.notified[-1]:
-            self.now += seconds
-            self.world.pass_time(seconds)
-
-    def get(self, caller: Caller, path: str, *steps: Step) -> Any:
-        self.steps = list(steps)
-        return caller.get(f"{path}?wait_seconds=20")
-
-
 @pytest.fixture
 def waits(world: World, monkeypatch: pytest.MonkeyPatch) -> Waits:
-    made = Waits(world)
-    monkeypatch.setattr(endpoint, "time", SimpleNamespace(monotonic=lambda: made.now))
-
-    def wait(subscription: Subscription, seconds: float) -> None:
-        made.wait(subscription, seconds)
-
-    monkeypatch.setattr(Subscription, "wait", wait)
-    return made
+    return replace_waits(world, monkeypatch)
 
 
 def publish(producer: Caller, recipient: Caller, **fields: Any) -> str:

@@ -10,6 +10,7 @@ from sqlalchemy import update
 from restante.inbox import retention
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.inbox import agent_inbox
+from tests.blueprints.support.a2a import turn_on_a2a
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
 from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, SOURCE, Ids, Route
 from tests.blueprints.support.world import Caller, World, verbs
@@ -48,6 +49,7 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
     other = world.agent(tenant, f"{name}-other", verbs("main", *ALL_VERBS))
     boss = world.service(tenant, f"{name}-boss", ALL_TENANT)
     worker = world.service(tenant, f"{name}-worker", ["tenant:agents:read"])
+    turn_on_a2a(world, one)
     expired = one.publish(other)[0]["event_id"]
     expire_by_retention(world, other)
     rejected, claimed, waiting = (one.publish(one)[0]["event_id"] for _ in range(3))

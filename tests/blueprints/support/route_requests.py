@@ -11,12 +11,16 @@ from werkzeug.routing import Rule
 
 from blueprints.api.auth import Access, get_access
 from restante.permissions.scopes import ScopeAction, TenantScope
+from tests.blueprints.support.a2a import HEADERS, build_message, build_request
 from tests.blueprints.support.callbacks import SECRET
 from tests.blueprints.support.world import Caller, unknown_id
 
 ALL_VERBS = [verb.value for verb in ScopeAction]
 ALL_TENANT = [scope.value for scope in TenantScope]
 A, ADMIN = "/api/v1/agents/<agent_id>", "/api/v1/admin"
+A2A = "/a2a/<agent_id>"
+PROTOCOL_RULES = {"/mcp": "mcp", A2A: "a2a"}
+"""The routes that have a token audience of their own, with its name."""
 ONE = f"{A}/inbox/<event_id>"
 MEMORY = f"{A}/memory/<project>/<key:key>"
 CALLBACK = f"{A}/callbacks/<callback_id>"
@@ -108,6 +112,12 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
         lambda ids: {"recipient": ids.agent_id, "project": "main"}
     ),
     ("POST", "/mcp"): with_body(jsonrpc="2.0", id=1, method="tools/list", params={}),
+    ("POST", A2A): ValidRequest(
+        lambda _: build_request(
+            "SendMessage", message=build_message(), configuration={"returnImmediately": True}
+        ),
+        headers=HEADERS,
+    ),
     ("GET", "/api/v1/agents"): NO_BODY,
     ("GET", f"{A}/inbox"): NO_BODY,
     ("GET", f"{A}/inbox/<event:event_id>"): NO_BODY,

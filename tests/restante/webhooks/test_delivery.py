@@ -20,6 +20,7 @@ from restante.webhooks.delivery import LeaseEnded, prepare_batch
 from restante.webhooks.scheduler import Capacity
 from tests.blueprints.support.callbacks import http
 from tests.factories import Mailbox, make_tenant, pass_time
+from tests.restante.a2a.support import A2ATasks
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
@@ -44,6 +45,14 @@ def states(mail: Mailbox) -> list[tuple[str, int]]:
     """Return (status, attempts) of each event, excluding those that the server published."""
     events = map(orjson.loads, mail.page().events)
     return [(e["status"], e["attempts"]) for e in events if e["producer"]["kind"] != "server"]
+
+
+def test_delivery_completes_an_a2a_task(hooks: Hooks, mail: Mailbox) -> None:
+    tasks = A2ATasks(mail)
+    task = tasks.send()
+    hooks.active(mail)
+    assert hooks.pass_once() == 1
+    assert tasks.list_states(task) == ["SUBMITTED", "WORKING", "COMPLETED"]
 
 
 def test_every_event_is_delivered_and_acked_in_order(hooks: Hooks, mail: Mailbox) -> None:

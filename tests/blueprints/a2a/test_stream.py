@@ -1,0 +1,146 @@
+"""Test the streams of SendStreamingMessage and SubscribeToTask."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from blueprints.a2a import stream as task_stream
+from restante.errors import Overloaded
+from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
+from restante_server.jobs.streams import AgentHeartbeatJob
+from tests.blueprints.support.a2a import (
+    ASK_FOR_INPUT,
+    A2AClient,
+    Json,
+    answer,
+    build_message,
+    get_state,
+    get_text,
+)
+from tests.blueprints.support.administration import administrator, change, step
+from tests.blueprints.support.callbacks import problem
+from tests.blueprints.support.world import Caller, World
+
+
+@pytest.fixture(autouse=True)
+def _never_block(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Stream, "sleep", lambda *_: pytest.fail("No frame is due."))
+
+
+def describe(frame: Json) -> str:
+    """Return the state of a status update, or the text of an artifact update."""
+    if "statusUpdate" in frame:
+        return get_state(frame["statusUpdate"])
+    return get_text(frame["artifactUpdate"]["artifact"])
+
+
+def start_idle_stream(client: A2AClient, alice: Caller) -> Iterator[Json]:
+    """Return a stream that has sent all its frames, and has read its task since it opened."""
+    frames = client.stream("SendStreamingMessage", message=build_message())
+    assert get_state(next(frames)["task"]) == "SUBMITTED"
+    alice.claim(lease_seconds=3_600)
+    assert describe(next(frames)) == "WORKING"
+    return frames
+
+
+def run_heartbeat(world: World, seconds: float = 60) -> None:
+    """Run the heartbeat job as if some time had passed."""
+    state = world.house
+    later = state.streams.clock() + seconds
+    state.streams.clock = lambda: later
+    AgentHeartbeatJob(state.database, state.streams, state.presence).run_once()
+
+
+def test_stream_sends_the_task_and_every_update_in_order(
+    world: World, client: A2AClient, alice: Caller
+) -> None:
+    message = build_message()
+    frames = client.stream("SendStreamingMessage", message=message)
+    answer(alice, "One\ntwo\u2028three\x85")
+    assert get_state(next(frames)["task"]) == "SUBMITTED"
+    assert list(map(describe, frames)) == ["WORKING", "One\ntwo\u2028three\x85", "COMPLETED"]
+    (repeat,) = client.stream("SendStreamingMessage", message=message)
+    assert get_state(repeat["task"]) == "COMPLETED"
+    assert client.fail("SubscribeToTask", id=repeat["task"]["id"]) == -32004
+    assert (len(world.house.streams), world.house.hub.is_empty) == (0, True)
+
+
+def test_only_a_subscription_continues_after_a_request_for_input(
+    client: A2AClient, alice: Caller
+) -> None:
+    sent = client.stream("SendStreamingMessage", message=build_message())
+    task = next(sent)["task"]
+    subscribed = client.stream("SubscribeToTask", id=task["id"])
+    assert next(subscribed) == {"task": task}
+    answer(alice, ASK_FOR_INPUT)
+    assert list(map(describe, sent)) == ["WORKING", "INPUT_REQUIRED"]
+    assert [describe(next(subscribed)) for _ in range(2)] == ["WORKING", "INPUT_REQUIRED"]
+    client.send(taskId=task["id"])
+    client.call("CancelTask", id=task["id"])
+    assert list(map(describe, subscribed)) == ["SUBMITTED", "CANCELED"]
+
+
+def test_heartbeat_sends_a_keep_alive_and_repairs_a_lost_notification(
+    world: World, client: A2AClient, alice: Caller
+) -> None:
+    frames = start_idle_stream(client, alice)
+    world.house.presence.take()
+    run_heartbeat(world)
+    assert (next(frames), world.house.presence.take()) == ({}, [])
+    world.house.database.context.on_notify = None
+    client.call("CancelTask", id=client.call("ListTasks")["tasks"][0]["id"])
+    run_heartbeat(world)
+    assert list(map(describe, frames)) == ["CANCELED"]
+
+
+@pytest.mark.parametrize("cause", ["caller", "agent", "setting", "protocol", "token", "shutdown"])
+def test_stream_ends_with_an_error_when_it_may_not_continue(
+    world: World, client: A2AClient, alice: Caller, cause: str
+) -> None:
+    frames, admin = start_idle_stream(client, alice), administrator(world)
+    {
+        "caller": lambda: admin.post(f"admin/services/{client.caller.id}/disable"),
+        "agent": lambda: step(admin, alice, "remove"),
+        "setting": lambda: change(admin, alice, a2a=False),
+        "protocol": lambda: admin.call("PATCH", "admin/tenant", json={"protocols": ["mcp"]}),
+        "token": lambda: run_heartbeat(world, 600),
+        "shutdown": lambda: world.house.streams.all()[0].end(EndReason.SHUTDOWN),
+    }[cause]()
+    run_heartbeat(world)
+    (last,) = frames
+    assert "use SubscribeToTask" in last["error"]["message"]
+    assert len(world.house.streams) == 0
+
+
+def test_stream_survives_a_short_database_outage(
+    world: World, client: A2AClient, alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: Any) -> None:
+        raise Overloaded
+
+    frames = start_idle_stream(client, alice)
+    monkeypatch.setattr(task_stream, "read_task", fail)
+    for _ in range(task_stream.MAX_FAILED_READS - 1):
+        run_heartbeat(world)
+        assert next(frames) == {}
+    run_heartbeat(world)
+    (last,) = frames
+    assert "database is unavailable" in last["error"]["message"]
+
+
+def test_streams_count_against_the_limits(world: World, client: A2AClient, alice: Caller) -> None:
+    task = client.send()
+    streams = [
+        client.stream("SubscribeToTask", id=task["id"]) for _ in range(MAX_STREAMS_PER_AGENT + 1)
+    ]
+    assert "too many streams" in list(streams[0])[-1]["error"]["message"]
+    world.house.streams.limit = MAX_STREAMS_PER_AGENT
+    assert problem(client.post("SubscribeToTask", id=task["id"])) == (503, "overloaded")
+    assert problem(client.post("SendStreamingMessage", message=build_message())) == (
+        503,
+        "overloaded",
+    )
+    assert client.call("ListTasks")["totalSize"] == 1

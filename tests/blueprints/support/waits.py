@@ -1,0 +1,51 @@
+"""Replace the wait for an outcome with a step of the test, so that no test needs threads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from sqlalchemy.pool import QueuePool
+
+from blueprints.api import endpoint
+from restante.notifications.hub import Subscription
+from tests.blueprints.support.world import Caller, World
+
+Step = Callable[[], object]
+
+
+class Waits:
+    """Runs one of `steps` in each wait. A wait that gets no notification lasts its whole time."""
+
+    def __init__(self, world: World) -> None:
+        self.world, self.now = world, 0.0
+        self.steps: list[Step] = []
+        self.notified: list[bool] = []
+
+    def wait(self, subscription: Subscription, seconds: float) -> None:
+        pool = self.world.house.database.engine.pool
+        assert not isinstance(pool, QueuePool) or pool.checkedout() == 0
+        if self.steps:
+            self.steps.pop(0)()
+        self.notified.append(subscription.consume())
+        if not self.notified[-1]:
+            self.now += seconds
+            self.world.pass_time(seconds)
+
+    def get(self, caller: Caller, path: str, *steps: Step) -> Any:
+        self.steps = list(steps)
+        return caller.get(f"{path}?wait_seconds=20")
+
+
+def replace_waits(world: World, monkeypatch: pytest.MonkeyPatch) -> Waits:
+    """Make every wait of the application run the next step."""
+    made = Waits(world)
+    monkeypatch.setattr(endpoint, "time", SimpleNamespace(monotonic=lambda: made.now))
+
+    def wait(subscription: Subscription, seconds: float) -> None:
+        made.wait(subscription, seconds)
+
+    monkeypatch.setattr(Subscription, "wait", wait)
+    return made

@@ -1,0 +1,19 @@
+"""Fixtures for an inbox and its A2A tasks."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.factories import Mailbox, make_tenant
+from tests.restante.a2a.support import A2ATasks
+from tests.support.databases import TestDatabase
+
+
+@pytest.fixture
+def mail(database: TestDatabase) -> Mailbox:
+    return make_tenant(database).agent()
+
+
+@pytest.fixture
+def tasks(mail: Mailbox) -> A2ATasks:
+    return A2ATasks(mail)
