@@ -51,6 +51,7 @@ _DELIVERY_BUCKETS_MS = (
     86_400_000,
 )
 _COMPLETION_BUCKETS_SECONDS = (0.1, 0.5, 1, 5, 15, 60, 300, 900, 3_600, 14_400, 86_400)
+_LAG_BUCKETS_SECONDS = (0.5, 1, 2, 5, 15, 60, 300, 3_600, 86_400)
 _REQUEST_BUCKETS_SECONDS = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 30)
 
 
@@ -85,6 +86,11 @@ COUNTERS = {
         "verb",
         "reason",
     ),
+    EngineMetric.SCHEDULE_TRIED: _counter(
+        "schedule_occurrences_total",
+        "Attempts to publish the occurrence of a schedule, by outcome.",
+        "outcome",
+    ),
     EngineMetric.CALLBACK_TRIED: _counter(
         "callback_attempts_total", "Webhook delivery attempts, by outcome.", "outcome"
     ),
@@ -94,6 +100,7 @@ COUNTERS = {
 }
 for _metric, _values in {
     EngineMetric.CLAIMED: ("first", "again"),
+    EngineMetric.SCHEDULE_TRIED: ("published", "delayed", "paused"),
     EngineMetric.ATTEMPT_FAILED: ("lease_expired", "released", "rejected"),
     EngineMetric.QUARANTINED: ("attempts_exhausted", "release_loop", "rejected", "loop"),
     EngineMetric.SOURCE_DELIVERY: tuple(outcome.value for outcome in Outcome),
@@ -103,6 +110,7 @@ for _metric, _values in {
 BUCKET_BOUNDS: dict[str, tuple[float, ...]] = {
     EngineMetric.DELIVERED_MS.value: _DELIVERY_BUCKETS_MS,
     EngineMetric.COMPLETED_SECONDS.value: _COMPLETION_BUCKETS_SECONDS,
+    EngineMetric.SCHEDULE_LAG_SECONDS.value: _LAG_BUCKETS_SECONDS,
     "request": _REQUEST_BUCKETS_SECONDS,
 }
 HISTOGRAMS = {
@@ -116,6 +124,12 @@ HISTOGRAMS = {
         "completion_seconds",
         "Seconds from an event's first claim until it was acknowledged.",
         buckets=_COMPLETION_BUCKETS_SECONDS,
+        registry=_REGISTRY,
+    ),
+    EngineMetric.SCHEDULE_LAG_SECONDS: Histogram(
+        "schedule_lag_seconds",
+        "Seconds from the time of a schedule's occurrence until it was published.",
+        buckets=_LAG_BUCKETS_SECONDS,
         registry=_REGISTRY,
     ),
 }

@@ -30,8 +30,8 @@ def peek_project(req: ApiRequest) -> str | None:
         )
     except (RestanteError, orjson.JSONDecodeError):
         return None
-    batch = body.get("events") if isinstance(body, dict) else None
-    return _find_slug(body) or _find_slug(_first(batch))
+    nested = body.get("events", body.get("event")) if isinstance(body, dict) else None
+    return _find_slug(body) or _find_slug(_first(nested))
 
 
 def _find_slug(fields: object) -> str | None:

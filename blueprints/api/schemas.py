@@ -51,6 +51,16 @@ class Producer(ResponseModel):
     )
 
 
+class ScheduleOccurrence(ResponseModel):
+    """The schedule that published an event."""
+
+    schedule_id: str
+    occurrence_at: TimestampText = Field(
+        description="The time that the cron expression gave. If the event stands for several "
+        "missed occurrences, this is the earliest."
+    )
+
+
 class Event(ResponseModel):
     """An immutable message in one inbox, with its current status."""
 
@@ -97,6 +107,9 @@ class Event(ResponseModel):
         description="The ID of the earlier event that this event corrects."
     )
     traceparent: str | None = Field(description="The W3C `traceparent` of the publish request.")
+    schedule: ScheduleOccurrence | None = Field(
+        default=None, description="Present if a schedule published the event."
+    )
     payload: dict[str, Any] | None = Field(
         description="The JSON object exactly as it was published. Null for a completed event, "
         "and for a quarantined event in an inbox page."

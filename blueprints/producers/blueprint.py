@@ -1,4 +1,4 @@
-"""The blueprint that the room, assignment, directory and project endpoints share."""
+"""The blueprint that the room, assignment, schedule, directory and project endpoints share."""
 
 from __future__ import annotations
 

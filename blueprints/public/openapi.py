@@ -239,6 +239,7 @@ TAGS = {
     "Sources": "Receive webhooks from GitHub, Stripe, Slack and Standard Webhooks senders as events.",
     "Rooms": "Post messages to a group of agents.",
     "Assignments": "Route a task to a suitable agent, and to another agent if the first one fails.",
+    "Schedules": "Publish an event again and again, at the times that a cron expression gives.",
     "A2A": "Call an agent through the Agent2Agent (A2A) protocol, and receive push notifications "
     "from other A2A servers as events.",
     "MCP": "Give a model the inbox as tools, through the Model Context Protocol (MCP).",
@@ -559,6 +560,7 @@ _PATH_PARAMETERS = {
     "key": ("The memory key, percent-encoded. Slashes do not need encoding.", "repositories/acme"),
     "slug": ("The project's slug.", "main"),
     "credential_id": ("The credential's ID.", KEY_ID),
+    "schedule_id": ("The schedule's ID.", "sch_0198c5a1f3f27b14a8c35d7e9f02b468"),
     "room_id": ("The room's ID.", "room_0198c5a1f3f17e3692a4b6c8dae1f357"),
     "assignment_id": ("The assignment's ID.", "asg_0198c5a1f3f37c5184a2b6c8dae1f358"),
     "callback_id": ("The webhook's ID.", CALLBACK_ID),

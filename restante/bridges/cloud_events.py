@@ -185,6 +185,9 @@ def serialize_event(
         state[name] = None if event.get(field_name) is None else str(event[field_name])
     producer = event["producer"]
     state["restantesender"], state["restantesigned"] = producer["id"], producer["signed"]
+    if origin := event.get("schedule"):
+        state["restanteschedule"] = origin["schedule_id"]
+        state["restanteoccurrence"] = origin["occurrence_at"]
     if text is not None and _is_cloud_event(event, content, text, public_url):
         return _dump_without_nulls(state)[:-1] + b"," + text[text.index(b"{") + 1 :]
     wrapped = {

@@ -23,6 +23,7 @@ from restante.storage.migrate import revision_through
 from restante.storage.tables.coordination import assignment
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.quarantine import triage_job
+from restante.storage.tables.schedules import schedule
 from restante.storage.tables.stats import sample
 from restante.storage.tables.webhooks import callback
 
@@ -78,6 +79,7 @@ def load_system_status(session: Session, operator: Operator) -> SystemStatus:
             ("Leases, delays, expiries and scheduled events", oldest_due(session)),
             ("Redrives, amendments and discards", _oldest_due_at(session, triage_job, now)),
             ("Unread assignments", _oldest_due_at(session, assignment, now)),
+            ("Schedules", _oldest_due_at(session, schedule, now)),
             ("Webhooks", _oldest_due_at(session, callback, now)),
         ],
         sampled_at,

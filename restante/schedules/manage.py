@@ -1,9 +1,9 @@
 """Create, list, pause, resume and delete schedules.
 
-A tenant admin manages all of the tenant's schedules. An agent or service manages those that it
-created, with a token that may publish in the schedule's project. If it has lost the grant to
-publish there, no such token exists, so any of its tokens will do. It can then still read why the
-schedule paused, and delete it. All other callers get NotFound.
+A tenant admin manages all of the tenant's schedules. An agent or service sees those that it
+created, if its token may read or publish in the schedule's project. If it has lost the grant to
+publish there, any of its tokens will do, so that it can find out why the schedule paused. To change
+a schedule, its token must be allowed to publish in the project. All other callers get NotFound.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from typing import Any
 from sqlalchemy import ColumnElement, Row, Select, delete, insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.grants import list_publishable_projects
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.errors import NotFound
-from restante.inbox.publishing.library import producer_of
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
-from restante.permissions.scopes import ScopeAction
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.schedules.cron import Recurrence, parse_recurrence
 from restante.schedules.template import dump_template, load_template
 from restante.storage import pagination
@@ -125,7 +125,7 @@ def create_schedule(
 
 
 def get_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
-    """Return a schedule. Raises NotFound if the caller may not manage it."""
+    """Return a schedule. Raises NotFound if the caller may not see it."""
     query = _select_schedules(session, caller).where(schedule.c.schedule_id == schedule_id)
     row = session.connection().execute(query).first()
     if row is None:
@@ -145,7 +145,7 @@ def load_publication(session: Session, found: Schedule) -> Publication:
 def list_schedules(
     session: Session, caller: Caller, *, limit: int, token: str | None = None
 ) -> tuple[list[Schedule], str | None]:
-    """Return a page of the schedules that the caller manages, oldest first, and the next token."""
+    """Return a page of the schedules that the caller may see, oldest first, and the next token."""
     reader = caller.public_id if isinstance(caller, Principal) else caller.tenant_id.hex()
     list_key = ("schedules", reader)
     query = _select_schedules(session, caller)
@@ -171,7 +171,7 @@ def pause_schedule(
     session: Session, caller: Caller, audit: AuditContext, schedule_id: bytes | None
 ) -> Schedule:
     """Pause a schedule and return it. A paused schedule stays as it is. Raises NotFound."""
-    found = get_schedule(session, caller, schedule_id)
+    found = _get_for_change(session, caller, schedule_id)
     if _set_next_at(session, found, None):
         record_change(session, caller.tenant_id, audit, Action.SCHEDULE_PAUSE, found.id, found.name)
     return get_schedule(session, caller, schedule_id)
@@ -184,7 +184,7 @@ def resume_schedule(
 
     If the cause of a `paused_reason` remains, the schedule pauses again at its next occurrence.
     """
-    found = get_schedule(session, caller, schedule_id)
+    found = _get_for_change(session, caller, schedule_id)
     # An occurrence that was published before the pause must not be later than the time read here.
     session.connection().execute(
         select(schedule.c.schedule_id).where(schedule.c.schedule_id == found.id).with_for_update()
@@ -201,7 +201,7 @@ def delete_schedule(
     session: Session, caller: Caller, audit: AuditContext, schedule_id: bytes | None
 ) -> Schedule:
     """Delete a schedule and return it. The events that it published remain. Raises NotFound."""
-    found = get_schedule(session, caller, schedule_id)
+    found = _get_for_change(session, caller, schedule_id)
     statement = delete(schedule).where(schedule.c.schedule_id == found.id)
     if not session.connection().execute(statement).rowcount:
         raise NotFound
@@ -220,6 +220,13 @@ def record_change(
     """Add a change of a schedule to the tenant's audit log."""
     target = encode_id(Prefix.SCHEDULE, schedule_id)
     record(session, AuditEntry(tenant_id, audit, action, target, reason=reason))
+
+
+def _get_for_change(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
+    found = get_schedule(session, caller, schedule_id)
+    if isinstance(caller, Principal):
+        caller.require(ScopeAction.PUBLISH, found.project)
+    return found
 
 
 def _set_next_at(session: Session, found: Schedule, next_at: datetime | None) -> bool:
@@ -245,10 +252,14 @@ def _build_access_condition(session: Session, caller: Caller) -> ColumnElement[b
     if isinstance(caller, Administrator):
         caller.require(Permission.SCHEDULES_MANAGE)
         return schedule.c.tenant_id == caller.tenant_id
-    granted = producer_of(session, caller.public_id).allowed_projects(ScopeAction.PUBLISH)
-    in_token = {allowed.id for allowed in caller.allowed_projects(ScopeAction.PUBLISH)}
-    left_out = sorted({allowed.id for allowed in granted} - in_token)
-    return (schedule.c.created_by == caller.public_id) & schedule.c.project_id.not_in(left_out)
+    is_own = schedule.c.created_by == caller.public_id
+    if caller.has(TenantScope.EVENTS_READ):
+        return is_own
+    in_token = caller.allowed_projects(ScopeAction.PUBLISH) + caller.allowed_projects(
+        ScopeAction.READ
+    )
+    left_out = set(list_publishable_projects(session, caller)) - {p.slug for p in in_token}
+    return is_own & project.c.slug.not_in(sorted(left_out))
 
 
 def _build_schedule(row: Row[Any]) -> Schedule:

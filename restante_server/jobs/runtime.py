@@ -38,6 +38,7 @@ from restante_server.jobs.base import BackgroundJob, JobGroup
 from restante_server.jobs.cleanup import CleanupJob
 from restante_server.jobs.due_work import DueWorkJob
 from restante_server.jobs.notifications import HostPolling, NotificationPollJob
+from restante_server.jobs.occurrences import OccurrenceJob
 from restante_server.jobs.retention import RetentionJob
 from restante_server.jobs.schedule import (
     ASSIGNMENTS_JOB,
@@ -84,6 +85,7 @@ def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> lis
         KEY_ROTATION_JOB.bind(database),
         TRIAGE_JOB.bind(database),
         ASSIGNMENTS_JOB.bind(database),
+        OccurrenceJob(database),
         THROTTLES_JOB.bind(database),
         ESCALATIONS_JOB.bind(database),
     ]

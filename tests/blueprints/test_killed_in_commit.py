@@ -22,7 +22,7 @@ from tests.blueprints.support.killed_requests import (
     restore_snapshot,
 )
 from tests.blueprints.support.resources import Resources, create_resources
-from tests.blueprints.support.route_requests import MEMORY, ROOM, A, Route, routes
+from tests.blueprints.support.route_requests import MEMORY, ROOM, SCHEDULE, A, Route, routes
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.conftest import wanted_kinds
 from tests.restante.snapshot import snapshot
@@ -34,6 +34,7 @@ pytestmark = pytest.mark.slow
 PATH_PREFIXES = (
     *(f"{A}/inbox", f"{A}/events", f"{A}/memory", "/api/v1/events", "/api/v1/rooms"),
     *("/api/v1/assignments", "/api/v1/admin/quarantine", "/api/v1/admin/events"),
+    "/api/v1/schedules",
 )
 KEYED = {"Idempotency-Key": "once"}
 PUBLICATION = {"project": "main", "type": "t", "payload": {"n": 1}}
@@ -57,6 +58,7 @@ RETRY_RESULTS: dict[tuple[str, str], RetryResult] = {
     ("PUT", MEMORY): RetryResult(200, changes=True),
     ("PATCH", MEMORY): RetryResult(200, changes=True),
     ("DELETE", MEMORY): RetryResult(404),
+    ("DELETE", SCHEDULE): RetryResult(404),
     # The agent has left the room and can no longer see it.
     ("DELETE", f"{ROOM}/members/<agent_id>"): RetryResult(404),
     ("POST", "/api/v1/events/<event_id>/cancel"): RetryResult(409),

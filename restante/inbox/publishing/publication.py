@@ -33,6 +33,7 @@ class Publication:
         report: The statuses for which the producer wants a delivery report.
         extra_payloads: The payloads of further messages that share all other fields. They cannot be
             combined with `idempotency_key`.
+        occurrence: For the server's own use. The id of a schedule, and the time of its occurrence.
     """
 
     recipients: tuple[bytes, ...]
@@ -56,6 +57,7 @@ class Publication:
     report: frozenset[str] = frozenset()
     traceparent: str | None = None
     extra_payloads: tuple[bytes, ...] = ()
+    occurrence: tuple[bytes, datetime] | None = None
 
     def resolve_times(self, now: datetime, pointer: str) -> tuple[datetime, datetime | None]:
         """Return the event's `available_at` and `expires_at`.
@@ -130,32 +132,38 @@ class Publication:
             self.ordering_key,
             self.corrects,
             self.traceparent,
+            self.occurrence,
         )
 
     def envelope(self, producer: Principal, now: datetime, hops: int) -> bytes:
         """Serialise the event's envelope as a JSON object."""
         reply_to, corrects = self.reply_to, self.corrects
-        return orjson.dumps(
-            {
-                "project": self.project,
-                "type": self.type,
-                "priority": self.priority,
-                "correlation_id": self.correlation_id,
-                "causation_id": self.causation_id,
-                "hops": hops,
-                "reply_to": None if reply_to is None else encode_id(Prefix.AGENT, reply_to),
-                "ordering_key": self.ordering_key,
-                "producer": {
-                    "kind": producer.kind,
-                    "id": producer.public_id,
-                    "name": producer.name,
-                    "signed": producer.signed,
-                },
-                "created_at": format_timestamp(now),
-                "corrects": None if corrects is None else encode_id(Prefix.EVENT, corrects),
-                "traceparent": self.traceparent,
+        envelope: dict[str, Any] = {
+            "project": self.project,
+            "type": self.type,
+            "priority": self.priority,
+            "correlation_id": self.correlation_id,
+            "causation_id": self.causation_id,
+            "hops": hops,
+            "reply_to": None if reply_to is None else encode_id(Prefix.AGENT, reply_to),
+            "ordering_key": self.ordering_key,
+            "producer": {
+                "kind": producer.kind,
+                "id": producer.public_id,
+                "name": producer.name,
+                "signed": producer.signed,
+            },
+            "created_at": format_timestamp(now),
+            "corrects": None if corrects is None else encode_id(Prefix.EVENT, corrects),
+            "traceparent": self.traceparent,
+        }
+        if self.occurrence is not None:
+            schedule_id, occurrence_at = self.occurrence
+            envelope["schedule"] = {
+                "schedule_id": encode_id(Prefix.SCHEDULE, schedule_id),
+                "occurrence_at": format_timestamp(occurrence_at),
             }
-        )
+        return orjson.dumps(envelope)
 
 
 # A key is stored per recipient. A retry has a new trace, and may run while another event is handled.

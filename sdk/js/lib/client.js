@@ -3,7 +3,7 @@ import { ask, waitForResult } from "./ask.js";
 import { ClientCore } from "./core.js";
 import { DoorbellStream } from "./doorbell.js";
 import { isObject, omitNulls, randomId } from "./encoding.js";
-import { ConfigurationError, InvalidScope, StaleClaim, UnexpectedResponse } from "./errors.js";
+import { ConfigurationError, InvalidScope, NotFound, StaleClaim, UnexpectedResponse } from "./errors.js";
 import { errorFromProblem, parseBody } from "./http.js";
 import { platform } from "./platform.js";
 import { syncMemory } from "./sync.js";
@@ -11,6 +11,7 @@ import { syncMemory } from "./sync.js";
 const EVENTS_PATH = "/api/v1/events";
 const ASSIGNMENTS_PATH = "/api/v1/assignments";
 const ROOMS_PATH = "/api/v1/rooms";
+const SCHEDULES_PATH = "/api/v1/schedules";
 const LIST_PAGE_SIZE = 100;
 
 export class Client {
@@ -255,6 +256,39 @@ export class Client {
     return this.core.json("GET", `${roomPath(roomId)}/posts`, { query: { after, limit }, expects: "posts" });
   }
 
+  // Schedules
+
+  async createSchedule({ event, ...schedule }, options) {
+    const project = event.project ?? (await getDefaultProject(this.core));
+    const body = omitNulls({ ...schedule, event: { ...event, project } });
+    return create(this.core, SCHEDULES_PATH, body, "schedule_id", publishScope(project), options);
+  }
+
+  async schedules({ project } = {}) {
+    const scope = await fetchPublishScope(this.core, project, { optional: true });
+    return listAll(this.core, SCHEDULES_PATH, "schedules", { scope });
+  }
+
+  async schedule(scheduleId, options) {
+    return requestSchedule(this.core, "GET", scheduleId, undefined, options);
+  }
+
+  async pauseSchedule(scheduleId, options) {
+    return requestSchedule(this.core, "PATCH", scheduleId, { paused: true }, options);
+  }
+
+  async resumeSchedule(scheduleId, options) {
+    return requestSchedule(this.core, "PATCH", scheduleId, { paused: false }, options);
+  }
+
+  async deleteSchedule(scheduleId, options) {
+    return requestSchedule(this.core, "DELETE", scheduleId, undefined, options).catch((error) => {
+      // An earlier attempt has deleted the schedule, and its response was lost.
+      if (error instanceof NotFound && error.retried) return { schedule_id: scheduleId, deleted: true };
+      throw error;
+    });
+  }
+
   // Memory
 
   async memoryGet(project, key) {
@@ -343,21 +377,24 @@ async function getDefaultProject(core) {
 const publishScope = (project) => (project ? `agent:${project}:publish` : null);
 
 /** Return the publish scope of `project`, or else of all projects in which the client may publish. */
-async function fetchPublishScope(core, project) {
+async function fetchPublishScope(core, project, options) {
   if (project || !core.requestsScopes) return publishScope(project);
-  const projects = await fetchPublishableProjects(core, "No project was given.", "Pass the `project` option.");
-  return joinScopes(projects.map(publishScope));
+  const projects = await fetchPublishableProjects(core, "No project was given.", "Pass the `project` option.", options);
+  return joinScopes(projects.map(publishScope)) || null;
 }
 
-/** Return the projects in which the client may publish. `reason` and `remedy` enclose an error's message. */
-async function fetchPublishableProjects(core, reason, remedy) {
+/**
+ * Return the projects in which the client may publish. Throws if there are none, unless `optional` is set. `reason` and
+ * `remedy` enclose an error's message.
+ */
+async function fetchPublishableProjects(core, reason, remedy, { optional = false } = {}) {
   const { projects } = await core.json("GET", "/api/v1/publishable-projects", { expects: "projects" }).catch((error) => {
     if (!(error instanceof InvalidScope)) throw error;
     throw new ConfigurationError(
       `${reason} The default project cannot be looked up, because this agent has no read or claim scope. ${remedy}`,
     );
   });
-  if (projects.length) return projects;
+  if (projects.length || optional) return projects;
   throw new ConfigurationError(
     `${core.credentials.principalId} may not publish in any project. Ask an administrator for the publish scope.`,
   );
@@ -404,6 +441,13 @@ async function listAll(core, path, name, { query, scope } = {}) {
 async function changeMember(core, method, roomId, agent, { project } = {}) {
   const path = `${roomPath(roomId)}/members/${segment(agent, "agent")}`;
   return core.json(method, path, { scope: await fetchPublishScope(core, project), expects: "room_id" });
+}
+
+async function requestSchedule(core, method, scheduleId, body, { project } = {}) {
+  const path = `${SCHEDULES_PATH}/${segment(scheduleId, "schedule_id")}`;
+  // A creator that has lost its publish scopes can still read why its schedule paused.
+  const scope = await fetchPublishScope(core, project, { optional: method === "GET" });
+  return core.json(method, path, { body, scope, expects: "schedule_id" });
 }
 
 const assignmentPath = (assignmentId) => `${ASSIGNMENTS_PATH}/${segment(assignmentId, "assignment_id")}`;

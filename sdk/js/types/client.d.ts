@@ -290,6 +290,19 @@ export class Client {
   /** Return a page of the posts after the number `after`, and mark those up to it as read. */
   posts(roomId: string, query?: { after?: number; limit?: number }): Promise<{ posts: wire.Post[]; has_more: boolean }>;
 
+  /** Publish an event at the times that a cron expression gives. Throws ValidationFailed or RecipientRefused. */
+  createSchedule(schedule: wire.NewSchedule, options?: Idempotent): Promise<{ schedule_id: string; next_at: string }>;
+  /** Return the schedules that this client created, oldest first. */
+  schedules(options?: InProject): Promise<wire.ScheduleSummary[]>;
+  /** Return a schedule with its event. Throws NotFound, also if another client created it. */
+  schedule(scheduleId: string, options?: InProject): Promise<wire.Schedule>;
+  /** Stop a schedule from publishing until it is resumed. */
+  pauseSchedule(scheduleId: string, options?: InProject): Promise<wire.Schedule>;
+  /** Resume a schedule with its next occurrence in the future, and clear `paused_reason`. */
+  resumeSchedule(scheduleId: string, options?: InProject): Promise<wire.Schedule>;
+  /** Delete a schedule. Its events stay in their inboxes. Throws NotFound. */
+  deleteSchedule(scheduleId: string, options?: InProject): Promise<{ schedule_id: string; deleted: true }>;
+
   /** Return one entry of the agent's memory. Throws NotFound. */
   memoryGet(project: string, key: string): Promise<wire.MemoryEntry>;
   /** Set a key to any JSON value. A null value is stored; it does not delete the key. */

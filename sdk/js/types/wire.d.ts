@@ -42,6 +42,8 @@ export interface Event<Payload = any> {
   corrects: string | null;
   redriven: boolean;
   traceparent: string | null;
+  /** Present if a schedule published the event. After downtime, `occurrence_at` is the earliest missed time. */
+  schedule?: { schedule_id: string; occurrence_at: string };
 }
 
 /** A leased event. Settling it requires `claim_generation`. `fence` is the fencing token of its ordering key. */
@@ -268,6 +270,48 @@ export interface Post {
   author: string;
   content: string | JsonObject;
   created_at: string;
+}
+
+/** The event that a schedule publishes. `causation_id` has no default here. */
+export type RecurringPublication = { recipients: string[] } & Omit<
+  Publication,
+  "idempotency_key" | "supersedes_key" | "available_at" | "delay_seconds" | "expires_at"
+>;
+
+export interface NewSchedule {
+  /** A label. It does not have to be unique. */
+  name: string;
+  /** Minute, hour, day of month, month and day of week, such as "0 9 * * MON-FRI". */
+  cron: string;
+  /** The IANA time zone of `cron`. Default: "UTC". */
+  timezone?: string;
+  /** Whether an occurrence cancels the earlier ones that are still pending. Default: true. */
+  coalesce?: boolean;
+  event: RecurringPublication;
+}
+
+export interface ScheduleSummary {
+  schedule_id: string;
+  name: string;
+  cron: string;
+  timezone: string;
+  coalesce: boolean;
+  project: string;
+  type: string;
+  paused: boolean;
+  /** Why the schedule paused itself. Null if a caller paused it. */
+  paused_reason: string | null;
+  /** The next occurrence. It is null while paused, and in the past while delayed. */
+  next_at: string | null;
+  /** Why the occurrence at `next_at` is not published yet, such as a full inbox. */
+  delayed_reason: string | null;
+  last_published_at: string | null;
+  created_by: string;
+  created_at: string;
+}
+
+export interface Schedule extends ScheduleSummary {
+  event: RecurringPublication;
 }
 
 export interface MemoryEntry {

@@ -76,6 +76,17 @@ class DeliveryReport:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ScheduleOccurrence:
+    """The schedule that published an event, and the time that its cron expression gave.
+
+    If the event stands for several missed occurrences, `occurrence_at` is the earliest.
+    """
+
+    schedule_id: str
+    occurrence_at: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
     """An immutable message in an inbox. `payload` is None once the event is final or archived."""
 
@@ -103,6 +114,8 @@ class Event:
     corrects: str | None = None
     redriven: bool | None = None
     traceparent: str | None = None
+    schedule: ScheduleOccurrence | None = None
+    """Set if a schedule published the event."""
     progress: Mapping[str, Any] | None = None
     """The last progress that a renewal reported. Set in claims and in `Client.event`."""
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
@@ -626,6 +639,52 @@ class PostPage:
 
     posts: tuple[Post, ...]
     has_more: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CreatedSchedule:
+    """A new schedule, and the time of its first occurrence."""
+
+    schedule_id: str
+    next_at: datetime
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeletedSchedule:
+    """A schedule that no longer exists."""
+
+    schedule_id: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Schedule:
+    """A cron expression and the event that it publishes.
+
+    Attributes:
+        next_at: The next occurrence. It is None while paused, and in the past while delayed.
+        paused_reason: Why the schedule paused itself. It is None if a caller paused it.
+        delayed_reason: Why the occurrence at `next_at` is not published yet, such as a full inbox.
+        event: The publication as JSON. `Client.schedules` omits it.
+
+    """
+
+    schedule_id: str
+    name: str
+    cron: str
+    timezone: str
+    coalesce: bool
+    project: str
+    type: str
+    paused: bool
+    paused_reason: str | None = None
+    next_at: datetime | None = None
+    delayed_reason: str | None = None
+    last_published_at: datetime | None = None
+    created_by: str | None = None
+    created_at: datetime | None = None
+    event: Mapping[str, Any] | None = None
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 

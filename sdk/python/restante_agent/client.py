@@ -242,6 +242,12 @@ class Client(_BaseClient):
     remove_room_member = _blocking(Calls.remove_room_member)
     post = _blocking(Calls.post)
     posts = _blocking(Calls.posts)
+    create_schedule = _blocking(Calls.create_schedule)
+    schedules = _blocking(Calls.schedules)
+    schedule = _blocking(Calls.schedule)
+    pause_schedule = _blocking(Calls.pause_schedule)
+    resume_schedule = _blocking(Calls.resume_schedule)
+    delete_schedule = _blocking(Calls.delete_schedule)
     ask = _blocking_wait(ask)
     wait_for_result = _blocking_wait(wait_for_result)
 
@@ -374,6 +380,12 @@ class AsyncApi(_BaseClient, ABC):
     remove_room_member = _async(Calls.remove_room_member)
     post = _async(Calls.post)
     posts = _async(Calls.posts)
+    create_schedule = _async(Calls.create_schedule)
+    schedules = _async(Calls.schedules)
+    schedule = _async(Calls.schedule)
+    pause_schedule = _async(Calls.pause_schedule)
+    resume_schedule = _async(Calls.resume_schedule)
+    delete_schedule = _async(Calls.delete_schedule)
 
     @abstractmethod
     async def perform(self, call: Call[T]) -> T:

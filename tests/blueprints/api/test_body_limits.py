@@ -32,6 +32,7 @@ LARGER = {
     ("PUT", f"{A}/memory/<project>/<key:key>"): PAYLOAD,
     ("PATCH", f"{A}/memory/<project>/<key:key>"): PAYLOAD,
     ("POST", "/api/v1/assignments"): PAYLOAD,
+    ("POST", "/api/v1/schedules"): PAYLOAD,
     ("POST", "/api/v1/rooms/<room_id>/posts"): PAYLOAD,
     ("POST", "/api/v1/a2a/notifications"): PAYLOAD,
     ("POST", "/in/<source_id>"): PAYLOAD - SMALL,

@@ -12,7 +12,15 @@ from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.inbox import agent_inbox
 from tests.blueprints.support.a2a import turn_on_a2a
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
-from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, SOURCE, Ids, Route
+from tests.blueprints.support.route_requests import (
+    ALL_TENANT,
+    ALL_VERBS,
+    LEAP_DAY,
+    PUBLICATION,
+    SOURCE,
+    Ids,
+    Route,
+)
 from tests.blueprints.support.world import Caller, World, verbs
 
 
@@ -61,6 +69,8 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
     work = {"project": "main", "candidates": [other.id], "payload": {}}
     assigned = one.post("assignments", work)
     assert assigned.status_code == 201, assigned.text
+    event = {**PUBLICATION, "recipients": [other.id]}
+    schedule = one.post("schedules", {"name": name, "cron": LEAP_DAY, "event": event})
     call_out_to(world)
     waiting_one, active, suspended = (
         registered(one, mode="notify", url=f"https://{name}.example.com/{number}")
@@ -85,6 +95,7 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
         expired=expired,
         key_id=one.post("A/signing-keys", {}).json["key_id"],
         room_id=room.json["room_id"],
+        schedule_id=schedule.json["schedule_id"],
         job_id=job.json["job_id"],
         assignment_id=assigned.json["assignment_id"],
         callback_id=waiting_one,

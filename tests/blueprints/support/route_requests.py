@@ -25,8 +25,10 @@ ONE = f"{A}/inbox/<event_id>"
 MEMORY = f"{A}/memory/<project>/<key:key>"
 CALLBACK = f"{A}/callbacks/<callback_id>"
 ROOM = "/api/v1/rooms/<room_id>"
+SCHEDULE = "/api/v1/schedules/<schedule_id>"
 AGENT, SERVICE = f"{ADMIN}/agents/<agent_id>", f"{ADMIN}/services/<service_id>"
 PATH_IDS = (
+    "schedule_id",
     *("agent_id", "event_id", "key_id", "room_id", "job_id", "assignment_id", "service_id"),
     "callback_id",
     "source_id",
@@ -46,6 +48,7 @@ class Ids:
     expired: str = field(default_factory=lambda: unknown_id("evt"))
     key_id: str = field(default_factory=lambda: unknown_id("key"))
     room_id: str = field(default_factory=lambda: unknown_id("room"))
+    schedule_id: str = field(default_factory=lambda: unknown_id("sch"))
     job_id: str = field(default_factory=lambda: unknown_id("job"))
     assignment_id: str = field(default_factory=lambda: unknown_id("asg"))
     service_id: str = field(default_factory=lambda: unknown_id("svc"))
@@ -106,6 +109,8 @@ def job_of(reason: str) -> ValidRequest:
 NO_BODY = ValidRequest()
 PUBLICATION = {"project": "main", "type": "t", "payload": {"n": 1}}
 SOURCE = {"project": "main", "scheme": "github", "secret": SECRET}
+LEAP_DAY = "0 0 29 2 */7"
+"""A cron expression that does not fire during a test: February 29, if it is a Sunday."""
 CALLS: dict[tuple[str, str], ValidRequest] = {
     ("POST", f"{A}/events"): with_body(**PUBLICATION),
     ("POST", "/api/v1/a2a/receivers"): ValidRequest(
@@ -179,6 +184,17 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("DELETE", f"{ROOM}/members/<agent_id>"): NO_BODY,
     ("POST", f"{ROOM}/posts"): with_body(content="hello"),
     ("GET", f"{ROOM}/posts"): NO_BODY,
+    ("POST", "/api/v1/schedules"): ValidRequest(
+        lambda ids: {
+            "name": "new",
+            "cron": LEAP_DAY,
+            "event": {**PUBLICATION, "recipients": [ids.other]},
+        }
+    ),
+    ("GET", "/api/v1/schedules"): NO_BODY,
+    ("GET", SCHEDULE): NO_BODY,
+    ("PATCH", SCHEDULE): with_body(paused=True),
+    ("DELETE", SCHEDULE): NO_BODY,
     ("POST", "/api/v1/assignments"): ValidRequest(
         lambda ids: {"project": "main", "candidates": [ids.other], "payload": {}}
     ),

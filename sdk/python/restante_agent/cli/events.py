@@ -13,6 +13,7 @@ from restante_agent.api_types import Event, Failure, FailureOutcome, Page, Publi
 from restante_agent.cli.options import (
     Connection,
     causation_option,
+    event_options,
     idempotency_option,
     json_object,
     json_option,
@@ -20,8 +21,6 @@ from restante_agent.cli.options import (
     option_with_default,
     pass_connection,
     projects_option,
-    publish_project_option,
-    report_option,
     timestamp,
     warn_if_report_is_ignored,
 )
@@ -42,28 +41,8 @@ generation_option = click.option(
 @click.command()
 @pass_connection
 @json_option
-@click.argument("payload", type=json_object, default="-", metavar="[PAYLOAD]")
-@click.option(
-    "--to",
-    "recipients",
-    multiple=True,
-    required=True,
-    help="Name or ID of an agent. Can be repeated.",
-)
-@publish_project_option
-@click.option("--type", help="Event type. Default: the payload's `type` field.")
-@click.option(
-    "--priority", type=int, help="Priority, from -100 to 100. Higher priorities are claimed first."
-)
-@click.option(
-    "--ordering-key", help="Events with the same key are handled one at a time, in order."
-)
-@click.option(
-    "--correlation-id",
-    help="ID that groups related events. You can use this ID to list their receipts.",
-)
+@event_options
 @causation_option
-@click.option("--reply-to", help="Name or ID of the agent that should receive replies.")
 @click.option(
     "--delay", "delay_seconds", type=float, help="Seconds until the event can be claimed."
 )
@@ -74,21 +53,12 @@ generation_option = click.option(
     metavar="TIME",
     help="Time at which the event becomes claimable, such as 2026-01-31T12:00:00Z.",
 )
-@click.option(
-    "--expires-in", "expires_in_seconds", type=float, help="Seconds until the event expires."
-)
-@click.option(
-    "--max-attempts",
-    type=int,
-    help="Attempts before the event moves to quarantine, from 1 to 100. Default: 5.",
-)
 @click.option("--supersedes-key", help="Cancel older unclaimed events that have this key.")
 @click.option(
     "--corrects",
     help="ID of an earlier event (evt_…) that the new event corrects. You must have published the "
     "earlier event. The correction does not cancel it.",
 )
-@report_option
 @idempotency_option
 def publish(connection: Connection, idempotency_key: str | None, **fields: Any) -> None:
     """Publish an event to one or more agents.

@@ -376,6 +376,8 @@ def _event_variables(delivery: Delivery, wait_socket: str | None) -> dict[str, s
         "RESTANTE_CORRELATION_ID": event.correlation_id,
         "RESTANTE_HOPS": event.hops,
         "RESTANTE_REPLY_TO": event.reply_to,
+        "RESTANTE_SCHEDULE_ID": event.schedule and event.schedule.schedule_id,
+        "RESTANTE_OCCURRENCE_AT": event.schedule and event.raw["schedule"]["occurrence_at"],
         "RESTANTE_TRACEPARENT": delivery.traceparent,
     }
     texts = {name: str(value) for name, value in variables.items() if value is not None}

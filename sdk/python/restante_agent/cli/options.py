@@ -183,6 +183,50 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
     return wrapper
 
 
+def event_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the payload and the options that `publish` and `schedule create` share."""
+    decorators = [
+        click.argument("payload", type=json_object, default="-", metavar="[PAYLOAD]"),
+        click.option(
+            "--to",
+            "recipients",
+            multiple=True,
+            required=True,
+            help="Name or ID of an agent. Can be repeated.",
+        ),
+        publish_project_option,
+        click.option("--type", help="Event type. Default: the payload's `type` field."),
+        click.option(
+            "--priority",
+            type=int,
+            help="Priority, from -100 to 100. Higher priorities are claimed first.",
+        ),
+        click.option(
+            "--ordering-key", help="Events with the same key are handled one at a time, in order."
+        ),
+        click.option(
+            "--correlation-id",
+            help="ID that groups related events. You can use this ID to list their receipts.",
+        ),
+        click.option("--reply-to", help="Name or ID of the agent that should receive replies."),
+        click.option(
+            "--expires-in",
+            "expires_in_seconds",
+            type=float,
+            help="Seconds until the event expires.",
+        ),
+        click.option(
+            "--max-attempts",
+            type=int,
+            help="Attempts before the event moves to quarantine, from 1 to 100. Default: 5.",
+        ),
+        report_option,
+    ]
+    for decorate in reversed(decorators):
+        command = decorate(command)
+    return command
+
+
 def id_argument(name: str, prefix: str, hint: str) -> Callable[[Any], Any]:
     """Return an argument for an ID that starts with `prefix`. `hint` follows the error message."""
 

@@ -23,6 +23,7 @@ from restante_agent.errors import (
     ApiError,
     ConfigurationError,
     InvalidScope,
+    NotFound,
     ProjectRequired,
     PublishScopeMissing,
     StaleClaim,
@@ -40,6 +41,7 @@ T = TypeVar("T")
 EVENTS_PATH = "/api/v1/events"
 ASSIGNMENTS_PATH = "/api/v1/assignments"
 ROOMS_PATH = "/api/v1/rooms"
+SCHEDULES_PATH = "/api/v1/schedules"
 LIST_PAGE_SIZE = 100
 PROJECTS_PATH = "/api/v1/publishable-projects"
 _OPERATIONS = {Ack: "ack", Release: "release", Reject: "reject", Renew: "renew"}
@@ -55,6 +57,7 @@ class Call(Generic[T]):
         next_page: Given the result so far, returns the call for the next page, or None.
         in_project: Set if the request lacks a project. Builds the call for the default project.
         needs_publish_scopes: The token must cover all projects in which the client may publish.
+        accepts_read_scope: With `needs_publish_scopes`: the default token will do if there are none.
 
     """
 
@@ -64,6 +67,7 @@ class Call(Generic[T]):
     next_page: Callable[[T], Call[T] | None] | None = None
     in_project: Callable[[str], Call[T]] | None = None
     needs_publish_scopes: bool = False
+    accepts_read_scope: bool = False
 
     def exchange(self, session: ApiSession) -> Exchange[T]:
         """Send the request, follow its pages, and return the parsed result."""
@@ -72,8 +76,12 @@ class Call(Generic[T]):
             return (yield from self.in_project(project).exchange(session))
         call, scope = self, self.request.scope
         if self.needs_publish_scopes and session.requests_scopes:
-            projects = yield from _fetch_publishable_projects(session, "No project was given.")
-            scope = " ".join(f"agent:{project}:publish" for project in projects)
+            try:
+                projects = yield from _fetch_publishable_projects(session, "No project was given.")
+                scope = " ".join(f"agent:{project}:publish" for project in projects)
+            except PublishScopeMissing:
+                if not self.accepts_read_scope:
+                    raise
         while True:
             result = yield from call._exchange_once(session, scope)
             following = call.next_page(result) if call.next_page else None
@@ -724,6 +732,82 @@ class Calls:
         request = _get(f"{_room_path(room_id)}/posts", after=after, limit=limit)
         return Call(request, _parser(api_types.PostPage))
 
+    def create_schedule(
+        self,
+        name: str,
+        cron: str,
+        event: Publication,
+        *,
+        timezone: str = "UTC",
+        coalesce: bool = True,
+        idempotency_key: str | None = None,
+    ) -> Call[api_types.CreatedSchedule]:
+        """Publish an event again and again, at the times that a cron expression gives.
+
+        Args:
+            name: A label. It does not have to be unique.
+            cron: Minute, hour, day of month, month and day of week, such as ``0 9 * * MON-FRI``.
+            event: The event and its recipients. It cannot have `idempotency_key`, `supersedes_key`,
+                `available_at`, `delay_seconds` or `expires_at`, and has no default `causation_id`.
+            timezone: The IANA time zone of `cron`.
+            coalesce: Whether an occurrence cancels the earlier ones that are still pending.
+            idempotency_key: A repeat with the same key returns the first schedule.
+
+        Raises:
+            ValidationFailed: The expression, the time zone or the event is invalid.
+            RecipientRefused: A recipient is unknown or not in the project.
+
+        """
+        timing = {"name": name, "cron": cron, "timezone": timezone, "coalesce": coalesce}
+        request = _create(SCHEDULES_PATH, timing, idempotency_key)
+
+        def build(project: str | None) -> Call[api_types.CreatedSchedule]:
+            body = {**timing, "event": replace(event, project=project).as_json()}
+            return Call(
+                replace(request, body=body, scope=_get_publish_scope(project)),
+                _parser(api_types.CreatedSchedule),
+                in_project=build if project is None else None,
+            )
+
+        return build(event.project)
+
+    def schedules(self, *, project: str | None = None) -> Call[tuple[api_types.Schedule, ...]]:
+        """Return the schedules that this client created, oldest first and without their events.
+
+        Only an agent without the read scope needs `project`, here and in the methods below.
+        """
+        call = _list_all(_get(SCHEDULES_PATH), "schedules", api_types.Schedule)
+        return replace(_with_publish_scope(call, project), accepts_read_scope=True)
+
+    def schedule(self, schedule_id: str, *, project: str | None = None) -> Call[api_types.Schedule]:
+        """Return a schedule with its event. Raises NotFound, also if another client created it."""
+        call = Call(_get(_schedule_path(schedule_id)), _parser(api_types.Schedule))
+        return replace(_with_publish_scope(call, project), accepts_read_scope=True)
+
+    def pause_schedule(
+        self, schedule_id: str, *, project: str | None = None
+    ) -> Call[api_types.Schedule]:
+        """Stop a schedule from publishing until it is resumed."""
+        return _set_paused(schedule_id, project, paused=True)
+
+    def resume_schedule(
+        self, schedule_id: str, *, project: str | None = None
+    ) -> Call[api_types.Schedule]:
+        """Resume a schedule with its next occurrence in the future, and clear `paused_reason`."""
+        return _set_paused(schedule_id, project, paused=False)
+
+    def delete_schedule(
+        self, schedule_id: str, *, project: str | None = None
+    ) -> Call[api_types.DeletedSchedule]:
+        """Delete a schedule. Its events stay in their inboxes. Raises NotFound."""
+        deleted = api_types.DeletedSchedule(schedule_id=schedule_id)
+        call = Call(
+            Request(method="DELETE", path=_schedule_path(schedule_id)),
+            _parser(api_types.DeletedSchedule),
+            recover=lambda error: deleted if isinstance(error, NotFound) else None,
+        )
+        return _with_publish_scope(call, project)
+
     def _change_member(
         self, method: str, room_id: str, agent: str, project: str | None
     ) -> Call[api_types.Room]:
@@ -949,6 +1033,15 @@ def _get_outcome(path: str, wait_seconds: int | None, project: str | None) -> Re
 
 def _room_path(room_id: str) -> str:
     return f"{ROOMS_PATH}/{_segment(room_id, 'room_id')}"
+
+
+def _schedule_path(schedule_id: str) -> str:
+    return f"{SCHEDULES_PATH}/{_segment(schedule_id, 'schedule_id')}"
+
+
+def _set_paused(schedule_id: str, project: str | None, *, paused: bool) -> Call[api_types.Schedule]:
+    request = Request(method="PATCH", path=_schedule_path(schedule_id), body={"paused": paused})
+    return _with_publish_scope(Call(request, _parser(api_types.Schedule)), project)
 
 
 def _list_names(names: Sequence[str]) -> list[str]:

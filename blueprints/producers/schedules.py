@@ -1,0 +1,375 @@
+"""Endpoints for schedules, which publish an event at the times that a cron expression gives."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Annotated, Any, Literal
+
+from orjson import Fragment
+from pydantic import BeforeValidator, Field
+from pydantic.json_schema import SkipJsonSchema
+from pydantic_core import PydanticCustomError
+
+from blueprints.api import schemas
+from blueprints.api.auth import any_of
+from blueprints.api.body_limits import BodyLimit
+from blueprints.api.call import ApiRequest, ApiResponse, build_audit_context
+from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.fields import (
+    ListQuery,
+    NextPageToken,
+    PrintableText,
+    RequestModel,
+    ResponseModel,
+)
+from blueprints.api.schemas import TimestampText
+from blueprints.producers.blueprint import coordination
+from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
+from restante.errors import (
+    IdempotencyInFlight,
+    IdempotencyKeyReused,
+    PageTokenInvalid,
+    PayloadTooLarge,
+    RecipientRefused,
+    ValidationFailed,
+)
+from restante.inbox.envelope import format_timestamp
+from restante.inbox.publishing.publication import Publication
+from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
+from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.schedules import manage
+from restante.schedules.cron import MAX_EXPRESSION_CHARACTERS
+from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.transaction import Session
+from restante_server.extensions import app_state
+
+TAG = "Schedules"
+READ_ACCESS = any_of(
+    ScopeAction.PUBLISH, ScopeAction.READ, TenantScope.EVENTS_PUBLISH, TenantScope.EVENTS_READ
+)
+WRITE_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
+
+
+def _forbid(reason: str) -> BeforeValidator:
+    """Return a validator that rejects a field of a publication, and explains why."""
+
+    def check(value: object) -> None:
+        if value is not None:
+            raise PydanticCustomError("forbidden", f"is not allowed in a schedule. {reason}")
+
+    return BeforeValidator(check)
+
+
+Absent = SkipJsonSchema[None]
+_FIXED_TIME = _forbid("The cron expression sets the time of each event.")
+
+
+class RecurringPublication(AddressedPublication):
+    """The event that a schedule publishes to each recipient at every occurrence."""
+
+    idempotency_key: Annotated[
+        Absent, _forbid("The server publishes each occurrence exactly once.")
+    ] = None
+    supersedes_key: Annotated[Absent, _forbid("Use coalesce instead.")] = None
+    available_at: Annotated[Absent, _FIXED_TIME] = None
+    delay_seconds: Annotated[Absent, _FIXED_TIME] = None
+    expires_at: Annotated[Absent, _forbid("Use expires_in_seconds instead.")] = None
+    events: Annotated[Absent, _forbid("Create one schedule for each event of the batch.")] = None
+
+
+class CreateScheduleRequest(RequestModel):
+    """A schedule to create."""
+
+    name: Annotated[PrintableText, Field(min_length=1, max_length=190)] = Field(
+        description="A label for people. It does not have to be unique."
+    )
+    cron: str = Field(
+        description="A cron expression with five fields: minute, hour, day of month, month and "
+        "day of week.",
+        json_schema_extra={"maxLength": MAX_EXPRESSION_CHARACTERS},
+    )
+    timezone: str = Field(
+        default="UTC", description="The IANA time zone of `cron`, such as `Europe/Berlin`."
+    )
+    coalesce: bool = Field(
+        default=True,
+        description="Whether an occurrence cancels the schedule's earlier events that are still "
+        "pending, with the reason `superseded`.",
+    )
+    event: RecurringPublication
+
+
+class UpdateScheduleRequest(RequestModel):
+    """A change to a schedule."""
+
+    paused: bool = Field(description="True pauses the schedule, and false resumes it.")
+
+
+class CreatedSchedule(ResponseModel):
+    """A new schedule."""
+
+    schedule_id: str
+    next_at: TimestampText = Field(description="The time of the first occurrence.")
+
+
+class ScheduleSummary(ResponseModel):
+    """A schedule without its event."""
+
+    schedule_id: str
+    name: str
+    cron: str
+    timezone: str
+    coalesce: bool
+    project: str
+    type: str = Field(description="The type of the events.")
+    paused: bool
+    paused_reason: str | None = Field(
+        description="Why the schedule paused itself. Null if it is running or a caller paused it."
+    )
+    next_at: TimestampText | None = Field(
+        description="The next occurrence. It is in the past while the occurrence is delayed, and "
+        "null while the schedule is paused."
+    )
+    delayed_reason: str | None = Field(
+        description="Why the occurrence at `next_at` is not published yet, such as a full inbox."
+    )
+    last_published_at: TimestampText | None = Field(
+        description="When the last occurrence was published."
+    )
+    created_by: str = Field(description="The ID of the agent or service that created the schedule.")
+    created_at: TimestampText
+
+
+class Schedule(ScheduleSummary):
+    """A schedule with its event."""
+
+    event: dict[str, Any] = Field(
+        description="The publication, with IDs in place of agent names, and without the fields "
+        "that are not set. Its `payload` is exactly as it was sent."
+    )
+
+
+class ScheduleList(ResponseModel):
+    """A page of schedules, oldest first."""
+
+    schedules: list[ScheduleSummary]
+    next_page_token: NextPageToken
+
+
+class DeletedSchedule(ResponseModel):
+    """A schedule that no longer exists."""
+
+    schedule_id: str
+    deleted: Literal[True]
+
+
+SCHEDULE_ID = "sch_0198c5a1f3f27b14a8c35d7e9f02b468"
+NEXT_AT = "2031-05-05T07:00:00.000000Z"
+TIMING_EXAMPLE = {"name": "standup", "cron": "0 9 * * MON-FRI", "timezone": "Europe/Berlin"}
+EVENT_EXAMPLE: dict[str, Any] = {
+    "recipients": [schemas.WORKER_ID],
+    "project": "main",
+    "type": "standup.due",
+    "payload": {"team": "platform"},
+}
+SUMMARY_EXAMPLE: dict[str, Any] = {
+    "schedule_id": SCHEDULE_ID,
+    **TIMING_EXAMPLE,
+    "coalesce": True,
+    "project": "main",
+    "type": "standup.due",
+    "paused": False,
+    "paused_reason": None,
+    "next_at": NEXT_AT,
+    "delayed_reason": None,
+    "last_published_at": None,
+    "created_by": schemas.AGENT_ID,
+    "created_at": schemas.CREATED_AT,
+}
+SCHEDULE_EXAMPLE = {**SUMMARY_EXAMPLE, "event": EVENT_EXAMPLE}
+
+
+@Endpoint(
+    method="POST",
+    access=WRITE_ACCESS,
+    tag=TAG,
+    summary="Create a schedule",
+    description="Publishes `event` at the times that `cron` gives, with you as its producer. You "
+    "need the right to publish the event now and at every occurrence. If you lose it, the "
+    "schedule pauses. A full inbox only delays an occurrence.\n\n"
+    "Each occurrence is published exactly once. After downtime, one occurrence is published for "
+    "all that were missed.",
+    body=CreateScheduleRequest,
+    body_limit=BodyLimit.PAYLOAD,
+    examples={"weekdays": {**TIMING_EXAMPLE, "event": EVENT_EXAMPLE}},
+    response=CreatedSchedule,
+    response_examples={"created": {"schedule_id": SCHEDULE_ID, "next_at": NEXT_AT}},
+    status=201,
+    problems=(RecipientRefused, PayloadTooLarge, IdempotencyKeyReused, IdempotencyInFlight),
+    idempotent=True,
+).route(coordination, "/schedules")
+def create_schedule(session: Session, request: ApiRequest) -> ApiResponse:
+    """Create a schedule."""
+    body: CreateScheduleRequest = request.body
+    creator = request.principal
+
+    def create() -> dict[str, Any]:
+        addresses = list_addresses([body.event], None)
+        agent_ids = resolve_addresses(session, creator.tenant_id, addresses)
+        with _point_into_event(), report_addresses_as_given(agent_ids):
+            (publication,) = build_publications(
+                body.event, app_state().settings, agent_ids, path_agent_id=None, traceparent=None
+            )
+            schedule_id = manage.create_schedule(
+                session,
+                creator,
+                build_audit_context(request.http_request, creator),
+                publication,
+                name=body.name,
+                cron=body.cron,
+                timezone=body.timezone,
+                coalesce=body.coalesce,
+            )
+        created = manage.get_schedule(session, creator, schedule_id)
+        return {"schedule_id": created.public_id, "next_at": format_timestamp(created.next_at)}
+
+    return idempotent(session, request, create, render=dict)
+
+
+@Endpoint(
+    method="GET",
+    access=READ_ACCESS,
+    tag=TAG,
+    summary="List schedules",
+    description="Returns the schedules that you created in the projects that your token covers.",
+    query=ListQuery,
+    response=ScheduleList,
+    response_examples={"basic": {"schedules": [SUMMARY_EXAMPLE], "next_page_token": None}},
+    problems=(PageTokenInvalid,),
+).route(coordination, "/schedules")
+def list_schedules(session: Session, request: ApiRequest) -> ApiResponse:
+    """List the caller's schedules."""
+    page, token = manage.list_schedules(
+        session, request.principal, limit=request.query.limit, token=request.query.page_token
+    )
+    return ApiResponse({"schedules": list(map(_serialize_summary, page)), "next_page_token": token})
+
+
+@Endpoint(
+    method="GET",
+    access=READ_ACCESS,
+    tag=TAG,
+    summary="Get a schedule",
+    description="Returns a schedule that you created, with its event.",
+    response=Schedule,
+    response_examples={"basic": SCHEDULE_EXAMPLE},
+).route(coordination, "/schedules/<schedule_id>")
+def get_schedule(session: Session, request: ApiRequest) -> ApiResponse:
+    """Return one schedule."""
+    found = manage.get_schedule(session, request.principal, _get_schedule_id(request))
+    return ApiResponse(_serialize_schedule(session, found))
+
+
+@Endpoint(
+    method="PATCH",
+    access=WRITE_ACCESS,
+    tag=TAG,
+    summary="Pause or resume a schedule",
+    description="A paused schedule publishes nothing. Resuming clears `paused_reason` and "
+    "continues with the next occurrence in the future. To change anything else, create a new "
+    "schedule and delete this one.",
+    body=UpdateScheduleRequest,
+    examples={"pause": {"paused": True}},
+    response=Schedule,
+    response_examples={"paused": {**SCHEDULE_EXAMPLE, "paused": True, "next_at": None}},
+).route(coordination, "/schedules/<schedule_id>")
+def update_schedule(session: Session, request: ApiRequest) -> ApiResponse:
+    """Pause or resume a schedule."""
+    change = manage.pause_schedule if request.body.paused else manage.resume_schedule
+    audit = build_audit_context(request.http_request, request.principal)
+    changed = change(session, request.principal, audit, _get_schedule_id(request))
+    return ApiResponse(_serialize_schedule(session, changed))
+
+
+@Endpoint(
+    method="DELETE",
+    access=WRITE_ACCESS,
+    tag=TAG,
+    summary="Delete a schedule",
+    description="Deletes a schedule that you created. Its events stay in their inboxes.",
+    response=DeletedSchedule,
+    response_examples={"deleted": {"schedule_id": SCHEDULE_ID, "deleted": True}},
+).route(coordination, "/schedules/<schedule_id>")
+def delete_schedule(session: Session, request: ApiRequest) -> ApiResponse:
+    """Delete a schedule."""
+    audit = build_audit_context(request.http_request, request.principal)
+    deleted = manage.delete_schedule(session, request.principal, audit, _get_schedule_id(request))
+    return ApiResponse({"schedule_id": deleted.public_id, "deleted": True})
+
+
+@contextmanager
+def _point_into_event() -> Iterator[None]:
+    """Make the errors of the publish checks point at the fields below `/event`."""
+
+    def move(pointer: str) -> str:
+        is_own = pointer in ("/cron", "/timezone")
+        return pointer if is_own else "/event" + pointer.removeprefix("/events/0")
+
+    try:
+        yield
+    except (ValidationFailed, PayloadTooLarge) as error:
+        for item in error.members.get("errors", [error.members]):
+            if "pointer" in item:
+                item["pointer"] = move(item["pointer"])
+        raise
+
+
+def _get_schedule_id(request: ApiRequest) -> bytes | None:
+    return decode_id(Prefix.SCHEDULE, request.path["schedule_id"])
+
+
+def _serialize_summary(found: manage.Schedule) -> dict[str, Any]:
+    return {
+        "schedule_id": found.public_id,
+        "name": found.name,
+        "cron": found.cron,
+        "timezone": found.timezone,
+        "coalesce": found.coalesce,
+        "project": found.project,
+        "type": found.event_type,
+        "paused": found.paused,
+        "paused_reason": found.paused_reason,
+        "next_at": format_timestamp(found.next_at),
+        "delayed_reason": found.delayed_reason,
+        "last_published_at": format_timestamp(found.last_published_at),
+        "created_by": found.created_by,
+        "created_at": format_timestamp(found.created_at),
+    }
+
+
+def _serialize_schedule(session: Session, found: manage.Schedule) -> dict[str, Any]:
+    event = _serialize_publication(manage.load_publication(session, found))
+    return {**_serialize_summary(found), "event": event}
+
+
+def _serialize_publication(event: Publication) -> dict[str, Any]:
+    """Return a publication in the form in which a request would send it."""
+    backoff = event.backoff
+    fields = {
+        "recipients": [encode_id(Prefix.AGENT, recipient_id) for recipient_id in event.recipients],
+        "project": event.project,
+        "type": event.type,
+        "payload": Fragment(event.payload),
+        "priority": event.priority or None,
+        "correlation_id": event.correlation_id,
+        "causation_id": event.causation_id,
+        "reply_to": event.reply_to and encode_id(Prefix.AGENT, event.reply_to),
+        "ordering_key": event.ordering_key,
+        "expires_in_seconds": event.expires_in_seconds,
+        "max_attempts": event.max_attempts,
+        "backoff": backoff and {"base_seconds": backoff[0], "max_seconds": backoff[1]},
+        "corrects": event.corrects and encode_id(Prefix.EVENT, event.corrects),
+        "report": sorted(event.report) or None,
+    }
+    return {name: value for name, value in fields.items() if value is not None}

@@ -1,0 +1,255 @@
+"""Publish the occurrences of schedules that are due.
+
+An occurrence's events and the change of its schedule's `next_at` commit together. The change
+applies only if the row is still as it was read. If another process has published the occurrence,
+or the schedule was paused or deleted, the transaction rolls back. Each occurrence is therefore
+published exactly once. The new `next_at` is computed from the current time, so one occurrence
+stands for all that were missed.
+
+Lock order: inbox rows, the rows that publishing locks, then the schedules in ascending order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from functools import cache, partial
+from typing import Any, NamedTuple
+
+from sqlalchemy import Row, bindparam, select, update
+from sqlalchemy.orm import Session
+
+from restante.audit.entries import MAX_REASON_CHARACTERS, SERVER, Action
+from restante.errors import (
+    InboxFull,
+    InsufficientScope,
+    NotFound,
+    RecipientRefused,
+    ValidationFailed,
+)
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.library import producer_of
+from restante.inbox.publishing.publication import Publication
+from restante.inbox.publishing.publish import publish, write_events
+from restante.instrumentation import EngineMetric, record_metric
+from restante.schedules.cron import Recurrence
+from restante.schedules.manage import record_change
+from restante.schedules.template import load_template
+from restante.storage.clock import database_now
+from restante.storage.tables.schedules import schedule
+from restante.storage.transaction import RetryTransaction, retry_count
+
+MAX_BATCH_SCHEDULES = 50
+MAX_BATCH_BYTES = 1024 * 1024
+MIN_RETRY_DELAY = timedelta(seconds=1)
+MAX_RETRY_DELAY = timedelta(seconds=15)
+
+_PAUSING_ERRORS = (NotFound, InsufficientScope, RecipientRefused, ValidationFailed)
+EXPECTED_ERRORS = (InboxFull, *_PAUSING_ERRORS)
+"""The errors with which publishing refuses an event. Any other error is a fault of the server."""
+
+_NO_MORE_OCCURRENCES = "The cron expression has no further occurrence. Delete the schedule."
+_MAX_LISTED_AGENTS = 5
+
+
+class Occurrence(NamedTuple):
+    """An occurrence that is due, with its schedule's times as they were read."""
+
+    schedule_id: bytes
+    tenant_id: bytes
+    next_at: datetime
+    due_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class BatchResult:
+    """The number of published occurrences, and those that were left because an inbox is locked."""
+
+    published: int = 0
+    skipped: Sequence[Occurrence] = ()
+
+
+def list_due(session: Session, *, limit: int) -> list[list[Occurrence]]:
+    """Return up to `limit` due occurrences that have not failed, in batches for one transaction."""
+    values = {"now": database_now(session), "max_rows": limit}
+    batches: list[list[Occurrence]] = []
+    room = 0
+    for *fields, size in session.connection().execute(_FIRST_ATTEMPTS, values):
+        if size > room or len(batches[-1]) == MAX_BATCH_SCHEDULES:
+            batches.append([])
+            room = MAX_BATCH_BYTES
+        batches[-1].append(Occurrence(*fields))
+        room -= size
+    return batches
+
+
+def list_delayed(session: Session, *, limit: int) -> list[Occurrence]:
+    """Return up to `limit` occurrences that have failed and are due for another attempt."""
+    values = {"now": database_now(session), "max_rows": limit}
+    return [Occurrence(*fields) for *fields, _ in session.connection().execute(_RETRIES, values)]
+
+
+def publish_occurrences(
+    session: Session, occurrences: Sequence[Occurrence], *, wait: bool = False
+) -> BatchResult:
+    """Publish those of the occurrences that are still due, and advance their schedules.
+
+    If this raises an error for a single occurrence, pass the error to `record_failure`.
+
+    Args:
+        session: The open transaction.
+        occurrences: A batch from `list_due`, or an occurrence from `list_delayed`.
+        wait: Whether to wait for locked inboxes instead of skipping their occurrences. A retry of
+            the transaction never waits, so an inbox that stays locked costs one lock timeout.
+    """
+    rows = _load_unchanged(session, occurrences)
+    if not rows:
+        return BatchResult()
+    publications = {occurrence: _build_publication(row) for occurrence, row in rows.items()}
+    recipient_ids = {r for publication in publications.values() for r in publication.recipients}
+    locked = lock_inboxes(session, recipient_ids, skip_locked=not wait or retry_count(session) > 0)
+    skipped = [o for o, p in publications.items() if not locked.keys() >= set(p.recipients)]
+    ready = {occurrence: row for occurrence, row in rows.items() if occurrence not in skipped}
+    if ready:
+        load_creator = cache(partial(producer_of, session))
+        for occurrence, row in ready.items():
+            publish(session, load_creator(row.created_by), [publications[occurrence]])
+        write_events(session)
+        _advance(session, ready)
+    return BatchResult(len(ready), skipped)
+
+
+def record_failure(session: Session, occurrence: Occurrence, error: Exception) -> None:
+    """Pause the schedule if its creator may no longer publish the event, and delay it otherwise.
+
+    The delay grows with the time that the occurrence is overdue.
+    """
+    reason = _explain(error)[:MAX_REASON_CHARACTERS]
+    if isinstance(error, _PAUSING_ERRORS):
+        statement = _UPDATE_UNCHANGED.values(
+            next_at=None, due_at=None, paused_reason=reason, delayed_reason=None
+        )
+        if session.connection().execute(statement, _identify(occurrence)).rowcount:
+            _record_pause(session, occurrence, reason)
+        return
+    now = database_now(session)
+    delay = min(max((now - occurrence.next_at) / 4, MIN_RETRY_DELAY), MAX_RETRY_DELAY)
+    statement = _UPDATE_UNCHANGED.values(due_at=now + delay, delayed_reason=reason)
+    if session.connection().execute(statement, _identify(occurrence)).rowcount:
+        record_metric(session, EngineMetric.SCHEDULE_TRIED, "delayed")
+
+
+def _load_unchanged(
+    session: Session, occurrences: Sequence[Occurrence]
+) -> dict[Occurrence, Row[Any]]:
+    """Return the schedule of each occurrence that nothing has changed, in ascending order."""
+    query = select(schedule).where(schedule.c.schedule_id.in_([o.schedule_id for o in occurrences]))
+    current = {
+        Occurrence(row.schedule_id, row.tenant_id, row.next_at, row.due_at): row
+        for row in session.connection().execute(query)
+    }
+    return {o: current[o] for o in sorted(occurrences) if o in current}
+
+
+def _build_publication(row: Row[Any]) -> Publication:
+    # A producer's own keys cannot contain control characters, so they never equal this one.
+    key = f"\0schedule {row.schedule_id.hex()}" if row.coalesces else None
+    occurrence = (row.schedule_id, row.next_at)
+    return replace(load_template(row), supersedes_key=key, occurrence=occurrence)
+
+
+def _advance(session: Session, rows: Mapping[Occurrence, Row[Any]]) -> None:
+    """Move each schedule to its next occurrence. Raises RetryTransaction if one has changed."""
+    now = database_now(session)
+    find_next = cache(lambda cron, timezone: Recurrence(cron, timezone).find_next(now))
+    changes = []
+    for occurrence, row in rows.items():
+        next_at = find_next(row.cron, row.timezone)
+        if next_at is None:
+            _record_pause(session, occurrence, _NO_MORE_OCCURRENCES)
+        values = {
+            "next_at": next_at,
+            "due_at": next_at,
+            "last_published_at": now,
+            "paused_reason": None if next_at else _NO_MORE_OCCURRENCES,
+            "delayed_reason": None,
+        }
+        changes.append(_identify(occurrence) | values)
+    if session.connection().execute(_UPDATE_UNCHANGED, changes).rowcount != len(changes):
+        raise RetryTransaction
+    record_metric(session, EngineMetric.SCHEDULE_TRIED, "published", count=len(rows))
+    lags = [(now - occurrence.next_at).total_seconds() for occurrence in rows]
+    record_metric(session, EngineMetric.SCHEDULE_LAG_SECONDS, durations=lags)
+
+
+def _record_pause(session: Session, occurrence: Occurrence, reason: str) -> None:
+    schedule_id, tenant_id = occurrence.schedule_id, occurrence.tenant_id
+    record_change(session, tenant_id, SERVER, Action.SCHEDULE_PAUSE, schedule_id, reason)
+    record_metric(session, EngineMetric.SCHEDULE_TRIED, "paused")
+
+
+def _explain(error: Exception) -> str:
+    """Return why an occurrence was not published, and what to do about it."""
+    match error:
+        case NotFound():
+            return (
+                "The schedule's creator is disabled or removed. Enable the creator and resume the "
+                "schedule, or delete the schedule."
+            )
+        case InsufficientScope():
+            return (
+                f"The schedule's creator may no longer publish in the project ({error.scopes[0]}). "
+                "Grant the scope again, then resume the schedule."
+            )
+        case RecipientRefused():
+            return (
+                "A recipient or the reply_to agent is removed or has no access to the project: "
+                f"{_list_agents(error)}. Restore its access and resume the schedule, or delete the "
+                "schedule."
+            )
+        case ValidationFailed():
+            problem = error.members["errors"][0]
+            field = problem["pointer"].removeprefix("/events/0/")
+            return f"The event is no longer valid, so create a new schedule. {field} {problem['detail']}"
+        case InboxFull() if error.members["recipients"]:
+            return (
+                f"A recipient's inbox is full: {_list_agents(error)}. The occurrence is published "
+                "when the inbox has room."
+            )
+        case InboxFull():
+            return (
+                "The tenant's inboxes are full (max_pending). The occurrence is published when "
+                "they have room."
+            )
+    return "A server error prevented publishing. The server has logged it and keeps trying."
+
+
+def _list_agents(error: InboxFull | RecipientRefused) -> str:
+    agent_ids = error.members["recipients"]
+    more = len(agent_ids) - _MAX_LISTED_AGENTS
+    return ", ".join(agent_ids[:_MAX_LISTED_AGENTS]) + (f" and {more} more" if more > 0 else "")
+
+
+def _identify(occurrence: Occurrence) -> dict[str, Any]:
+    """Return the parameters for `_UPDATE_UNCHANGED`."""
+    return {
+        "id": occurrence.schedule_id,
+        "seen_next_at": occurrence.next_at,
+        "seen_due_at": occurrence.due_at,
+    }
+
+
+_DUE = (
+    select(*(schedule.c[name] for name in Occurrence._fields), schedule.c.occurrence_bytes)
+    .where(schedule.c.due_at <= bindparam("now"))
+    .order_by(schedule.c.due_at)
+    .limit(bindparam("max_rows"))
+)
+_FIRST_ATTEMPTS = _DUE.where(schedule.c.delayed_reason.is_(None))
+_RETRIES = _DUE.where(schedule.c.delayed_reason.is_not(None))
+_UPDATE_UNCHANGED = update(schedule).where(
+    schedule.c.schedule_id == bindparam("id"),
+    schedule.c.next_at == bindparam("seen_next_at"),
+    schedule.c.due_at == bindparam("seen_due_at"),
+)
