@@ -148,6 +148,7 @@ def describe_lease(event: Event) -> Result:
         "max_attempts": event["max_attempts"],
         "cancel_requested": event.get("cancel_requested", False),
         **_pick(event, "fence", "expires_at"),
+        **({"schedule": event["schedule"]} if "schedule" in event else {}),
         **({"redriven": True} if event["redriven"] else {}),
         **({"note": notes} if notes else {}),
         "untrusted_content": Untrusted.of(

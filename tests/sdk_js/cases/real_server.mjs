@@ -242,3 +242,24 @@ test("the directory, assignments, reports and rooms accept names", async () => {
   const publishOnce = (causedBy) => left.with({ causedBy }).publish(note, { idempotencyKey: "note" });
   assert.equal((await publishOnce("a")).events[0].event_id, (await publishOnce("b")).events[0].event_id);
 });
+
+test("a schedule is created and deleted once although responses are lost", async () => {
+  const lost = new Set();
+  const losingFetch = async (url, request) => {
+    const response = await fetch(url, request);
+    if (!String(url).includes("/schedules") || lost.has(request.method)) return response;
+    lost.add(request.method);
+    await response.text();
+    throw new TypeError("fetch failed");
+  };
+  const client = createClient(ACCOUNTS.left, { fetch: losingFetch, random: () => 0 });
+  const event = { recipients: ["right"], type: "tick", payload: { n: 1 } };
+  const { schedule_id, next_at } = await client.createSchedule({ name: "leap", cron: "0 0 29 2 *", event });
+  assert.deepEqual((await client.schedules()).map((found) => found.schedule_id), [schedule_id]);
+  assert.equal((await client.pauseSchedule(schedule_id)).paused, true);
+  assert.equal((await client.resumeSchedule(schedule_id)).next_at, next_at);
+  assert.deepEqual((await client.schedule(schedule_id)).event.payload, event.payload);
+  assert.deepEqual(await client.deleteSchedule(schedule_id), { schedule_id, deleted: true });
+  await assert.rejects(client.deleteSchedule(schedule_id), NotFound);
+  assert.deepEqual([...lost], ["POST", "GET", "PATCH", "DELETE"]);
+});

@@ -1,0 +1,102 @@
+"""An occurrence races with other processes, with changes to its schedule and with locked inboxes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import pytest
+from sqlalchemy.orm import Session
+
+from restante.audit.entries import IN_PROCESS
+from restante.errors import NotFound
+from restante.inbox.publishing.append import lock_inboxes
+from restante.schedules import occurrences
+from restante.schedules.manage import delete_schedule, pause_schedule, resume_schedule
+from restante.schedules.occurrences import Occurrence, list_due, publish_occurrences
+from tests.factories import Mailbox, Tenant, pass_time
+from tests.races.players import Player, stop_after
+from tests.restante.schedules.helpers import START, add_schedule, load_schedule, run_job, set_clock
+
+pytestmark = pytest.mark.servers_only
+
+
+@pytest.fixture
+def due(mail: Mailbox) -> Occurrence:
+    set_clock(mail.database, START)
+    add_schedule(mail)
+    pass_time(mail.database, 3600)
+    ((occurrence,),) = mail.run(partial(list_due, limit=10))
+    return occurrence
+
+
+def publishing(due: Occurrence) -> Callable[[Session], int]:
+    return lambda session: publish_occurrences(session, [due], wait=True).published
+
+
+def test_two_processes_publish_an_occurrence_once(mail: Mailbox, due: Occurrence) -> None:
+    first = Player(mail.database, publishing(due), holding=True)
+    second = Player(mail.database, publishing(due))
+    second.wait_until_blocked()
+    assert (first.commit(), second.answer(), mail.inbox_row().head) == (1, 0, 1)
+
+
+def test_occurrence_is_published_after_another_process_rolls_back(
+    mail: Mailbox, due: Occurrence
+) -> None:
+    first = Player(mail.database, publishing(due), holding=True)
+    second = Player(mail.database, publishing(due))
+    second.wait_until_blocked()
+    first.roll_back()
+    assert (second.answer(), mail.inbox_row().head) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    "changes", [[pause_schedule], [delete_schedule], [pause_schedule, resume_schedule]]
+)
+def test_change_that_commits_first_stops_the_occurrence(
+    mail: Mailbox,
+    due: Occurrence,
+    changes: list[Callable[..., object]],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with stop_after(monkeypatch, occurrences, "write_events") as stop:
+        publisher = Player(mail.database, publishing(due))
+        stop.wait_until_reached()
+        for change in changes:
+            mail.run(lambda s, f=change: f(s, mail.tenant.service, IN_PROCESS, due.schedule_id))
+    assert (publisher.answer(), mail.inbox_row().head) == (0, 0)
+
+
+def test_pause_waits_for_an_occurrence_that_is_committing(mail: Mailbox, due: Occurrence) -> None:
+    publisher = Player(mail.database, publishing(due), holding=True)
+    pauser = Player(
+        mail.database, lambda s: pause_schedule(s, mail.tenant.service, IN_PROCESS, due.schedule_id)
+    )
+    pauser.wait_until_blocked()
+    assert (publisher.commit(), pauser.answer().paused, mail.inbox_row().head) == (1, True, 1)
+
+
+def test_old_refusal_does_not_pause_a_resumed_schedule(mail: Mailbox, due: Occurrence) -> None:
+    for change in (pause_schedule, resume_schedule):
+        mail.run(lambda s, f=change: f(s, mail.tenant.service, IN_PROCESS, due.schedule_id))
+    mail.run(lambda s: occurrences.record_failure(s, due, NotFound()))
+    assert not load_schedule(mail, due.schedule_id).paused
+
+
+def test_job_publishes_to_other_inboxes_before_it_waits_for_a_locked_one(
+    tenant: Tenant, mail: Mailbox, due: Occurrence, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other = tenant.agent()
+    add_schedule(other)
+    pass_time(mail.database, 3600)
+    holder = Player(mail.database, lambda s: lock_inboxes(s, [mail.id]), holding=True)
+
+    def release_before_waiting(session: Session, ids: set[bytes], *, skip_locked: bool) -> object:
+        if not skip_locked:
+            assert other.inbox_row().head == 1
+            holder.commit()
+        return lock_inboxes(session, ids, skip_locked=skip_locked)
+
+    monkeypatch.setattr(occurrences, "lock_inboxes", release_before_waiting)
+    assert run_job(mail.database) == {"published": 2, "failed": 0, "more": 1}

@@ -1,0 +1,56 @@
+"""Create schedules, set the database's clock, and run the job that publishes occurrences."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any
+
+import orjson
+
+from restante.audit.entries import IN_PROCESS
+from restante.permissions.principal import Principal
+from restante.schedules.manage import Schedule, create_schedule, get_schedule
+from restante.storage.clock import database_now
+from restante.storage.transaction import Database
+from restante_server.jobs.occurrences import OccurrenceJob
+from tests.factories import Mailbox
+
+HOURLY = "0 * * * *"
+START = datetime(2031, 1, 1, 0, 30)
+
+
+def set_clock(database: Database, moment: datetime) -> None:
+    """Set the database's clock, which then keeps running."""
+    database.clock_offset += moment - database.run(database_now)
+
+
+def add_schedule(
+    mail: Mailbox,
+    cron: str = HOURLY,
+    *,
+    creator: Principal | None = None,
+    timezone: str = "UTC",
+    coalesce: bool = False,
+    **fields: Any,
+) -> bytes:
+    """Create a schedule for this inbox. The default creator is the tenant's service."""
+    by, event = creator or mail.tenant.service, mail.publication(**fields)
+    timing: dict[str, Any] = {"cron": cron, "timezone": timezone, "coalesce": coalesce}
+    return mail.run(lambda s: create_schedule(s, by, IN_PROCESS, event, name="tick", **timing))
+
+
+def load_schedule(mail: Mailbox, schedule_id: bytes) -> Schedule:
+    """Return a schedule of the tenant's service."""
+    return mail.run(lambda s: get_schedule(s, mail.tenant.service, schedule_id))
+
+
+def run_job(database: Database) -> Mapping[str, int]:
+    """Run one pass of the job."""
+    return OccurrenceJob(database).run_once()
+
+
+def list_origins(mail: Mailbox) -> list[tuple[str, str]]:
+    """Return the schedule's id and the occurrence's time, to the minute, of each event."""
+    origins = (orjson.loads(text)["schedule"] for text in mail.page(limit=1000).events)
+    return [(origin["schedule_id"], origin["occurrence_at"][:16]) for origin in origins]

@@ -1,0 +1,94 @@
+"""Schedules against a real server, from Python and from the command line."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import anyio
+import httpx2
+import pytest
+from click.testing import CliRunner
+
+from restante_agent import NotFound, Publication, ValidationFailed
+from restante_agent.cli.main import main
+from tests.sdk.real_server import Server
+
+pytestmark = pytest.mark.slow
+
+CRON = "0 0 29 2 *"
+
+
+class LosingTransport(httpx2.HTTPTransport):
+    """Sends every request, but loses the first response to each method of the schedule API."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lost: set[str] = set()
+
+    def handle_request(self, request: httpx2.Request) -> httpx2.Response:
+        response = super().handle_request(request)
+        if "/schedules" in request.url.path and request.method not in self.lost:
+            self.lost.add(request.method)
+            response.close()
+            raise httpx2.ReadError("The response was lost.", request=request)
+        return response
+
+
+def test_client_manages_a_schedule_although_responses_are_lost(real_server: Server) -> None:
+    account, transport = real_server.agent(), LosingTransport()
+    event = Publication(recipients=account.client_id, payload={"type": "tick"})
+    with account.client(transport=transport, sleep=lambda _: None) as client:
+        created = client.create_schedule("leap", CRON, event, timezone="Asia/Tokyo", coalesce=False)
+        (found,) = client.schedules()
+        assert (found.schedule_id, found.next_at) == (created.schedule_id, created.next_at)
+        assert (found.timezone, found.coalesce, found.type) == ("Asia/Tokyo", False, "tick")
+        assert client.pause_schedule(found.schedule_id).paused
+        assert client.resume_schedule(found.schedule_id).next_at == created.next_at
+        assert client.schedule(found.schedule_id).event["payload"] == event.payload
+        assert client.delete_schedule(found.schedule_id).schedule_id == found.schedule_id
+        with pytest.raises(NotFound):
+            client.delete_schedule(found.schedule_id)
+        with pytest.raises(ValidationFailed, match="macros are not supported"):
+            client.create_schedule("daily", "@daily", event)
+    assert transport.lost == {"POST", "GET", "PATCH", "DELETE"}
+
+
+def test_async_client_reads_its_schedule_after_losing_the_publish_scope(
+    real_server: Server,
+) -> None:
+    account = real_server.agent()
+    event = Publication(recipients=account.client_id, type="tick", payload={})
+
+    async def create_and_read() -> None:
+        async with account.async_client() as client:
+            created = await client.create_schedule("leap", CRON, event)
+            grants = ["agent:demo:read"]
+            real_server.administer("PUT", f"agents/{account.client_id}/grants", grants=grants)
+            assert (await client.schedule(created.schedule_id)).name == "leap"
+            assert len(await client.schedules()) == 1
+
+    anyio.run(create_and_read)
+
+
+def test_schedule_commands(real_server: Server, tmp_path: Path) -> None:
+    account = real_server.agent()
+
+    def run(*arguments: str, code: int = 0) -> str:
+        done = CliRunner().invoke(main, ["schedule", *arguments], env=account.environment(tmp_path))
+        assert done.exit_code == code, done.output
+        return done.output
+
+    create = ("create", "--name", "leap", "--to", account.client_id, '{"type": "tick"}', "--cron")
+    assert "never fires" in run(*create, "0 0 30 2 *", code=3)
+    created = json.loads(run(*create, CRON, "--no-coalesce", "--priority", "5", "--json"))
+    schedule_id = created["schedule_id"]
+    found = json.loads(run("show", schedule_id, "--json"))
+    assert (found["coalesce"], found["event"]["priority"]) == (False, 5)
+    assert run("pause", schedule_id) == f"Paused {schedule_id}.\n"
+    assert "paused" in run("list")
+    assert "-02-29T00:00:00Z" in run("resume", schedule_id)
+    assert "active" in run("show", schedule_id)
+    assert "schedule list" in run("delete", "leap", code=2)
+    assert run("delete", schedule_id) == f"Deleted {schedule_id}.\n"
+    assert run("list") == "No schedules.\n"
