@@ -97,7 +97,7 @@ class CreateScheduleRequest(RequestModel):
         description="Whether an occurrence cancels the schedule's earlier events that are still "
         "pending, with the reason `superseded`.",
     )
-    event: RecurringPublication
+    event: RecurringPublication = Field(description="The event to publish at every occurrence.")
 
 
 class UpdateScheduleRequest(RequestModel):

@@ -21,6 +21,7 @@ from importlib.resources import files
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
+import tzdata
 from cronsim import CronSim, CronSimError
 
 from restante.errors import ValidationFailed
@@ -130,7 +131,7 @@ def parse_recurrence(cron: str, timezone: str, now: datetime) -> tuple[Recurrenc
 @cache
 def load_zone(name: str) -> ZoneInfo:
     """Load a time zone that `parse_recurrence` has accepted."""
-    with files("tzdata.zoneinfo").joinpath(name).open("rb") as file:
+    with files(tzdata).joinpath("zoneinfo", name).open("rb") as file:
         return ZoneInfo.from_file(file, key=name)
 
 
@@ -209,6 +210,6 @@ def _check_timezone(name: str) -> str | None:
 @cache
 def _load_zone_names() -> dict[str, str]:
     """Return the names of all time zones by their lower-case forms."""
-    names = files("tzdata").joinpath("zones").read_text(encoding="ascii").split()
+    names = files(tzdata).joinpath("zones").read_text(encoding="ascii").split()
     # "Factory" is the database's placeholder for a zone that has not been set.
     return {name.lower(): name for name in names if name != "Factory"}
