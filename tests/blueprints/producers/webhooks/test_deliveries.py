@@ -10,9 +10,10 @@ import pytest
 
 from restante.inbox.provenance import SERVER_TYPES
 from restante_server.jobs.cleanup import CleanupJob
+from restante_server.jobs.schedule import TRIAGE_JOB
 from tests.blueprints.agents.test_callback_attempts import run_relay_once
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.callbacks import Outside, decided, problem, registered
+from tests.blueprints.support.callbacks import Outside, decided, http, problem, registered
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.sources import SCHEMES, SECRET, build_body, create_sender
@@ -111,7 +112,8 @@ def test_events_keep_their_producer_after_the_source_is_gone(world: World, alice
         page = browser.get(path)
         assert (page.status_code, "hooks" in page.text) == (200, True), path
     redrive = {"event_ids": [event_id], "reason": "fixed"}
-    assert boss.post("admin/quarantine/redrive", redrive).status_code < 300
+    assert boss.post("admin/quarantine/redrive", redrive).status_code == 202
+    TRIAGE_JOB.bind(world.house.database).run_once()
     assert f"source {sender.source_id} (signed request)" in json.dumps(call_tool(alice, "claim"))
 
 
@@ -121,8 +123,9 @@ def test_event_is_forwarded_to_an_agents_webhook(
     decided(world.service("acme", "boss", ALL_TENANT), registered(hooked), "approve")
     sender = create_sender(world, recipients=[hooked.id])
     sender.deliver(UNUSUAL)
+    outside.receiver.answering = lambda _: http(b"")
     assert run_relay_once(outside) == 1
-    forwarded = json.dumps(outside.receiver.bodies()[-1])
+    forwarded = json.dumps(outside.receiver.bodies[-1])
     assert f'"kind": "source", "id": "{sender.source_id}"' in forwarded
     assert json.dumps(json.loads(UNUSUAL)) in forwarded
 
