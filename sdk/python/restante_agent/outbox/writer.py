@@ -27,7 +27,8 @@ def enqueue(
 ) -> str:
     """Add a publication to the outbox, as part of the connection's transaction. It never commits.
 
-    >>> enqueue(session, Publication({"type": "order.paid"}, "shop", ["billing"]), "paid-103")
+    >>> paid = Publication(project="shop", recipients=["billing"], payload={"type": "order.paid"})
+    >>> enqueue(session, paid, idempotency_key="order-103-paid")
 
     Args:
         connection: A SQLAlchemy `Session`, `scoped_session` or `Connection`, a Django connection,
