@@ -71,7 +71,7 @@ class Network(httpx2.BaseTransport):
     """Records publish requests. `hook` may answer any request in place of the server."""
 
     def __init__(self) -> None:
-        self.direct = httpx2.HTTPTransport(verify=False)  # noqa: S501 - plain HTTP needs no roots
+        self.direct = httpx2.HTTPTransport(verify=False)
         self.hook: Hook = lambda _: None
         self.bodies: list[bytes] = []
 

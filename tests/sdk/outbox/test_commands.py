@@ -24,7 +24,9 @@ def run(url: str, *words: str) -> Result:
 
 
 def run_without(module: str, *words: str) -> subprocess.CompletedProcess[str]:
-    program = f"import sys; sys.modules[{module!r}] = None; import restante_agent.cli.main as m; m.main()"
+    program = (
+        f"import sys; sys.modules[{module!r}] = None; import restante_agent.cli.main as m; m.main()"
+    )
     command = [sys.executable, "-c", program, "outbox", *words]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
 
@@ -36,6 +38,7 @@ def test_init_creates_the_tables_once(tmp_path: Path) -> None:
     assert (missing.exit_code, "outbox init" in missing.stderr) == (2, True)
     assert "Created restante_outbox and restante_outbox_poison" in run(url, "init").stdout
     assert "already exist" in run(url, "init").stdout
+    assert json.loads(run(url, "init", "--json").stdout) == {"created": []}
     assert json.loads(run(url, "failed", "--json").stdout) == []
 
 
@@ -90,7 +93,7 @@ def test_status_is_a_health_check(sqlite_outbox: Outbox) -> None:
 def test_relay_follows_the_outbox_until_sigterm(
     sqlite_outbox: Outbox, publisher: Account, recipient: Inbox, tmp_path: Path
 ) -> None:
-    words = ("outbox", "relay", "--database-url", sqlite_outbox.url)
+    words = ("outbox", "relay", "--json", "--database-url", sqlite_outbox.url)
     process = publisher.start(*words, state=tmp_path, log=tmp_path / "relay.log")
     try:
         wait_until(lambda: "Relaying" in process.tail(), "the relay's start")
@@ -100,7 +103,7 @@ def test_relay_follows_the_outbox_until_sigterm(
         code = process.stop()
 
     assert code == 0
-    assert "Stopped. Rows sent: 1." in process.tail()
+    assert '{"sent":1,"failed":0}' in process.tail()
 
 
 @pytest.mark.slow

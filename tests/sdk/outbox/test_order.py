@@ -22,11 +22,15 @@ def small(real_server: Server) -> Inbox:
     return Inbox(real_server, max_pending=1)
 
 
-def acknowledge_all(inbox: Inbox) -> None:
+def acknowledge_all(inbox: Inbox) -> list[Any]:
+    """Empty an inbox, and return the labels of its events."""
+    labels = []
     with inbox.account.client() as client:
         while events := client.claim(limit=100).events:
             for claimed in events:
                 client.ack(claimed.event_id, claimed.claim_generation)
+                labels.append(claimed.payload["label"])
+    return labels
 
 
 def test_open_transaction_neither_blocks_the_relay_nor_loses_its_row(
@@ -180,12 +184,11 @@ def test_full_inbox_holds_up_only_its_own_rows_and_their_ordering_keys(
     drain(worker)
     assert len(network.bodies) == 2  # One row has tested the inbox, which is still full.
 
-    for unsent in (["full2"], []):
-        acknowledge_all(small)
+    for label, unsent in (("fits", ["full2"]), ("full", [])):
+        assert acknowledge_all(small) == [label]
         outbox.expire_leases()
         drain(worker)
         assert outbox.list_unsent() == unsent
-    assert small.read_labels() == ["fits", "full", "full2"]
     assert recipient.read_labels()[3:] == ["follows", "follows2"]
 
 
@@ -260,7 +263,9 @@ def test_relay_does_not_read_sent_rows(
     with outbox.engine.connect() as connection:
         for statement, parameters in statements:
             if outbox.engine.name == "mysql":
-                plan = connection.exec_driver_sql(f"EXPLAIN {statement}", parameters).all()
+                plan = connection.exec_driver_sql(
+                    f"EXPLAIN FORMAT=TRADITIONAL {statement}", parameters
+                ).all()
                 steps = [step for step in plan if step.table == "restante_outbox"]
                 assert all(step.type not in ("ALL", "index") for step in steps), statement
             else:

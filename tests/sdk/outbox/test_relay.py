@@ -25,7 +25,9 @@ def test_publication_bytes_and_keys_reach_the_server_unchanged(
 ) -> None:
     start = '{"z": 1.0,\n "a": 123456789012345678901234567890, "z": "😀\\u00e9\\u0000", "fill": "'
     payload = start + "x" * (256 * 1024 - len(start.encode()) - 2) + '"}'
-    members = f' "payload" : {payload}, "type":"t", "project":"demo","recipients":["{recipient.name}"]}}'
+    members = (
+        f' "payload" : {payload}, "type":"t", "project":"demo","recipients":["{recipient.name}"]}}'
+    )
     keys = ["a", "A", "a ", 'é"\\😀']
     outbox.add(**dict.fromkeys(keys, "\n{" + members))
 
@@ -109,7 +111,7 @@ def test_sqlite_blobs_are_sent_and_invalid_utf8_is_poisoned(
 def test_row_beyond_the_body_limit_is_poisoned(
     sqlite_outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
 ) -> None:
-    sqlite_outbox.add(huge=recipient.message("x" * 40_000_000), next=recipient.message("next"))
+    sqlite_outbox.add(huge=recipient.message("x" * 12_000_000), next=recipient.message("next"))
 
     drain(make_relay(sqlite_outbox))
 
@@ -150,7 +152,9 @@ def test_413_for_a_whole_batch_poisons_nothing(
     *,
     is_proxy: bool,
 ) -> None:
-    answer = httpx2.Response(413, html="no") if is_proxy else build_problem(413, "payload-too-large")
+    answer = (
+        httpx2.Response(413, html="no") if is_proxy else build_problem(413, "payload-too-large")
+    )
     network.hook = lambda request: answer if len(request.content) > 500 else None
     sqlite_outbox.add(**{f"k{n}": recipient.message(n) for n in range(10)})
 
@@ -253,7 +257,11 @@ def test_relay_honours_retry_after(
 
 
 def test_replay_keeps_the_key_and_the_poison_rows(
-    outbox: Outbox, real_server: Server, recipient: Inbox, network: Network, make_relay: RelayFactory
+    outbox: Outbox,
+    real_server: Server,
+    recipient: Inbox,
+    network: Network,
+    make_relay: RelayFactory,
 ) -> None:
     late = f"{recipient.name}-2"
     message = recipient.message("a", recipients=[late])
@@ -305,7 +313,9 @@ def test_running_relay_uses_a_new_grant(
     drain(worker)
     assert sqlite_outbox.list_failed() == {"a": 403}
 
-    real_server.administer("PUT", f"agents/{account.client_id}/grants", grants=["agent:demo:publish"])
+    real_server.administer(
+        "PUT", f"agents/{account.client_id}/grants", grants=["agent:demo:publish"]
+    )
     list(poison.replay(sqlite_outbox.database))
     drain(worker)
 

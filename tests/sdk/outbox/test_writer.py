@@ -51,7 +51,11 @@ def read_publications(outbox: Outbox) -> dict[str, str]:
 
 def test_row_commits_and_rolls_back_with_the_transaction(outbox: Outbox) -> None:
     engine = outbox.engine
-    with Session(engine) as session, engine.connect() as core, closing(engine.raw_connection()) as raw:
+    with (
+        Session(engine) as session,
+        engine.connect() as core,
+        closing(engine.raw_connection()) as raw,
+    ):
         scoped, driver = scoped_session(sessionmaker(engine)), raw.dbapi_connection
         assert driver is not None
         targets: dict[str, tuple[Any, Any]] = {
@@ -130,7 +134,10 @@ def test_unsuitable_connections_raise(sqlite_outbox: Outbox) -> None:
 
 def test_publication_gets_its_cause_and_a_default_key(sqlite_outbox: Outbox) -> None:
     with sqlite_outbox.engine.begin() as connection, caused_by("evt_1"):
-        own = enqueue(connection, Publication(payload={}, project="demo", recipients="billing", idempotency_key="own"))
+        own = enqueue(
+            connection,
+            Publication(payload={}, project="demo", recipients="billing", idempotency_key="own"),
+        )
         generated = {enqueue(connection, {}), enqueue(connection, b"{}")}
 
     stored = read_publications(sqlite_outbox)

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
 from importlib.util import find_spec
+from itertools import chain
 from threading import Timer
 from typing import TYPE_CHECKING, Any
 
@@ -80,25 +81,33 @@ def outbox() -> None:
 
 @outbox.command()
 @database_option
+@json_option
 @click.option(
     "--print", "print_only", is_flag=True, help="Print the SQL for a migration. Do not connect."
 )
-def init(*, database_url: str, print_only: bool) -> None:
+def init(*, database_url: str, as_json: bool, print_only: bool) -> None:
     """Create the tables restante_outbox and restante_outbox_poison, unless they exist."""
-    with _report_errors():
+    with _report_errors(as_json=as_json):
         if print_only:
-            for statements in build_ddl(get_dialect(database_url)).values():
+            statements = list(chain(*build_ddl(get_dialect(database_url)).values()))
+            if as_json:
+                print_json({"statements": statements})
+            else:
                 print(*statements, sep=";\n", end=";\n")
             return
         with _open_database(database_url) as database:
-            if created := database.create_tables():
-                print_text(f"Created {' and '.join(created)} in {database.name}.")
-            else:
-                print_text(f"The outbox tables already exist in {database.name}.")
+            created = database.create_tables()
+    if as_json:
+        print_json({"created": created})
+    elif created:
+        print_text(f"Created {' and '.join(created)} in {database.name}.")
+    else:
+        print_text(f"The outbox tables already exist in {database.name}.")
 
 
 @outbox.command()
 @pass_connection
+@json_option
 @database_option
 @click.option("--until-empty", is_flag=True, help="Exit when no unsent row is left.")
 @option_with_default(
@@ -139,7 +148,10 @@ def relay(
         )
         with _stop_on_signal(worker.stop):
             worker.run(until_empty=until_empty)
-    log.info("Stopped. Rows sent: %d. Refused: %d.", worker.totals["sent"], worker.totals["failed"])
+    sent, refused = worker.totals["sent"], worker.totals["failed"]
+    log.info("Stopped. Rows sent: %d. Refused: %d.", sent, refused)
+    if connection.as_json:
+        print_json({"sent": sent, "failed": refused})
 
 
 @outbox.command()

@@ -116,7 +116,7 @@ class Queues:
             return []
         rows = self._database.fetch(
             f"SELECT id, idempotency_key, publication FROM {self._by_id} "
-            f"WHERE id IN ({_join(ids)}) AND sent_at IS NULL ORDER BY id"
+            f"WHERE {_match_ids(ids)} AND sent_at IS NULL ORDER BY id"
         )
         return [StoredRow(row_id, to_bytes(key), to_bytes(text)) for row_id, key, text in rows]
 
@@ -149,7 +149,7 @@ class Queues:
         """Take rows out of their queues, after the server has accepted them."""
         self._database.execute(
             f"UPDATE {self._by_id} SET sent_at = {self._dialect.now}, queue = NULL, "
-            f"ordering_hash = NULL, leased_until = NULL WHERE id IN ({_join(ids)})"
+            f"ordering_hash = NULL, leased_until = NULL WHERE {_match_ids(ids)}"
         )
 
     def move(self, placements: Sequence[Placement], seconds: float) -> None:
@@ -163,7 +163,7 @@ class Queues:
         self._database.execute(
             f"UPDATE {self._by_id} SET queue = CASE id{queues} END, "
             f"ordering_hash = CASE id{hashes} END, leased_until = {self._dialect.later} "
-            f"WHERE id IN ({_join(row.id for row in placements)}) AND sent_at IS NULL",
+            f"WHERE {_match_ids([row.id for row in placements])} AND sent_at IS NULL",
             **parameters,
         )
 
@@ -174,10 +174,15 @@ class Queues:
             f"WHERE sent_at <= {self._dialect.later} ORDER BY sent_at LIMIT {MAX_IDS}",
             seconds=-retention_seconds,
         )
-        if rows:
-            target = OUTBOX if self._dialect is MYSQL else ""  # Only this form takes an index hint.
+        if rows and self._dialect is MYSQL:
+            # A DELETE with IN may scan despite the hint, and then waits for uncommitted rows.
+            ids = " UNION ALL ".join(f"SELECT {row.id:d} AS old_id" for row in rows)
             self._database.execute(
-                f"DELETE {target} FROM {self._by_id} WHERE id IN ({_join(row.id for row in rows)})"
+                f"DELETE {OUTBOX} FROM ({ids}) AS ids STRAIGHT_JOIN {self._by_id} ON id = old_id"
+            )
+        elif rows:
+            self._database.execute(
+                f"DELETE FROM {OUTBOX} WHERE {_match_ids([row.id for row in rows])}"
             )
         return len(rows)
 
@@ -194,6 +199,11 @@ class Queues:
     def _use_index(self, index: str) -> str:
         """Return the table for a statement. MySQL would scan, and so lock, all of a small table."""
         return f"{OUTBOX} FORCE INDEX ({index})" if self._dialect is MYSQL else OUTBOX
+
+
+def _match_ids(ids: Sequence[int]) -> str:
+    """Return a condition. Without the range, PostgreSQL scans a medium-sized table for a long list."""
+    return f"id BETWEEN {min(ids):d} AND {max(ids):d} AND id IN ({_join(ids)})"
 
 
 def _join(ids: Iterable[int]) -> str:

@@ -78,7 +78,7 @@ class Relay:
             ConfigurationError: The tables do not exist, or a setting is invalid.
 
         """
-        has_tables, backoff = False, 0.0
+        has_tables, server_failed, backoff = False, False, 0.0
         while not self._is_stopping:
             try:
                 if not has_tables:
@@ -92,9 +92,10 @@ class Relay:
                 if isinstance(error, ConfigurationError) and not has_tables:
                     raise
                 backoff = min(max(2 * backoff, MIN_BACKOFF_SECONDS), MAX_BACKOFF_SECONDS)
+                server_failed = not isinstance(error, DatabaseUnavailable)
                 self._wait_out(error, backoff)
                 continue
-            if backoff and is_busy:
+            if backoff and (is_busy or not server_failed):  # An idle round tests only the database.
                 log.info("The relay is working again.")
                 backoff = 0.0
             if not is_busy:
@@ -115,9 +116,10 @@ class Relay:
             is_busy = head.queue == MAIN_QUEUE and self._publish(head)
             is_busy |= self._publish_side_queue()
         if time.monotonic() >= self._prune_at:
-            if self._queues.prune(self._retention_seconds) == MAX_IDS:
-                return True
+            # This is set first, so that a failure to prune does not repeat after every batch.
             self._prune_at = time.monotonic() + PRUNE_EVERY_SECONDS
+            if self._queues.prune(self._retention_seconds) == MAX_IDS:
+                self._prune_at, is_busy = 0.0, True
         return is_busy
 
     def _publish_side_queue(self) -> bool:
