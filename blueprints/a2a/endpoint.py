@@ -44,7 +44,8 @@ _SUPPORTED_VERSION = re.compile(re.escape(VERSION) + r"(\.[0-9]+)?")
 _RAW_FIELDS = frozenset({"message", "metadata"})
 
 
-@blueprint.post("/a2a/<agent_id>")
+# Clients that treat the card's URL as a base URL add a trailing slash.
+@blueprint.post("/a2a/<agent_id>", strict_slashes=False)
 @requires(any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH))
 def serve_a2a(agent_id: str) -> Response:
     """Respond to one JSON-RPC request, with JSON or with an SSE stream."""
