@@ -49,6 +49,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
 from restante.permissions.token_scopes import (
     InvalidScope,
+    list_publish_scopes,
     replace_granted,
     scopes_for_token,
     split_scopes,
@@ -157,6 +158,9 @@ class _ClientCredentialsGrant(IssueTokenMixin, ClientCredentialsGrant[OAuthClien
             )
         try:
             requested = replace_granted(self.request.payload.scope, grants=grants, slugs=slugs)
+            if not requested and audience is Audience.A2A and client.kind is PrincipalKind.AGENT:
+                # An agent's usual default, read and claim, would allow no A2A method.
+                requested = list_publish_scopes(grants=grants, slugs=slugs)
             scopes = scopes_for_token(requested, client.kind, grants=grants, slugs=slugs)
         except InvalidScope as error:
             raise InvalidScopeError(error.detail) from None

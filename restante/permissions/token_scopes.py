@@ -74,6 +74,15 @@ def replace_granted(
     return " ".join(names)
 
 
+def list_publish_scopes(*, grants: Iterable[Scope], slugs: Collection[str]) -> str:
+    """Return an agent's publish scopes as a `scope` parameter, which is empty if it has none."""
+    return " ".join(
+        str(scope)
+        for scope in expand_grants(grants, slugs)
+        if isinstance(scope, ProjectScope) and scope.action is ScopeAction.PUBLISH
+    )
+
+
 def drop_foreign_scopes(names: Iterable[str]) -> list[str]:
     """Remove scopes such as `openid` and `offline_access`, which MCP clients send to any server."""
     return [name for name in names if name.startswith(("agent:", "tenant:"))]
