@@ -24,6 +24,7 @@ from tests.support import (
     node_postgres,
     postgres,
 )
+from tests.support.a2a_clients.install import install_javascript_client
 from tests.support.generated_clients import install as generators
 from tests.support.mcp_clients import launch
 from tests.support.mcp_conformance.install import install_conformance_suite
@@ -57,6 +58,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "GitHub webhook examples": github_bodies.bodies,
     "Claude Code and Codex": launch.install_coding_agents,
     "MCP conformance suite": install_conformance_suite,
+    "A2A JavaScript client": install_javascript_client,
     "agent frameworks": launch.install_frameworks,
     "openapi-python-client": generators.install_python_generator,
     "openapi-typescript": generators.install_typescript_generator,

@@ -1,0 +1,49 @@
+"""A server with an agent that has A2A turned on, and helpers to call that agent."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+from tests.acceptance.stage import Stage, call
+from tests.support.a2a_clients.clients import Json, OfficialClient
+from tests.support.a2a_clients.install import HERE
+from tests.support.processes import Process
+from tests.support.unavailable import had
+from tests.support.waiting import wait_until
+
+
+def turn_on_a2a(stage: Stage) -> None:
+    """Make the stage's agent an A2A agent."""
+    url = f"{stage.served.url}/api/v1/admin/agents/{stage.agent['agent_id']}"
+    changes = {"a2a": True, "description": "Shouts.", "capabilities": ["shout"]}
+    status, agent = call(url, stage.token(stage.administrator()), changes, method="PATCH")
+    assert status == 200, agent
+
+
+def start_agent(stage: Stage, folder: Path, *, lease_seconds: int) -> Process:
+    """Start the agent's process, with its state and log in `folder`."""
+    variables = {
+        "RESTANTE_URL": stage.served.url,
+        "RESTANTE_CLIENT_ID": stage.agent["client_id"],
+        "RESTANTE_CLIENT_SECRET": stage.agent["client_secret"],
+        "RESTANTE_STATE_DIR": str(folder / "state"),
+    }
+    command = [sys.executable, "-u", str(HERE / "agent.py"), str(lease_seconds)]
+    return Process(command, log=folder / "agent.log", env=variables)
+
+
+def connect(kind: type[OfficialClient], stage: Stage, caller: Json, folder: Path) -> OfficialClient:
+    """Return a client that calls the stage's agent as `caller`."""
+    url = f"{stage.served.url}/a2a/{stage.agent['agent_id']}"
+    return had(lambda: kind(url, caller["client_id"], caller["client_secret"], folder))
+
+
+def submit(client: OfficialClient, message: Json) -> Json:
+    """Send a message and return the task without waiting for the agent."""
+    return client.call("SendMessage", message=message, configuration={"returnImmediately": True})
+
+
+def wait_for_output(agent: Process, text: str) -> None:
+    """Wait until the agent has printed the text."""
+    wait_until(lambda: text in agent.log.read_text(), f"the agent to print {text!r}")
