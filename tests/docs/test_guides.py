@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -11,8 +12,10 @@ from tests.docs.checkout import follow, serve_demo
 from tests.docs.frameworks import use_cached_frameworks
 from tests.docs.pages import PAGES, Block, blocks, page_id
 from tests.sdk_js.node_tests import node
+from tests.support.a2a_clients.install import install_javascript_client
 from tests.support.unavailable import had, run
 
+INSTALL_A2A_CLIENT = "npm install @a2a-js/sdk"
 RUNNABLE = [page for page in PAGES if any(b.is_command and not b.is_exempt for b in blocks(page))]
 
 
@@ -28,6 +31,9 @@ def test_page_commands_print_the_documented_output(page: Path, tmp_path: Path) -
     for number, block in enumerate(page_blocks):
         if "frameworks" in block.options:
             page_blocks[number] = had(partial(use_cached_frameworks, block, tmp_path))
+        if INSTALL_A2A_CLIENT in block.text:  # Use the locked version from the test cache.
+            (tmp_path / "node_modules").symlink_to(had(install_javascript_client))
+            page_blocks[number] = replace(block, text=block.text.replace(INSTALL_A2A_CLIENT, ""))
     with serve_demo(tmp_path) as checkout:
         follow(checkout, page_blocks)
 
