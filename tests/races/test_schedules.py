@@ -13,7 +13,8 @@ from restante.errors import NotFound
 from restante.inbox.publishing.append import lock_inboxes
 from restante.schedules import occurrences
 from restante.schedules.manage import delete_schedule, pause_schedule, resume_schedule
-from restante.schedules.occurrences import Occurrence, list_due, publish_occurrences
+from restante.schedules.occurrences import BatchResult, Occurrence, list_due, publish_occurrences
+from restante.storage.transaction import RetryTransaction, retry_count
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, stop_after
 from tests.restante.schedules.helpers import START, add_schedule, load_schedule, run_job, set_clock
@@ -100,3 +101,14 @@ def test_job_publishes_to_other_inboxes_before_it_waits_for_a_locked_one(
 
     monkeypatch.setattr(occurrences, "lock_inboxes", release_before_waiting)
     assert run_job(mail.database) == {"published": 2, "failed": 0, "more": 1}
+
+
+def test_retry_after_a_lock_timeout_skips_the_locked_inbox(mail: Mailbox, due: Occurrence) -> None:
+    Player(mail.database, lambda s: lock_inboxes(s, [mail.id]), holding=True)
+
+    def publish_on_retry(session: Session) -> BatchResult:
+        if not retry_count(session):
+            raise RetryTransaction
+        return publish_occurrences(session, [due], wait=True)
+
+    assert mail.run(publish_on_retry) == BatchResult(0, [due])

@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 from werkzeug.test import TestResponse
 
+from blueprints.mcp.tools.leases import describe_lease
+from restante_agent.api_types import Event, ScheduleOccurrence, decode
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.restante.schedules.helpers import HOURLY, run_job
 
@@ -216,3 +218,17 @@ def test_every_occurrence_has_the_fields_of_the_publication(
     types = [event["type"] for event in alice.get("A/inbox").json["events"]]
     assert types.count("delivery_report") == 2
     assert "schedule" not in alice.claim(limit=1)[0]
+
+
+def test_sdk_and_mcp_show_the_schedule_of_an_event(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    created = create(alice).json
+    tick(world)
+    (event,) = bob.claim()
+    origin = decode(Event, event).schedule
+    assert origin == ScheduleOccurrence(
+        schedule_id=created["schedule_id"], occurrence_at=datetime.fromisoformat(created["next_at"])
+    )
+    with world.app.app_context():
+        assert describe_lease(event)["schedule"] == event["schedule"]
