@@ -18,6 +18,8 @@ from restante.auth.access_tokens import Claims
 from restante.auth.login.sessions import Watcher
 from restante.notifications import tailer
 from restante.notifications.console_feed import Topic
+from restante.sources.counts import Outcome
+from restante.sources.refusals import _Unsaved
 from restante.stats.samples import SLOT_SECONDS
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
@@ -128,6 +130,7 @@ def give_jobs_work(state: AppState, mail: Mailbox) -> None:
     checked.heartbeat_at = console.heartbeat_at = swept.sweep_at = 0
     swept.heartbeat_at = float("inf")
     state.presence.record(mail.id)
+    state.source_refusals._keep({(new_id(), Outcome.BAD_SIGNATURE): _Unsaved(1, "")})
     state.console_changes.record(mail.tenant.id, [Topic.FIGURES])
     hook = {
         "callback_id": new_id(),
