@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.resources import Resources, create_resources
-from tests.blueprints.support.route_requests import CALLS, PATH_IDS, Ids, Route, routes
+from tests.blueprints.support.route_requests import A2A, CALLS, PATH_IDS, Ids, Route, routes
 from tests.blueprints.support.side_effects import ChangeWatcher, comparable_problem
 from tests.blueprints.support.world import World
 
@@ -21,6 +21,7 @@ SHARED = {("POST", f"{A}/events")} | {
 }
 """Agent routes that other principals of the tenant may call."""
 MEMBER = "/api/v1/rooms/<room_id>/members/<agent_id>"
+OTHER_AGENT_IDS = {(MEMBER, "other"), (A2A, "agent_id")}
 NOT_404 = {
     ("PUT", MEMBER, "other"): 422,  # rejected whether or not the recipient exists
     ("DELETE", MEMBER, "agent_id"): 200,  # removing a non-member succeeds
@@ -96,7 +97,7 @@ def test_ids_of_another_agent_look_like_unknown_ids(
         if route.administers or route.rule in PROJECT_WIDE_ROUTES:
             continue
         for name, ids in with_foreign_ids(route, home.ids, neighbour.ids):
-            if (route.method, route.rule) in SHARED or (route.rule, name) == (MEMBER, "other"):
+            if (route.method, route.rule) in SHARED or (route.rule, name) in OTHER_AGENT_IDS:
                 continue  # these routes accept other agents by design
             what = (str(route), name)
             with watch.nothing_changes(what), watch.audits(is_audited(route, name), what):

@@ -111,18 +111,16 @@ PUBLICATION = {"project": "main", "type": "t", "payload": {"n": 1}}
 SOURCE = {"project": "main", "scheme": "github", "secret": SECRET}
 LEAP_DAY = "0 0 29 2 */7"
 """A cron expression that does not fire during a test: February 29, if it is a Sunday."""
+A2A_REQUEST = build_request(
+    "SendMessage", message=build_message(), configuration={"returnImmediately": True}
+)
 CALLS: dict[tuple[str, str], ValidRequest] = {
     ("POST", f"{A}/events"): with_body(**PUBLICATION),
     ("POST", "/api/v1/a2a/receivers"): ValidRequest(
         lambda ids: {"recipient": ids.agent_id, "project": "main"}
     ),
     ("POST", "/mcp"): with_body(jsonrpc="2.0", id=1, method="tools/list", params={}),
-    ("POST", A2A): ValidRequest(
-        lambda _: build_request(
-            "SendMessage", message=build_message(), configuration={"returnImmediately": True}
-        ),
-        headers=HEADERS,
-    ),
+    ("POST", A2A): replace(with_body(**A2A_REQUEST), headers=HEADERS),
     ("GET", "/api/v1/agents"): NO_BODY,
     ("GET", f"{A}/inbox"): NO_BODY,
     ("GET", f"{A}/inbox/<event:event_id>"): NO_BODY,
