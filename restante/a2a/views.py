@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import orjson
-from sqlalchemy import func, select, tuple_
+from sqlalchemy import ColumnElement, func, select, tuple_
 from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
@@ -69,7 +69,7 @@ def serialize_tasks(
     if not tasks:
         return []
     is_history = a2a_entry.c.kind != EntryKind.ARTIFACT.value
-    wanted = tuple_(a2a_entry.c.task_id, a2a_entry.c.number).in_(
+    wanted: ColumnElement[bool] = tuple_(a2a_entry.c.task_id, a2a_entry.c.number).in_(
         [(task.task_id, task.status_number) for task in tasks]
     )
     if history_length != 0:
