@@ -96,6 +96,21 @@ class SourceDetails(Source):
         """The number of refused deliveries, of all causes."""
         return sum(self.counts[outcome].count for outcome in REFUSALS)
 
+    @property
+    def last_delivery_at(self) -> datetime | None:
+        """The time of the last delivery with any outcome, or None if there was none."""
+        return max(filter(None, (count.last_at for count in self.counts.values())), default=None)
+
+    @property
+    def last_refused_at(self) -> datetime | None:
+        """The time of the last refusal, or None if there was none."""
+        return max(filter(None, (self.counts[cause].last_at for cause in REFUSALS)), default=None)
+
+    @property
+    def has_verified_delivery(self) -> bool:
+        """Whether the source has answered any delivery with 200."""
+        return sum(count.count for count in self.counts.values()) > self.refused
+
 
 class SourceChanges(TypedDict, total=False):
     """The settings that `update_source` can change. None clears a setting."""
@@ -215,9 +230,13 @@ def delete_source(session: Session, admin: Administrator, public_id: str) -> Non
     _audit(session, admin, Action.SOURCE_DELETE, current, current.name)
 
 
-def get_source(session: Session, admin: Administrator, public_id: str) -> SourceDetails:
-    """Return one of the tenant's sources, or raise NotFound."""
+def get_source(
+    session: Session, admin: Administrator, public_id: str, *, locked: bool = False
+) -> SourceDetails:
+    """Return one of the tenant's sources, or raise NotFound. `locked` locks it for an update."""
     admin.require(Permission.SOURCES_READ)
+    if locked:
+        _lock_source(session, admin, public_id)
     rows = session.connection().execute(_SELECT.where(*_identify(admin, public_id))).all()
     if not rows:
         raise NotFound
@@ -253,6 +272,14 @@ def load_source(session: Session, source_id: bytes) -> Source:
     if row is None:
         raise NotFound
     return Source(**_read_row(row))
+
+
+def describe_refused_recipients(error: RecipientRefused) -> str:
+    """Return a field error for an administrator, which names the agents and the remedy."""
+    return (
+        f"{', '.join(map(repr, error.members['recipients']))} cannot receive events in this "
+        "project. Check that each agent exists and has the project's read or claim scope"
+    )
 
 
 def _require_write_and_publish(admin: Administrator) -> None:
@@ -316,7 +343,7 @@ def _resolve_recipients(
     session: Session, tenant_id: bytes, slug: str, addresses: Sequence[str]
 ) -> list[str]:
     """Return the public ids of the agents, each once."""
-    if not 1 <= len(addresses) <= MAX_RECIPIENTS:
+    if not 1 <= len(addresses) <= MAX_RECIPIENTS or not all(map(str.isprintable, addresses)):
         raise ValidationFailed.at("/recipients", f"must name 1 to {MAX_RECIPIENTS} agents")
     found = load_recipients(session, tenant_id, addresses, [slug])
     agent_ids = found.resolve(addresses)

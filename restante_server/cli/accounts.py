@@ -92,7 +92,7 @@ def list_tenant_projects(tenant: str, *, limit: int, token: str | None, as_json:
     """List a tenant's projects, sorted by slug."""
 
     def work(session: Session) -> Page:
-        page = list_projects(session, _get_administrator(session, tenant), limit=limit, token=token)
+        page = list_projects(session, get_administrator(session, tenant), limit=limit, token=token)
         return list(map(_serialize_project, page.projects)), page.next_page_token
 
     print_page("projects", work, ("project_id", "slug"), as_json=as_json)
@@ -134,7 +134,7 @@ def update_agent(tenant: str, agent: str, *, as_json: bool, **options: Any) -> N
         raise click.UsageError("Pass --a2a, --no-a2a, --capability or --description.")
 
     def work(session: Session) -> Client:
-        admin = _get_administrator(session, tenant)
+        admin = get_administrator(session, tenant)
         # An argument that is not valid UTF-8 contains surrogates, which no database accepts.
         address = agent.encode(errors="backslashreplace").decode()
         agent_id = encode_id(Prefix.AGENT, resolve_agent_id(session, admin.tenant_id, address))
@@ -185,7 +185,7 @@ def list_operators(tenant: str | None, *, limit: int, token: str | None, as_json
             page = list_platform_admins(session, limit=limit, token=token)
         else:
             page = list_members(
-                session, _get_administrator(session, tenant), limit=limit, token=token
+                session, get_administrator(session, tenant), limit=limit, token=token
             )
         return list(map(_serialize_operator, page.members)), page.next_page_token
 
@@ -205,7 +205,7 @@ def _list_clients(
 ) -> Page:
     page = list_clients(
         session,
-        _get_administrator(session, tenant),
+        get_administrator(session, tenant),
         kind,
         limit=limit,
         token=token,
@@ -214,10 +214,10 @@ def _list_clients(
     return list(map(serialize, page.clients)), page.next_page_token
 
 
-def _get_administrator(session: Session, tenant: str) -> Administrator:
+def get_administrator(session: Session, tenant: str) -> Administrator:
     """Return an administrator of the tenant. Access to the database implies that role."""
     return Administrator(
-        find_tenant(session, tenant).id, command_audit_context(), role=Role.TENANT_ADMIN
+        find_tenant(session, tenant).id, command_audit_context(), role=Role.TENANT_ADMIN, sudo=True
     )
 
 

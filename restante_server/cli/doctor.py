@@ -50,7 +50,12 @@ MAX_TIMER_LAG_SECONDS = 30.0
 _EMPTY_GRANT = "GRANT USAGE ON "
 MAX_CLOCK_SKEW_SECONDS = 5.0
 # These variables belong to agents and to the test suite.
-_NON_SERVER_PREFIXES = ("RESTANTE_URL", "RESTANTE_CLIENT_", "RESTANTE_TEST_")
+_NON_SERVER_PREFIXES = (
+    "RESTANTE_URL",
+    "RESTANTE_CLIENT_",
+    "RESTANTE_SOURCE_SECRET",
+    "RESTANTE_TEST_",
+)
 
 
 def check_settings(settings: Settings) -> Iterator[Finding]:

@@ -53,6 +53,7 @@ from restante_server.cli.egress import egress
 from restante_server.cli.keys import keys, secrets
 from restante_server.cli.operators import operator
 from restante_server.cli.serve import start_server
+from restante_server.cli.sources import source
 from restante_server.config import load_settings
 from restante_server.jobs.maintain import run_maintenance
 
@@ -89,6 +90,7 @@ main.add_command(egress)
 main.add_command(operator)
 main.add_command(keys)
 main.add_command(secrets)
+main.add_command(source)
 
 
 @main.group()

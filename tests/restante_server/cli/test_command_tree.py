@@ -23,9 +23,10 @@ COMMANDS = {
     "agent create": ("--tenant", "--name", "--grant", "--capability", "--description", "--a2a"),
     "agent update": ("--tenant", "--a2a", "--capability", "--description"),
     "service create": ("--tenant", "--name", "--scope"),
+    "source create": ("--tenant", "--name", "--scheme", "--recipient", "--if-missing"),
     "operator invite": ("--tenant", "--email", "--role"),
 }
-REPEATED = {"--grant", "--capability", "--scope"}
+REPEATED = {"--grant", "--capability", "--scope", "--recipient"}
 
 
 def find_command(words: str) -> click.Command:
