@@ -76,7 +76,7 @@ lock: ## Regenerate the two lock files
 	sh deploy/lock.sh
 
 .PHONY: demo
-demo: venv ## Deliver GitHub webhook payloads to offline agents while killing processes (options: BACKEND=mariadb/mysql/sqlite)
+demo: venv ## Post 726 signed GitHub webhooks for offline agents while killing processes (options: BACKEND=mariadb/mysql/sqlite)
 	@exec $(BIN)/python -m tests.acceptance.full demo $(BACKEND)
 
 .PHONY: acceptance

@@ -36,7 +36,7 @@ def crash(backend: str, *, seed: int, folder: Path) -> None:
 
 
 def demo(backend: str, *, seed: int, folder: Path) -> None:
-    """Deliver all of GitHub's example webhook bodies to offline agents."""
+    """Post all of GitHub's example webhooks to a source whose agents are offline."""
     texts = bodies()
     with arena(backend, folder, seed=seed) as one:
         say(real_input_ledger.audit(deliver(one, texts, seed=seed, say=say)))
@@ -96,7 +96,7 @@ def main() -> None:
         choices=sorted(ACCEPTANCES),
         help=(
             "crash: publish and settle 10,000 events. "
-            "demo: deliver GitHub payloads to offline agents. "
+            "demo: post signed GitHub webhooks for offline agents. "
             "outbox: relay 10,000 transactions from an outbox table. "
             "webhooks: deliver 5,000 events to webhooks. "
             "Each scenario kills processes while it runs."

@@ -36,9 +36,8 @@ class BodiesUnavailable(Unavailable):
 
 @dataclass(frozen=True, slots=True)
 class Body:
-    """An example. `name` is its X-GitHub-Event value and `edition` is the GitHub API edition."""
+    """An example. `name` is its X-GitHub-Event value."""
 
-    edition: str
     name: str
     payload: Mapping[str, Any]
 
@@ -59,11 +58,10 @@ def bodies() -> list[Body]:
     found = []
     with tarfile.open(fileobj=io.BytesIO(_package().read_bytes())) as archive:
         for member in archive.getmembers():
-            parts = member.name.split("/")
-            file = archive.extractfile(member) if parts[-1] == "index.json" else None
+            file = archive.extractfile(member) if member.name.endswith("/index.json") else None
             if file is not None:
                 found += [
-                    Body(parts[-2], event["name"], example)
+                    Body(event["name"], example)
                     for event in json.load(file)
                     for example in event["examples"]
                 ]

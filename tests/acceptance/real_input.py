@@ -1,30 +1,30 @@
-"""Deliver GitHub webhook bodies to agents that start offline and are killed while working."""
+"""Post GitHub webhooks to a source, for agents that start offline and are killed while working."""
 
 from __future__ import annotations
 
 import json
 import time
-import zlib
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from typing import Any
 
-from restante_agent.api_types import Publication
-from restante_agent.client import Client
 from restante_agent.errors import RestanteError, StaleClaim
 from restante_agent.protocol.calls import Call
 from restante_agent.protocol.messages import Request
 from tests.acceptance.arena import Arena
 from tests.acceptance.away import OfflineAgent
-from tests.acceptance.fire_consumer import PATIENT
 from tests.acceptance.github_bodies import Body
+from tests.acceptance.github_sender import GitHubSender
 from tests.acceptance.roster import enrol
 from tests.acceptance.strikes import KillSchedule
 from tests.support.waiting import wait_until
 
 LIMIT_SECONDS = 600.0
 PROJECT = "github"
-AGENTS = 4
-BATCH = 25
+AGENTS = 2
+REDELIVER_EVERY = 10
+POSTING_KILLS = {"web worker": 3, "database": 1}
 KILLS = {"agent": 8, "web worker": 4, "database": 1}
 
 
@@ -41,32 +41,54 @@ class RealInput:
     stale: set[tuple[str, int]] = field(default_factory=set)
     outages: list[int] = field(default_factory=list)
 
-    def publish(self) -> None:
-        """All bodies, to agents that are away; the ordering key is the repository."""
-        url = self.arena.served.url
-        roster = enrol(self.arena, PROJECT, AGENTS)
-        for number, member in enumerate(roster.agents):
-            self.agents.append(OfflineAgent(member, url, self.arena.folder / f"agent-{number}"))
-        who = roster.producer.client_id, roster.producer.client_secret
-        producer = Client(url, *who, retry=PATIENT)
-        for start in range(0, len(self.bodies), BATCH):
-            bodies = self.bodies[start : start + BATCH]
-            agents = [self._agent_for(body) for body in bodies]
-            publications = [_publication(b, a.id) for b, a in zip(bodies, agents, strict=True)]
-            published = producer.publish_many(publications, idempotency_key=f"bodies-{start}")
-            for event, body, agent in zip(published.events, bodies, agents, strict=True):
-                self.sent[event.event_id] = body
-                self.recipients[event.event_id] = agent
+    def set_up(self) -> GitHubSender:
+        """Create the offline agents and a source for them, which orders events by repository."""
+        served = self.arena.served
+        for number, member in enumerate(enrol(self.arena, PROJECT, AGENTS).agents):
+            folder = self.arena.folder / f"agent-{number}"
+            self.agents.append(OfflineAgent(member, served.url, folder))
+        source = served.command.json(
+            *("source", "create", "--tenant", "acceptance", "--name", "github"),
+            *("--scheme", "github", "--project", PROJECT),
+            *("--ordering-key-pointer", "/repository/full_name"),
+            *(f"--recipient={agent.id}" for agent in self.agents),
+        )
+        return GitHubSender(f"{served.url}/in/{source['source_id']}", source["secret"])
+
+    def post(self, sender: GitHubSender, kills: KillSchedule) -> None:
+        """Post all bodies while processes are killed, and then some of them again."""
+        deliveries = [*self.bodies, *self.bodies[::REDELIVER_EVERY]]
+        with ThreadPoolExecutor(1) as pool:
+            sending = pool.submit(sender.deliver_all, deliveries)
+
+            def is_sent() -> bool:
+                kills.due(sender.delivered / len(deliveries))
+                return sending.done() and (sending.exception() is not None or not kills.plan)
+
+            wait_until(is_sent, "all deliveries to be answered", timeout_seconds=LIMIT_SECONDS)
+            sending.result()
+        self.say(
+            f"Posted {len(self.bodies)} signed GitHub webhooks for {AGENTS} offline agents. "
+            f"Redelivered {sender.failures} after a failure, and "
+            f"{len(deliveries) - len(self.bodies)} on purpose."
+        )
 
     def check_stored(self) -> None:
-        """Check that the waiting events contain each body byte for byte."""
+        """Check that each inbox has each distinct body once, byte for byte and in order.
+
+        GitHub signs only the body, so a source treats identical bodies as one delivery. Many
+        examples are the same in several editions of GitHub.
+        """
+        distinct = list({body.text: body for body in self.bodies}.values())
         for agent in self.agents:
-            page = self._pages(agent)
-            texts = [
-                body.text for event, body in self.sent.items() if self.recipients[event] is agent
-            ]
-            missing = [text[:80] for text in texts if b'"payload":' + text not in page]
-            assert not missing, f"These payloads were not stored byte for byte: {missing[:3]}"
+            text, events = self._read_inbox(agent)
+            assert len(events) == len(distinct), f"{len(distinct)} bodies, {len(events)} events"
+            for event, body in zip(events, distinct, strict=True):
+                assert (event["type"], event["payload"]) == (f"github.{body.name}", body.payload)
+                assert b'"payload":' + body.text in text, f"Stored differently: {body.text[:80]!r}"
+                self.sent[event["event_id"]] = body
+                self.recipients[event["event_id"]] = agent
+        self.say(f"Each inbox has one event for each of the {len(distinct)} distinct bodies.")
 
     def is_done(self, strikes: KillSchedule) -> bool:
         """Perform due kills and stale acks, and return whether all events are completed."""
@@ -124,13 +146,9 @@ class RealInput:
             if agent.process is not None:
                 agent.process.kill_group()
 
-    def _agent_for(self, body: Body) -> OfflineAgent:
-        """One repository of one edition belongs to one agent."""
-        name = f"{body.edition}/{body.repository or body.name}"
-        return self.agents[zlib.crc32(name.encode()) % AGENTS]
-
-    def _pages(self, agent: OfflineAgent) -> bytes:
-        path, pages, cursor = f"/api/v1/agents/{agent.id}/inbox", b"", 0
+    def _read_inbox(self, agent: OfflineAgent) -> tuple[bytes, list[dict[str, Any]]]:
+        """Return the raw text of the inbox's pages, and their events."""
+        path, pages, events, cursor = f"/api/v1/agents/{agent.id}/inbox", b"", [], 0
         while True:
             query = {"after_cursor": str(cursor), "limit": "1000"}
             text = agent.client.perform(
@@ -138,22 +156,9 @@ class RealInput:
             )
             page = json.loads(text)
             pages, cursor = pages + text, page["next_cursor"]
+            events += page["events"]
             if not page["has_more"]:
-                return pages
-
-
-def _publication(body: Body, recipient: str) -> Publication:
-    return Publication(
-        recipients=[recipient],
-        project=PROJECT,
-        type=body.name,
-        payload=json.loads(body.text),  # its members are sorted now, and are sent as they stand
-        ordering_key=body.repository,
-        correlation_id=body.edition,
-        max_attempts=100,
-        backoff_base_seconds=0.2,
-        backoff_max_seconds=1.0,
-    )
+                return pages, events
 
 
 def deliver(
@@ -162,6 +167,7 @@ def deliver(
     *,
     seed: int,
     say: Callable[[str], None],
+    posting_kills: dict[str, int] | None = None,
     kills: dict[str, int] | None = None,
 ) -> RealInput:
     """Run the scenario to completion. real_input_ledger.py checks the result."""
@@ -173,8 +179,10 @@ def deliver(
     }
     strikes = KillSchedule.draw(kills or KILLS, carry_out, seed=seed, say=say)
     try:
-        run.publish()
-        say(f"Published {len(run.sent)} GitHub webhook payloads to {AGENTS} offline agents.")
+        while_posting = KillSchedule.draw(
+            posting_kills or POSTING_KILLS, carry_out, seed=seed, say=say
+        )
+        run.post(run.set_up(), while_posting)
         run.check_stored()
         for agent in run.agents:
             agent.come_back()

@@ -28,9 +28,9 @@ def audit(run: RealInput) -> str:
     for row in rows:
         body = run.sent[f"evt_{row.event_id.hex()}"]
         assert json.loads(row.result)["sha256"] == hashlib.sha256(body.text).hexdigest()
-    repositories = len({(b.edition, b.repository) for b in run.sent.values() if b.repository})
+    repositories = len({b.repository for b in run.sent.values() if b.repository})
     return (
-        f"Passed: all {len(rows)} payloads arrived unchanged, and each was saved exactly once.\n"
+        f"Passed: all {len(rows)} events arrived unchanged, and each was saved exactly once.\n"
         f"  Handler runs repeated after a kill: {repeated}\n"
         f"  Acks with a stale claim rejected: {len(run.stale)}\n"
         f"  Repositories, all processed in order: {repositories}"
@@ -51,10 +51,10 @@ def _check_runs(agent: OfflineAgent, mine: dict[str, Body], struck: list[int]) -
             assert any(before < hit < after for hit in struck), (
                 f"The handler ran twice for {event} without a kill in between."
             )
-    keys: dict[tuple[str, str], list[int]] = {}
+    keys: dict[str, list[int]] = {}
     for event, body in mine.items():  # in the order of publication
         if body.repository is not None:
-            keys.setdefault((body.edition, body.repository), []).append(begun[event][0])
+            keys.setdefault(body.repository, []).append(begun[event][0])
     for key, times in keys.items():
         assert times == sorted(times), (
             f"The events of repository {key} were processed out of order."

@@ -13,7 +13,8 @@ from tests.acceptance.seeds import new_seed, say
 from tests.support.unavailable import Unavailable
 
 KILLS = {"agent": 3, "web worker": 1, "database": 1}
-EVERY = 16
+POSTING_KILLS = {"web worker": 1}
+EVERY = 32
 
 
 @pytest.fixture(scope="module")
@@ -34,4 +35,7 @@ def test_github_webhooks_reach_offline_agents_despite_kills(
 ) -> None:
     seed = new_seed()
     with arena(backend, tmp_path, seed=seed) as one:
-        say(audit(deliver(one, real_bodies, seed=seed, say=say, kills=KILLS)))
+        run = deliver(
+            one, real_bodies, seed=seed, say=say, posting_kills=POSTING_KILLS, kills=KILLS
+        )
+        say(audit(run))
