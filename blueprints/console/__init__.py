@@ -14,6 +14,7 @@ from blueprints.console.access.callback_status import callback_status_label
 from blueprints.console.inboxes import a2a, agent, assignments, credentials, events, rooms, throttle
 from blueprints.console.inboxes import listing as inboxes
 from blueprints.console.login import account, consent, device, oidc, sign_in, sudo
+from blueprints.console.publishing import schedules, source_secrets, sources
 from blueprints.console.quarantine import amend, jobs, redrive
 from blueprints.console.quarantine import listing as quarantine
 from blueprints.console.tenant import audit, platform, projects, settings
@@ -27,6 +28,7 @@ for _module in (
     *(overview, search, live, layout),
     *(sign_in, oidc, sudo, account, device, consent),
     *(inboxes, agent, credentials, a2a, throttle, events, assignments, rooms),
+    *(sources, source_secrets, schedules),
     *(quarantine, redrive, amend, jobs),
     *(scopes, templates, members, services, callbacks),
     *(settings, projects, audit, platform),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from flask import request, url_for
 from werkzeug.datastructures import MultiDict
 
+from blueprints.console.forms import FINGERPRINT_PREFIX
 from blueprints.console.quarantine.filter import SELECTION_FIELDS
 from blueprints.console.responses import referring_page
 from blueprints.console.user import current_user
@@ -20,11 +21,13 @@ TRIAGE_FORMS = {
     "discard": "console.redrive.confirm_discard",
 }
 """The endpoint of each triage action's form. The forms share their input."""
+_SOURCE_SETTINGS = ("name", "project", "recipients", "types", "ordering_key_pointer")
 _SAVABLE_FIELDS = frozenset(
     {
         *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
         *("change", "agent", "grant", "shown", "alone", "agents", "from", "project", "template"),
-        "revoke_logins",
+        *("revoke_logins", "scheme", *_SOURCE_SETTINGS),
+        *(f"{FINGERPRINT_PREFIX}{name}" for name in _SOURCE_SETTINGS),
         *(f"{column}-{row}" for column in ("pattern", "verb") for row in range(100)),
     }
 )

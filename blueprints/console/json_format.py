@@ -41,6 +41,12 @@ def format_json(payload: bytes, max_bytes: int | None = MAX_DISPLAY_BYTES) -> st
     return text if len(text) <= MAX_INDENTED else payload.decode("utf-8", "backslashreplace")
 
 
+def format_payload(payload: bytes, rules: Collection[str]) -> str:
+    """Indent and truncate a payload that was redacted with `rules`, which may be empty."""
+    # Indent redacted JSON before truncating it, so that the redaction marks are parsed whole.
+    return indent_start(payload, MAX_DISPLAY_BYTES) if rules else format_json(payload)
+
+
 def indent_start(payload: bytes, characters: int) -> str:
     """Return the first `characters` of the indented JSON, without indenting the rest."""
     parts: list[str] = []

@@ -96,8 +96,18 @@ NAV_ITEMS = (
         key="q",
     ),
     NavItem(
+        "schedules", "Schedules", "console.schedules.index", "clock", Permission.SCHEDULES_READ
+    ),
+    NavItem(
+        "sources",
+        "Inbound webhooks",
+        "console.sources.index",
+        "sources",
+        Permission.SOURCES_READ,
+    ),
+    NavItem(
         "callbacks",
-        "Webhooks",
+        "Outbound webhooks",
         "console.callbacks.index",
         "callbacks",
         Permission.CALLBACKS_READ,

@@ -20,7 +20,13 @@ from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import COUNT_CAP
-from restante.reporting.alerts import MAX_INBOXES, Alerts, find_growing_inboxes, load_alerts
+from restante.reporting.alerts import (
+    MAX_INBOXES,
+    MAX_PRODUCERS,
+    Alerts,
+    find_growing_inboxes,
+    load_alerts,
+)
 from restante.reporting.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
 from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.reporting.inboxes import INBOX_COUNT_CAP
@@ -92,6 +98,7 @@ def index(session: Session) -> Response:
             "unroutable": UNROUTABLE_COUNT_CAP,
             "callbacks": CALLBACK_COUNT_CAP,
             "filling": NEARLY_FULL_COUNT_CAP,
+            "producers": MAX_PRODUCERS,
         },
         pending=_format_total(summary, Status.PENDING),
         claimed=_format_total(summary, Status.CLAIMED),
@@ -151,6 +158,8 @@ def build_alerts(
     others = {
         "causes": summary.more_causes,
         "filling": summary.nearly_full,
+        "refusing_sources": summary.refusing_sources,
+        "paused_schedules": summary.paused_schedules,
         "growing": growing_inboxes,
         "untaken": summary.stalled,
         "unroutable": unroutable,

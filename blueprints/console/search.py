@@ -15,6 +15,8 @@ from restante.quarantine import jobs
 from restante.reporting.assignments import read_assignment
 from restante.reporting.event_detail import inspect_event, list_correlated_events
 from restante.reporting.rooms import read_room
+from restante.schedules.manage import get_schedule
+from restante.sources.manage import get_source
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
@@ -76,6 +78,12 @@ def _find_by_id(session: Session, query: str) -> str | None:
         return url_for("console.assignments.show", assignment_id=assignment.assignment_id)
     if (raw_id := decode_id(Prefix.ROOM, query)) is not None:
         return url_for("console.rooms.show", room_id=read_room(session, admin, raw_id).public_id)
+    if decode_id(Prefix.SOURCE, query) is not None:
+        source = get_source(session, admin, query)
+        return url_for("console.sources.show", source_id=source.public_id)
+    if (raw_id := decode_id(Prefix.SCHEDULE, query)) is not None:
+        schedule = get_schedule(session, admin, raw_id)
+        return url_for("console.schedules.show", schedule_id=schedule.public_id)
     if decode_id(Prefix.AGENT, query) is not None and display_names(
         session, admin.tenant_id, [query]
     ):

@@ -14,6 +14,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import SLUG
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import operator, principal, project
+from restante.storage.tables.schedules import schedule
 from restante.storage.tables.sources import source
 from restante.storage.tables.webhooks import callback
 
@@ -75,6 +76,7 @@ _NAME_SOURCES = (
     ((Prefix.PROJECT,), project, project.c.project_id, project.c.slug),
     ((Prefix.CALLBACK,), callback, callback.c.callback_id, _CALLBACK_NAME),
     ((Prefix.SOURCE,), source, source.c.source_id, source.c.name),
+    ((Prefix.SCHEDULE,), schedule, schedule.c.schedule_id, schedule.c.name),
 )
 
 

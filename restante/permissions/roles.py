@@ -33,6 +33,7 @@ class Permission(StrEnum):
     EVENTS_DISCARD = "events.discard"
     EVENTS_CANCEL = "events.cancel"
     ASSIGNMENTS_REASSIGN = "assignments.reassign"
+    SCHEDULES_READ = "schedules.read"
     SCHEDULES_MANAGE = "schedules.manage"
     DEVICES_APPROVE = "devices.approve"
     CALLBACKS_READ = "callbacks.read"
@@ -114,7 +115,8 @@ RULES: Mapping[Permission, PermissionRule] = {
         _TENANT_ROLES,
         scope=TenantScope.EVENTS_PUBLISH,
     ),
-    Permission.SCHEDULES_MANAGE: PermissionRule("view, pause, resume and delete schedules", _ADMIN),
+    Permission.SCHEDULES_READ: PermissionRule("view schedules", _TENANT_ROLES),
+    Permission.SCHEDULES_MANAGE: PermissionRule("pause, resume and delete schedules", _ADMIN),
     Permission.DEVICES_APPROVE: PermissionRule(
         "approve or deny device logins for agents",
         _ADMIN,

@@ -1,6 +1,8 @@
 """Find the problems that a tenant's operators should look at first.
 
-These are causes of quarantine, and inboxes that are nearly full, growing, stalled or unattended.
+These are causes of quarantine, refused webhooks, schedules that paused themselves, and inboxes that
+are nearly full, growing, stalled or unattended.
+
 Inboxes are chosen by their last sampled depth, then by the upper bound that publishing maintains,
 so no events are counted to find them.
 """
@@ -35,6 +37,8 @@ from restante.reporting.inboxes import (
     InboxOverview,
     load_inbox_overview,
 )
+from restante.reporting.sources import RefusingSource, list_refusing_sources
+from restante.schedules.manage import Schedule, list_self_paused
 from restante.stats.inbox_history import load_fresh_depths, load_fresh_snapshot
 from restante.stats.samples import GLOBAL_SCOPE, Measure
 from restante.stats.tenant_history import DepthSnapshot
@@ -191,6 +195,8 @@ _REQUEUED_AFTER_EXPIRY = CompiledStatement(
 MAX_INBOXES = 20
 MAX_CAUSES = 3
 MAX_UNREAD = 20
+MAX_PRODUCERS = 20
+"""The limit for the sources, and for the schedules, in an alert."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -206,6 +212,8 @@ class Alerts:
         nearly_full: The nearly full inboxes of the whole tenant.
         stalled: Expired leases in `inboxes` that were not claimed again.
         unread: The latest escalations to operators whose event is still pending.
+        refusing_sources: The sources that have refused a delivery recently.
+        paused_schedules: The schedules that paused themselves.
         sampled: The tenant's totals at the last sample, or None if there is no recent sample.
     """
 
@@ -219,6 +227,8 @@ class Alerts:
     nearly_full: Sequence[NearlyFullInbox]
     stalled: Sequence[StalledEvents]
     unread: Sequence[Escalation]
+    refusing_sources: Sequence[RefusingSource]
+    paused_schedules: Sequence[Schedule]
     sampled: DepthSnapshot | None
     oldest_sampled_at: datetime | None
 
@@ -278,6 +288,8 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
         paused=[item for item in active if item.agent.paused],
         unread=[item for item in escalations if item.status is Status.PENDING],
         disabled=[item for item in waiting if item.agent.status is not ClientStatus.ACTIVE],
+        refusing_sources=list_refusing_sources(session, administrator, limit=MAX_PRODUCERS),
+        paused_schedules=list_self_paused(session, administrator, limit=MAX_PRODUCERS),
         sampled=snapshot,
         oldest_sampled_at=now - snapshot.oldest_pending_age
         if snapshot is not None and snapshot.pending

@@ -128,6 +128,11 @@ def parse_recurrence(cron: str, timezone: str, now: datetime) -> tuple[Recurrenc
     return recurrence, first
 
 
+def explain_expression(cron: str) -> str:
+    """Describe a valid expression in English, such as `At 09:00 on Monday through Friday`."""
+    return CronSim(cron, _ANY_TIME).explain()
+
+
 @cache
 def load_zone(name: str) -> ZoneInfo:
     """Load a time zone that `parse_recurrence` has accepted."""

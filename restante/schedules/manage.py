@@ -1,9 +1,11 @@
 """Create, list, pause, resume and delete schedules.
 
-A tenant admin manages all of the tenant's schedules. An agent or service sees those that it
-created, if its token may read or publish in the schedule's project. If it has lost the grant to
-publish there, any of its tokens will do, so that it can find out why the schedule paused. To change
-a schedule, its token must be allowed to publish in the project. All other callers get NotFound.
+An operator sees all of the tenant's schedules, and a tenant admin can change them.
+
+An agent or service sees those that it created, if its token may read or publish in the schedule's
+project. If it has lost the grant to publish there, any of its tokens will do, so that it can find
+out why the schedule paused. To change a schedule, its token must be allowed to publish in the
+project. All other callers get NotFound.
 """
 
 from __future__ import annotations
@@ -223,6 +225,8 @@ def record_change(
 
 
 def _get_for_change(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
+    if isinstance(caller, Administrator):
+        caller.require(Permission.SCHEDULES_MANAGE)
     found = get_schedule(session, caller, schedule_id)
     if isinstance(caller, Principal):
         caller.require(ScopeAction.PUBLISH, found.project)
@@ -250,7 +254,7 @@ def _select_schedules(session: Session, caller: Caller) -> Select[Any]:
 
 def _build_access_condition(session: Session, caller: Caller) -> ColumnElement[bool]:
     if isinstance(caller, Administrator):
-        caller.require(Permission.SCHEDULES_MANAGE)
+        caller.require(Permission.SCHEDULES_READ)
         return schedule.c.tenant_id == caller.tenant_id
     is_own = schedule.c.created_by == caller.public_id
     if caller.has(TenantScope.EVENTS_READ):

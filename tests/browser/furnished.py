@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,14 +18,19 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Operator, invite_operator
 from restante.audit.entries import AuditContext
 from restante.auth.login.sessions import LoginMethod, begin_session
+from restante.errors import NotFound
 from restante.permissions.roles import Role
+from restante.schedules.occurrences import list_due, record_failure
+from restante.sources.schemes import Scheme
 from restante.stats.depths import measure_depths
 from restante.stats.inbox_history import SLOT, SLOTS, write_depth_history
 from restante.stats.tenant_history import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator
+from restante.storage.tables.schedules import schedule
 from restante.storage.tables.stats import DELIVERED_CLASSES, tenant_history
 from tests.blueprints.console.support.operators import make_template
+from tests.blueprints.console.support.publishing import deliver, make_schedule, make_source
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
 from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
 from tests.support.ports import free_port
@@ -165,8 +171,39 @@ def _fill(one: Furnished, poison: int) -> None:
         "wanted": wanted,
         "service_id": boss.id,
         "template_id": make_template(world, TENANT, "billing"),
+        "source_id": _add_sources(one),
+        "schedule_id": _add_schedules(one, boss),
         "slug": "billing",
     }
+
+
+def _add_sources(one: Furnished) -> str:
+    """Create sources that are new, healthy and refusing. Return the ID of the refusing one."""
+    add = partial(make_source, one.world, one.agents["report-writer"], TENANT, project="research")
+    add(name="payments", scheme=Scheme.STRIPE, secret=None)
+    add(name="support-chat", scheme=Scheme.SLACK)
+    deliver(one.world, add(name="github-docs"))
+    source_id = add(
+        name="github", types=["push", "issues.*"], ordering_key_pointer="/repository/id"
+    )
+    for body, event in ((b"{}", "push"), (b"{}", "push"), (b'{"n": 1}', "star"), (b"[]", "push")):
+        deliver(one.world, source_id, body, event=event)
+    deliver(one.world, source_id, secret="forged")
+    return source_id
+
+
+def _add_schedules(one: Furnished, boss: Caller) -> str:
+    """Create a schedule that paused itself and an active one. Return the ID of the active one."""
+    writer, event = one.agents["report-writer"], {"project": "research"}
+    make_schedule(writer, writer, event, name="Refresh the index", cron="*/15 * * * *")
+
+    def pause_itself(session: Session) -> None:
+        now = database_now(session)
+        session.connection().execute(update(schedule).values(next_at=now, due_at=now))
+        record_failure(session, list_due(session, limit=1)[0][0], NotFound())
+
+    one.run(pause_itself)
+    return make_schedule(boss, writer, event, name="Monthly freight report", cron="0 9 1 * *")
 
 
 def publications(agent: Caller, project: str, type_: str, count: int) -> list[dict[str, Any]]:

@@ -27,6 +27,7 @@ def test_roles_have_expected_permissions() -> None:
             Permission.EVENTS_READ,
             Permission.CALLBACKS_READ,
             Permission.SOURCES_READ,
+            Permission.SCHEDULES_READ,
             Permission.AUDIT_READ,
         ),
         *(Permission.EVENTS_REDRIVE, Permission.EVENTS_DISCARD, Permission.EVENTS_CANCEL),

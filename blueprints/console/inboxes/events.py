@@ -13,7 +13,12 @@ from blueprints.api.call import Affects
 from blueprints.console.forms import INVALID_DATETIME, parse_datetime
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.inboxes.timeline import build_timeline, find_replacement
-from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json, indent_start, split_lines
+from blueprints.console.json_format import (
+    MAX_DISPLAY_BYTES,
+    format_json,
+    format_payload,
+    split_lines,
+)
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE, TIME_RANGES, UNKNOWN_ID
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
@@ -265,6 +270,8 @@ def _render_event(
     ids: list[str | None] = [event.recipient_id, *(item.recipient_id for item in thread)]
     ids += [entry.recipient_id for entry in chain]
     ids += [entry.actor for item in timeline for entry in (item, *item.repeats)]
+    if event.envelope["producer"]["kind"] == "source":
+        ids.append(event.envelope["producer"]["id"])
     unredacted = not load_redacted_paths(session, admin)
     quarantined = event.status is Status.QUARANTINED
     same_cause = 0
@@ -315,10 +322,7 @@ def _format_content(event: EventDetail, content: EventContent | None) -> dict[st
         }
     error = event.last_error["message"] if event.last_error else None
     payload = content.payload
-    text = None
-    if payload is not None:
-        # Indent redacted JSON before truncating it, so that the redaction marks are parsed whole.
-        text = indent_start(payload, MAX_DISPLAY_BYTES) if content.rules else format_json(payload)
+    text = None if payload is None else format_payload(payload, content.rules)
     return {
         "payload": None if text is None else split_lines(text, rules=content.rules, error=error),
         "result": None if content.result is None else split_lines(format_json(content.result)),

@@ -39,7 +39,7 @@ from restante_server.extensions import app_state
 
 blueprint = Blueprint("audit", __name__)
 
-PAGE_SIZE = 50
+PAGE_SIZE = 20
 VERIFY_BATCH_SIZE = 2_000
 """The number of entries that one request verifies, which takes a fraction of a second."""
 FILTER_LABELS = {

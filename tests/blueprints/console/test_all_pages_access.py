@@ -27,6 +27,8 @@ ABSENT = {
     "room_id": unknown_id("room"),
     "assignment_id": unknown_id("asg"),
     "callback_id": unknown_id("cb"),
+    "source_id": unknown_id("src"),
+    "schedule_id": unknown_id("sch"),
     "service_id": unknown_id("svc"),
     "credential_id": unknown_id("key"),
     "operator_id": unknown_id("opr"),

@@ -27,6 +27,8 @@ PAGES = (
     "/quarantine/events",
     "/quarantine/jobs",
     "/quarantine/redrive?all=yes",
+    "/schedules",
+    "/sources",
     "/callbacks",
     "/scopes",
     "/scopes/history",

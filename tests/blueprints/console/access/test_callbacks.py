@@ -44,7 +44,7 @@ def test_pending_callbacks_are_listed_first_and_counted_in_nav(hooked: CallbackS
     shown = [[r.text for r in t.all("th", scope="row")] for t in hooked.admin.page.all("table")]
     assert shown == [["h1.example.com", "h2.example.com"], ["h0.example.com"]]
     rail = hooked.admin.page.one("nav", **{"aria-label": "Console"})
-    assert rail.one("a", href="/callbacks").text == "Webhooks 2 pending approval"
+    assert rail.one("a", href="/callbacks").text == "Outbound webhooks 2 pending approval"
     hooked.admin.get("/callbacks?state=active")
     assert [row.text for row in hooked.admin.page.all("th", scope="row")] == ["h0.example.com"]
     hooked.admin.get("/callbacks?state=suspended")

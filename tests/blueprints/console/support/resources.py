@@ -35,6 +35,8 @@ def seed_resources(
         "room_id": home.ids.room_id,
         "assignment_id": home.ids.assignment_id,
         "callback_id": home.ids.callback_id,
+        "source_id": home.ids.source_id,
+        "schedule_id": home.ids.schedule_id,
         "service_id": home.ids.service_id,
         "credential_id": home.ids.service_credential,
         "operator_id": who.public_id,

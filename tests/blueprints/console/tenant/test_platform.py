@@ -22,7 +22,7 @@ def test_status_page_shows_version_database_and_maintenance(world: World, alice:
     assert "Restante 0.1.0" in text
     assert world.house.settings.public_url in text
     assert "SQLite" in text or "MySQL" in text or "MariaDB" in text
-    assert text.count("Up to date") == 4
+    assert text.count("Up to date") == 5
     assert "Maintenance is not running" in text
     assert "Tokens Active" in text.replace("  ", " ")
     assert "PRIVATE" not in browser.answer.text

@@ -1,0 +1,1 @@
+"""Pages for sources (inbound webhooks) and schedules, which publish events."""

@@ -1,0 +1,130 @@
+"""The tenant's schedules. Agents and services create them, and tenant admins can stop them."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from flask import Blueprint, Response, request, url_for
+
+from blueprints.console.guard import permission_required
+from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_payload, split_lines
+from blueprints.console.layout import render_page
+from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from restante.accounts.names import display_names
+from restante.permissions.roles import Permission
+from restante.reporting.schedules import read_schedule_payload
+from restante.schedules.cron import explain_expression, load_zone
+from restante.schedules.manage import (
+    delete_schedule,
+    get_schedule,
+    list_schedules,
+    load_publication,
+    pause_schedule,
+    resume_schedule,
+)
+from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.transaction import Session
+
+blueprint = Blueprint("schedules", __name__)
+
+PAGE_SIZE = 50
+OCCURRENCES_SHOWN = 5
+
+
+@blueprint.get("/schedules")
+@permission_required(Permission.SCHEDULES_READ)
+def index(session: Session) -> Response:
+    """List one page of schedules, oldest first."""
+    admin = current_user.admin
+    schedules, token = list_schedules(
+        session, admin, limit=PAGE_SIZE, token=request.args.get("page")
+    )
+    return render_page(
+        "publishing/schedules.html",
+        session,
+        section="schedules",
+        schedules=schedules,
+        page_token=token,
+        is_first_page="page" not in request.args,
+        names=display_names(session, admin.tenant_id, [item.created_by for item in schedules]),
+        explain=explain_expression,
+    )
+
+
+@blueprint.get("/schedules/<schedule_id>")
+@permission_required(Permission.SCHEDULES_READ)
+def show(session: Session, schedule_id: str) -> Response:
+    """Show a schedule and its next occurrences, without its payload."""
+    return _render_schedule(session, schedule_id)
+
+
+@blueprint.post("/schedules/<schedule_id>")
+@permission_required(Permission.SCHEDULES_READ)
+def show_payload(session: Session, schedule_id: str) -> Response:
+    """Show a schedule with its payload. This is a POST because it writes an audit entry."""
+    payload, rules = read_schedule_payload(session, current_user.admin, _decode(schedule_id))
+    return _render_schedule(session, schedule_id, payload=payload, rules=rules)
+
+
+@blueprint.post("/schedules/<schedule_id>/pause")
+@permission_required(Permission.SCHEDULES_MANAGE)
+def pause(session: Session, schedule_id: str) -> Response:
+    """Pause the schedule."""
+    pause_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
+    return redirect(url_for("console.schedules.show", schedule_id=schedule_id))
+
+
+@blueprint.post("/schedules/<schedule_id>/resume")
+@permission_required(Permission.SCHEDULES_MANAGE)
+def resume(session: Session, schedule_id: str) -> Response:
+    """Resume the schedule at its next occurrence."""
+    resume_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
+    return redirect(url_for("console.schedules.show", schedule_id=schedule_id))
+
+
+@blueprint.post("/schedules/<schedule_id>/delete")
+@permission_required(Permission.SCHEDULES_MANAGE)
+def delete(session: Session, schedule_id: str) -> Response:
+    """Delete the schedule. The events that it published are kept."""
+    delete_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
+    return redirect(url_for("console.schedules.index"))
+
+
+def _decode(schedule_id: str) -> bytes | None:
+    return decode_id(Prefix.SCHEDULE, schedule_id)
+
+
+def _render_schedule(
+    session: Session, schedule_id: str, *, payload: bytes | None = None, rules: tuple[str, ...] = ()
+) -> Response:
+    admin = current_user.admin
+    schedule = get_schedule(session, admin, _decode(schedule_id))
+    publication = load_publication(session, schedule)
+    recipients = [encode_id(Prefix.AGENT, raw_id) for raw_id in publication.recipients]
+    return render_page(
+        "publishing/schedule.html",
+        session,
+        section="schedules",
+        schedule=schedule,
+        explanation=explain_expression(schedule.cron),
+        occurrences=[
+            (at, _format_in_zone(at, schedule.timezone))
+            for at in schedule.list_next_occurrences(OCCURRENCES_SHOWN)
+        ],
+        recipients=recipients,
+        priority=publication.priority,
+        ordering_key=publication.ordering_key,
+        names=display_names(session, admin.tenant_id, [schedule.created_by, *recipients]),
+        payload=payload and split_lines(format_payload(payload, rules), rules=rules),
+        truncated=len(payload or b"") > MAX_DISPLAY_BYTES,
+        max_bytes=MAX_DISPLAY_BYTES,
+        rules=rules,
+        may_manage=current_user.can(Permission.SCHEDULES_MANAGE),
+    )
+
+
+def _format_in_zone(at: datetime, timezone: str) -> str:
+    """Format a UTC time as the clock in a time zone shows it: `Mon 4 May 2031, 09:00 CEST`."""
+    local = at.replace(tzinfo=UTC).astimezone(load_zone(timezone))
+    return f"{local:%a} {local.day} {local:%b %Y, %H:%M %Z}"

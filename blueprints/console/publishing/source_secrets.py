@@ -1,0 +1,106 @@
+"""Set, generate and revoke a source's signing secret.
+
+The form's page asks for re-authentication before the operator pastes a secret. A submitted secret
+is never saved in a draft or shown again. A generated secret is shown once.
+"""
+
+from __future__ import annotations
+
+from flask import Blueprint, Response, request, url_for
+
+from blueprints.api.call import Affects
+from blueprints.console.forms import field_errors, new_form_key, previous_result, save_result
+from blueprints.console.guard import permission_required
+from blueprints.console.layout import render_page
+from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from restante.errors import ValidationFailed
+from restante.permissions.roles import Permission
+from restante.sources.manage import SourceDetails, get_source, update_source
+from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
+from restante.storage.transaction import Session
+from restante_server.extensions import app_state
+
+blueprint = Blueprint("source_secrets", __name__)
+
+ALREADY_GENERATED = (
+    "You submitted this form a moment ago, and a secret is shown only once. If you did not copy "
+    "it, generate another secret"
+)
+
+
+@blueprint.get("/sources/<source_id>/secret")
+@permission_required(Permission.SOURCES_WRITE)
+def edit(session: Session, source_id: str) -> Response:
+    """Show the form that sets or replaces the secret."""
+    return _render_form(session, get_source(session, current_user.admin, source_id))
+
+
+@blueprint.post("/sources/<source_id>/secret")
+@permission_required(Permission.SOURCES_WRITE, sudo_label="Save secret", changes=Affects.SOURCES)
+def update(session: Session, source_id: str) -> Response:
+    """Save the pasted secret. If there is none and the provider allows it, generate one."""
+    source = get_source(session, current_user.admin, source_id)
+    secret = request.form.get("secret", "").strip()
+    if not secret and source.scheme in CHOSEN_SECRET_SCHEMES:
+        return _generate(session, source)
+    try:
+        _save_secret(session, source, secret)
+    except ValidationFailed as error:
+        message = f"The secret {field_errors(error)['secret']}"
+        return _render_form(session, source, status=422, error=message)
+    return redirect(url_for("console.sources.show", source_id=source_id))
+
+
+@blueprint.post("/sources/<source_id>/revoke-old-secrets")
+@permission_required(
+    Permission.SOURCES_WRITE, sudo_label="Revoke old secret", changes=Affects.SOURCES
+)
+def revoke_old(session: Session, source_id: str) -> Response:
+    """Stop accepting the secrets that have been replaced."""
+    update_source(
+        session, current_user.admin, app_state().source_secrets, source_id, revoke_old_secrets=True
+    )
+    return redirect(url_for("console.sources.show", source_id=source_id))
+
+
+def _generate(session: Session, source: SourceDetails) -> Response:
+    if previous_result(session) is not None:
+        return _render_form(session, source, status=409, error=ALREADY_GENERATED)
+    secret = generate_secret(source.scheme)
+    updated = _save_secret(session, source, secret)
+    save_result(session, source.id)
+    return render_page(
+        "publishing/source_secret_shown.html",
+        session,
+        section="sources",
+        source=updated,
+        secret=secret,
+        url=source.build_url(app_state().settings.public_url),
+    )
+
+
+def _save_secret(session: Session, source: SourceDetails, secret: str) -> SourceDetails:
+    return update_source(
+        session,
+        current_user.admin,
+        app_state().source_secrets,
+        source.public_id,
+        secret=secret,
+        revoke_old_secrets=request.form.get("revoke_old") == "yes",
+    )
+
+
+def _render_form(
+    session: Session, source: SourceDetails, *, status: int = 200, error: str | None = None
+) -> Response:
+    return render_page(
+        "publishing/source_secret.html",
+        session,
+        section="sources",
+        status=status,
+        source=source,
+        can_generate=source.scheme in CHOSEN_SECRET_SCHEMES,
+        form_key=new_form_key(),
+        errors={"secret": error},
+    )

@@ -1,0 +1,94 @@
+"""Test the pages that show, pause, resume and delete schedules."""
+
+from __future__ import annotations
+
+import pytest
+
+from restante.accounts.operators import Administrator
+from restante.audit.entries import IN_PROCESS
+from restante.permissions.roles import PermissionDenied, Role
+from restante.schedules.manage import delete_schedule, pause_schedule, resume_schedule
+from restante.storage.ids import Prefix, decode_id
+from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
+from tests.blueprints.console.support.browser import audit_entries, signed_in
+from tests.blueprints.console.support.publishing import make_schedule, publish_due_occurrences
+from tests.blueprints.console.test_overview import alert_titles
+from tests.blueprints.support.world import Caller, World
+
+
+def test_pages_explain_the_expression_and_list_local_times(
+    world: World, alice: Caller, ci: Caller
+) -> None:
+    browser = signed_in(world)
+    assert "No schedules yet" in browser.get("/schedules").text
+    schedule_id = make_schedule(ci, alice, name="<b>report</b>")
+    browser.get("/schedules")
+    row = browser.page.one("tbody")
+    assert "At 09:00 on Monday through Friday Europe/Berlin active" in row.text
+    assert row.one("a", href=f"/services/{ci.id}").text == "ci"
+    browser.get(f"/search?q={schedule_id}")
+    browser.follow()
+    assert browser.heading == "<b>report</b> active"
+    times = [cell.text for cell in browser.page.one("tbody").all("th")]
+    assert {text[:3] for text in times} == {"Mon", "Tue", "Wed", "Thu", "Fri"}
+    assert all(", 09:00 CE" in text for text in times)
+
+
+def test_admin_pauses_resumes_and_deletes(world: World, alice: Caller, bob: Caller) -> None:
+    schedule_id = make_schedule(bob, alice)
+    browser, path = signed_in(world, role=Role.TENANT_ADMIN), f"/schedules/{schedule_id}"
+    browser.get(path)
+    for verb, state in (("pause", "paused"), ("resume", "active")):
+        browser.send(f"{path}/{verb}")
+        browser.follow()
+        assert browser.heading == f"report {state}"
+        assert bob.get(f"schedules/{schedule_id}").json["paused"] is (verb == "pause")
+    browser.send(f"{path}/delete")
+    assert "No schedules yet" in browser.follow().text
+    entries = [(entry.action, entry.actor_kind) for entry in audit_entries(world)[-3:]]
+    assert entries == [(f"schedule.{verb}", "operator") for verb in ("pause", "resume", "delete")]
+
+
+def test_operator_cannot_change_a_schedule(world: World, alice: Caller, bob: Caller) -> None:
+    schedule_id = make_schedule(bob, alice)
+    browser = signed_in(world)
+    browser.get(f"/schedules/{schedule_id}")
+    assert not browser.page.one("div", id="actions").all("form")
+    operator = Administrator(world.tenants["acme"], IN_PROCESS, role=Role.OPERATOR)
+    raw_id = decode_id(Prefix.SCHEDULE, schedule_id)
+    for change in (pause_schedule, resume_schedule, delete_schedule):
+        with pytest.raises(PermissionDenied):
+            world.house.database.run(lambda s, c=change: c(s, operator, IN_PROCESS, raw_id))
+
+
+@pytest.mark.parametrize("role", [Role.OPERATOR, Role.TENANT_ADMIN])
+def test_payload_is_shown_on_request_redacted_and_audited(
+    world: World, alice: Caller, bob: Caller, role: Role
+) -> None:
+    set_redacted_paths(world, "/iban")
+    schedule_id = make_schedule(bob, alice, {"payload": {"iban": IBAN, "team": "billing"}})
+    browser, path = signed_in(world, role=role), f"/schedules/{schedule_id}"
+    assert "billing" not in browser.get(path).text
+    browser.send(f"{path}#payload")
+    assert '"team": "billing"' in browser.page.one("pre").raw
+    assert (IBAN in browser.answer.text) is (role is Role.TENANT_ADMIN)
+    entry = audit_entries(world)[-1]
+    assert (entry.action, entry.target) == ("payload.read", schedule_id)
+
+
+def test_only_a_schedule_that_paused_itself_is_an_alert(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    broken, by_hand = (make_schedule(bob, alice, name=name, cron="* * * * *") for name in "ab")
+    bob.call("PATCH", f"schedules/{by_hand}", json={"paused": True})
+    boss = world.service("acme", "boss", ["tenant:grants:write"])
+    boss.call("PUT", f"admin/agents/{alice.id}/grants", json={"grants": []})
+    world.pass_time(61)
+    publish_due_occurrences(world)
+    reason = bob.get(f"schedules/{broken}").json["paused_reason"]
+    browser = signed_in(world)
+    browser.get("/overview")
+    assert alert_titles(browser) == ["Schedule “a” paused itself"]
+    for path in ("/overview", "/schedules", f"/schedules/{broken}"):
+        browser.get(path)
+        assert reason[:100] in browser.page.text

@@ -1,0 +1,202 @@
+"""Test the pages that create, show, edit and delete sources."""
+
+from __future__ import annotations
+
+import pytest
+
+from restante.permissions.roles import Role
+from restante.reporting.sources import REFUSAL_WINDOW
+from restante.sources.schemes import Scheme
+from tests.blueprints.console.login.test_sudo_forms import reauthenticate
+from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
+from tests.blueprints.console.support.publishing import deliver, make_source
+from tests.blueprints.console.test_escaping import skeleton
+from tests.blueprints.console.test_overview import alert_titles
+from tests.blueprints.support.world import Caller, World, verbs
+
+NEW = "/sources/new"
+FIELDS = {"name": "hub", "project": "main", "recipients": "alice"}
+
+
+@pytest.fixture
+def admin(world: World) -> Browser:
+    return signed_in(world, role=Role.TENANT_ADMIN)
+
+
+def read_counts(browser: Browser) -> dict[str, str]:
+    rows = browser.page.one("div", id="deliveries").all("li")
+    counts = {row.attributes["id"]: row.one("b", **{"class": "number"}).text for row in rows}
+    return {outcome: text for outcome, text in counts.items() if text.isdigit()}
+
+
+@pytest.mark.usefixtures("alice")
+@pytest.mark.parametrize(
+    ("scheme", "secret_step"),
+    [("github", 0), ("slack", 0), ("stripe", 1), ("standard_webhooks", 1)],
+)
+def test_new_source_shows_its_url_and_asks_for_the_secret_at_the_providers_step(
+    world: World, admin: Browser, scheme: str, secret_step: int
+) -> None:
+    admin.get(NEW)
+    path = admin.send(NEW, scheme=scheme, **FIELDS).headers["Location"]
+    admin.follow()
+    assert admin.heading == "hub needs a secret"
+    url = path.replace("/sources/", f"{world.house.settings.public_url}/in/")
+    assert admin.page.one("code", id="url").text == url
+    steps = admin.page.one("ol", **{"class": "setup"}).all("li")
+    assert steps[secret_step].one("a").attributes["href"] == f"{path}/secret"
+
+
+@pytest.mark.usefixtures("alice")
+@pytest.mark.parametrize(
+    ("field", "text", "message"),
+    [
+        ("name", "a\0", "The name must be 1 to 190"),
+        ("scheme", "gitlab", "Choose a provider"),
+        ("project", "nowhere", "not a project in this tenant"),
+        ("recipients", "alice\nnobody", "'nobody' cannot receive events in this project"),
+        ("recipients", "", "must name 1 to 100 agents"),
+        ("types", "a,b", "must be one event type"),
+        ("ordering_key_pointer", "repository", "must be a JSON Pointer"),
+    ],
+)
+def test_invalid_field_is_explained_and_the_input_is_kept(
+    admin: Browser, field: str, text: str, message: str
+) -> None:
+    admin.get(NEW)
+    assert admin.send(NEW, **{**FIELDS, field: text}).status_code == 422
+    assert message in admin.page.one("p", id=f"error-{field}").text
+    assert admin.page.form(NEW)["recipients"] == (text if field == "recipients" else "alice")
+    assert "No sources yet" in admin.get("/sources").text
+
+
+def test_settings_forms_survive_reauthentication(world: World, alice: Caller) -> None:
+    who = make_operator(world, role=Role.TENANT_ADMIN)
+    browser = signed_in(world, who)
+    edit = f"/sources/{make_source(world, alice, name='old')}/edit"
+    for path in (NEW, edit):
+        browser.get(path)
+        world.pass_time(601)
+        browser.send(path, **{**FIELDS, "name": path, "types": "push\r\nissues"})
+        reauthenticate(browser, who)
+        browser.send(path)
+        browser.follow()
+        assert browser.heading.startswith(path)
+        assert "push issues" in browser.page.one("section", id="settings").text
+
+
+def test_deliveries_are_counted_by_outcome_with_a_remedy(
+    world: World, alice: Caller, admin: Browser
+) -> None:
+    source_id = make_source(world, alice, types=["push"])
+    for _ in range(3):
+        deliver(world, source_id)
+    deliver(world, source_id, b'{"n": 1}', event="star")
+    admin.get(f"/sources/{source_id}")
+    assert admin.heading == "hub active"
+    deliver(world, source_id, secret="forged")
+    deliver(world, source_id, b"[]")
+    deliver(world, source_id, b" " * (world.house.settings.payload_limit_bytes + 1))
+    assert admin.get(f"/sources/{source_id}").status_code == 200
+    assert read_counts(admin) == {
+        "accepted": "1",
+        "duplicate": "2",
+        "ignored": "1",
+        "bad_signature": "1",
+        "malformed": "1",
+        "too_large": "1",
+    }
+    assert "content type to application/json" in admin.page.one("li", id="malformed").text
+    assert "GitHub does not retry" in admin.page.text
+    admin.get("/sources")
+    assert "hub recent refusals GitHub main 1 3" in admin.page.one("tbody").text
+
+
+def test_refusal_is_an_alert_for_a_day_in_its_own_tenant(world: World, alice: Caller) -> None:
+    first, second, healthy = (make_source(world, alice, name=name) for name in "abc")
+    world.tenant("other", "main")
+    foreign = make_source(world, world.agent("other", "olga", verbs("main")), "other")
+    who = make_operator(world)
+    deliver(world, healthy, b'{"n": 1}')
+    alice.claim()
+    deliver(world, foreign, secret="forged")
+
+    def list_alerts() -> list[str]:
+        browser = signed_in(world, who)
+        browser.get("/overview")
+        return [title for title in alert_titles(browser) if "refused" in title]
+
+    assert list_alerts() == []
+    deliver(world, first, secret="forged")
+    world.pass_time(REFUSAL_WINDOW.total_seconds() / 2)
+    deliver(world, second, b"[]")
+    assert list_alerts() == ["2 sources refused inbound webhooks"]
+    world.pass_time(REFUSAL_WINDOW.total_seconds() / 2 + 1)
+    assert list_alerts() == ["Source “b” refused inbound webhooks"]
+
+
+def test_edit_keeps_other_changes_and_reports_conflicts(
+    world: World, alice: Caller, bob: Caller, admin: Browser
+) -> None:
+    path = f"/sources/{make_source(world, alice, types=['push'])}/edit"
+    admin.get(path)
+    stale = {**admin.page.form(path), "project": "main"}
+    assert admin.post(path, {**stale, "recipients": "bob"}).status_code == 303
+    assert admin.post(path, {**stale, "types": ""}).status_code == 303
+    admin.follow()
+    assert "Recipients bob Event types All" in admin.page.text
+    assert admin.post(path, {**stale, "recipients": "alice\nbob"}).status_code == 409
+    assert "It is now: bob" in admin.page.one("p", id="error-recipients").text
+    assert admin.send(path, project="main").status_code == 303
+    assert bob.id in admin.follow().text
+
+
+def test_recipient_without_access_is_marked(
+    world: World, alice: Caller, bob: Caller, admin: Browser
+) -> None:
+    source_id = make_source(world, alice, recipients=[alice.id, bob.id])
+    boss = world.service("acme", "boss", ["tenant:grants:write"])
+    assert boss.call("PUT", f"admin/agents/{bob.id}/grants", json={"grants": []}).status_code == 200
+    admin.get(f"/sources/{source_id}")
+    rows = admin.page.one("ul", **{"class": "recipients"}).all("li")
+    assert [row.text for row in rows] == ["alice", "bob gets no events: no access to the project"]
+
+
+def test_event_links_to_its_source_until_the_source_is_deleted(
+    world: World, alice: Caller, admin: Browser
+) -> None:
+    source_id = make_source(world, alice)
+    path, event = f"/sources/{source_id}", deliver(world, source_id).json["event_ids"][0]
+    assert admin.get(f"/search?q={source_id}").headers["Location"] == path
+    admin.get(f"/events/{event}")
+    assert admin.page.one("a", href=path).text == "hub"
+    admin.get(f"{path}/delete")
+    assert admin.send(f"{path}/delete").headers["Location"] == "/sources"
+    assert deliver(world, source_id).status_code == 404
+    admin.get(f"/events/{event}")
+    assert "hub (source)" in admin.page.text
+    assert not admin.page.all("a", href=path)
+
+
+def test_operator_sees_sources_without_actions(world: World, alice: Caller) -> None:
+    source_id = make_source(world, alice, scheme=Scheme.STRIPE, secret=None)
+    browser = signed_in(world)
+    for path in ("/sources", f"/sources/{source_id}"):
+        assert browser.get(path).status_code == 200
+        links = {link.attributes["href"] for link in browser.page.one("main").all("a")}
+        assert {link for link in links if link.startswith("/sources/")} <= {f"/sources/{source_id}"}
+    assert "Ask a tenant admin to set the secret" in browser.page.text
+
+
+def test_names_and_event_types_are_escaped(world: World, alice: Caller, admin: Browser) -> None:
+    skeletons = []
+    for text in ("harmless", '"><img src=x onerror=alert(1)></textarea>'):
+        source_id = make_source(
+            world, alice, name=text, types=[text], ordering_key_pointer=f"/{text}"
+        )
+        deliver(world, source_id, event=text)
+        for page in ("", "/edit", "/secret", "/delete"):
+            admin.get(f"/sources/{source_id}{page}")
+            assert text in admin.heading
+            skeletons.append(skeleton(admin.page))
+    assert skeletons[:4] == skeletons[4:]
