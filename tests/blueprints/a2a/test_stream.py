@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from blueprints.a2a import stream as task_stream
 from restante.errors import Overloaded
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
+from restante.notifications.tailer import Tailer
 from restante_server.jobs.streams import AgentHeartbeatJob
 from tests.blueprints.support.a2a import (
     ASK_FOR_INPUT,
@@ -19,10 +21,11 @@ from tests.blueprints.support.a2a import (
     build_message,
     get_state,
     get_text,
+    settle,
 )
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.callbacks import problem
-from tests.blueprints.support.world import Caller, World
+from tests.blueprints.support.world import Caller, World, open_world
 
 
 @pytest.fixture(autouse=True)
@@ -81,6 +84,21 @@ def test_only_a_subscription_continues_after_a_request_for_input(
     client.send(taskId=task["id"])
     client.call("CancelTask", id=task["id"])
     assert list(map(describe, subscribed)) == ["SUBMITTED", "CANCELED"]
+
+
+def test_stream_is_woken_by_an_ack_on_another_server(
+    world: World, client: A2AClient, alice: Caller
+) -> None:
+    with open_world(world.house.settings.database_url, {}, populate=False) as other:
+        frames = start_idle_stream(
+            replace(client, caller=replace(client.caller, client=other.client)), alice
+        )
+        tailer = Tailer()
+        tailer.advance(other.house.database.run(tailer.read))
+        (event,) = alice.get("A/inbox/claims").json["events"]
+        settle(alice, event, result="Done.")
+        other.house.hub.deliver(tailer.advance(other.house.database.run(tailer.read)))
+        assert list(map(describe, frames)) == ["Done.", "COMPLETED"]
 
 
 def test_heartbeat_sends_a_keep_alive_and_repairs_a_lost_notification(
