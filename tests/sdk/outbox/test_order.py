@@ -12,8 +12,9 @@ from restante_agent.errors import RestanteError
 from restante_agent.outbox import enqueue, relay
 from restante_agent.outbox.database import DatabaseUnavailable
 from restante_agent.outbox.queues import Queues
-from tests.sdk.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain
+from tests.sdk.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish
 from tests.sdk.real_server import Server
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -114,6 +115,33 @@ def test_request_that_arrives_after_its_timeout_creates_nothing_twice(
     assert recipient.read_labels() == list("abcd")
 
 
+def test_backlog_is_read_ahead_without_passing_a_failed_batch(
+    outbox: Outbox,
+    recipient: Inbox,
+    network: Network,
+    make_relay: RelayFactory,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def fail_third(request: httpx2.Request) -> httpx2.Response | None:
+        if not is_publish(request) or len(network.bodies) != 3:
+            return None
+        wait_until(lambda: outbox.list_unsent()[0] == "k6", "the second batch to be marked")
+        assert not make_relay(outbox).run_once()  # The lease has moved on to the third batch.
+        return httpx2.Response(503)
+
+    monkeypatch.setattr(relay, "MAX_IDS", 3)
+    outbox.add(**{f"k{n}": recipient.message(n, ordering_key="k") for n in range(20)})
+    network.hook, worker = fail_third, make_relay(outbox)
+
+    with pytest.raises(RestanteError):
+        worker.run_once()
+    assert recipient.read_labels() == list(range(6))
+    drain(worker)
+
+    assert recipient.read_labels() == list(range(20))
+    assert worker.totals["sent"] == 20
+
+
 def test_two_relays_poison_a_row_once(
     outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
 ) -> None:
@@ -140,8 +168,8 @@ def test_until_empty_waits_for_the_rows_of_another_relay(
     dead = Queues(sqlite_outbox.database)
     head = dead.find_head()
     assert head is not None
-    assert dead.lease(head, 3600)
-    assert not dead.lease(head, 3600)
+    assert dead.lease(head.queue, head.id, 3600)
+    assert not dead.lease(head.queue, head.id, 3600)
     monkeypatch.setattr(relay.Relay, "_sleep", lambda *_: sqlite_outbox.expire_leases())
 
     make_relay(sqlite_outbox).run(until_empty=True)

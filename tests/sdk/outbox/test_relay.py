@@ -223,6 +223,8 @@ def test_relay_waits_out_a_lost_response_and_a_database_failure(
         pauses.append(seconds)
         if len(pauses) == 2:
             outbox.execute(rename.format("hidden", "sent_at"))
+            outbox.expire_leases()
+        assert len(pauses) <= 2
 
     rename = "ALTER TABLE restante_outbox RENAME COLUMN {} TO {}"
     pauses: list[float] = []

@@ -1,4 +1,4 @@
-"""Publish the first rows of one queue, and record what happened to each of them."""
+"""Publish the first rows of one queue, and poison or set aside those that the server rejects."""
 
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ class Batch:
     sent one at a time and in order.
 
     Attributes:
+        sent_ids: The rows that the server has accepted. The caller marks them as sent.
         current_key: The key of the first row in the latest request.
 
     """
@@ -41,6 +42,7 @@ class Batch:
         self._full_queues: set[str] = set()
         self._blockers: dict[str | None, Placement] = {}  # The first waiting row, by ordering hash.
         self._moves: list[Placement] = []
+        self.sent_ids: list[int] = []
         self.current_key: str | None = None
 
     def publish(self, stored: Sequence[StoredRow], should_stop: Callable[[], bool]) -> bool:
@@ -62,7 +64,7 @@ class Batch:
             if part and not self._try_to_send(part):
                 parts += part[len(part) // 2 :], part[: len(part) // 2]
         # This comes last, because a row may enter a side queue only when every earlier row with
-        # its ordering key has left the main queue. `find_blockers` sees only side queues.
+        # its ordering key is published or in one too. `find_blockers` sees only side queues.
         if self._moves:
             self._queues.move(self._moves, FULL_INBOX_SECONDS)
         return True
@@ -119,7 +121,7 @@ class Batch:
             else:
                 raise
         else:
-            self._queues.mark_sent([row.id for row in rows])
+            self.sent_ids += [row.id for row in rows]
             self._totals["sent"] += len(rows)
         return True
 

@@ -35,6 +35,13 @@ class StoredRow(NamedTuple):
     publication: bytes
 
 
+class Page(NamedTuple):
+    """The first rows of a queue. `is_full` means that a limit, not the queue's end, cut it off."""
+
+    rows: Sequence[StoredRow] = ()
+    is_full: bool = False
+
+
 class Placement(NamedTuple):
     """A row's place in a side queue."""
 
@@ -77,48 +84,50 @@ class Queues:
         )
         return next((Head(row_id, queue, bool(leased)) for row_id, queue, leased in rows), None)
 
-    def lease(self, head: Head, seconds: float) -> bool:
-        """Try to lease a queue. The lease ends early when its head is no longer the first row."""
-        return (
-            self._database.execute(
-                f"UPDATE {self._by_id} SET leased_until = {self._dialect.later} "
-                "WHERE id = :id AND queue = :queue "
-                f"AND (leased_until IS NULL OR leased_until <= {self._dialect.now})",
-                id=head.id,
-                queue=head.queue,
-                seconds=seconds,
-            )
-            > 0
+    def lease(self, queue: str, head_id: int, seconds: float) -> bool:
+        """Try to lease a queue. The lease applies only while `head_id` is its first row."""
+        matched = self._database.execute(
+            f"UPDATE {self._by_id} SET leased_until = {self._dialect.later} "
+            "WHERE id = :id AND queue = :queue "
+            f"AND (leased_until IS NULL OR leased_until <= {self._dialect.now})",
+            id=head_id,
+            queue=queue,
+            seconds=seconds,
         )
+        return matched > 0
 
-    def release(self, head: Head) -> None:
+    def release(self, head_id: int) -> None:
         """End a lease, so that another relay can try the queue at once."""
         self._database.execute(
-            f"UPDATE {self._by_id} SET leased_until = NULL WHERE id = :id", id=head.id
+            f"UPDATE {self._by_id} SET leased_until = NULL WHERE id = :id", id=head_id
         )
 
-    def read(self, queue: str, *, max_rows: int, max_bytes: int) -> list[StoredRow]:
-        """Return the first rows of a queue in order. The first row may exceed `max_bytes`."""
+    def read(self, queue: str, *, max_rows: int, max_bytes: int, skip: Sequence[int] = ()) -> Page:
+        """Return the first rows of a queue, except the ids in `skip`. One may exceed `max_bytes`."""
+        exclusion = f"AND id NOT IN ({_join(skip)})" if skip else ""
         # With `queue = :queue`, PostgreSQL may walk the primary key through all the sent rows.
-        sizes = self._database.fetch(
+        candidates = self._database.fetch(
             f"SELECT id, queue, {self._dialect.size} FROM {self._by_queue} "
-            "WHERE queue >= :queue ORDER BY queue, id LIMIT :max_rows",
+            f"WHERE queue >= :queue {exclusion} ORDER BY queue, id LIMIT :max_rows",
             queue=queue,
             max_rows=max_rows,
         )
         ids: list[int] = []
-        for row_id, row_queue, size in sizes:
+        for row_id, row_queue, size in candidates:
+            if row_queue != queue:
+                break
             max_bytes -= size
-            if row_queue != queue or (ids and max_bytes < 0):
+            if ids and max_bytes < 0:
                 break
             ids.append(row_id)
         if not ids:
-            return []
+            return Page()
         rows = self._database.fetch(
             f"SELECT id, idempotency_key, publication FROM {self._by_id} "
             f"WHERE {_match_ids(ids)} AND sent_at IS NULL ORDER BY id"
         )
-        return [StoredRow(row_id, to_bytes(key), to_bytes(text)) for row_id, key, text in rows]
+        stored = [StoredRow(row_id, to_bytes(key), to_bytes(text)) for row_id, key, text in rows]
+        return Page(stored, is_full=len(ids) == max_rows or max_bytes < 0)
 
     def find_blockers(self, hashes: Collection[str], batch_ids: Sequence[int]) -> list[Placement]:
         """Return for each ordering key the first row outside the batch that is in a side queue."""
@@ -147,10 +156,11 @@ class Queues:
 
     def mark_sent(self, ids: Sequence[int]) -> None:
         """Take rows out of their queues, after the server has accepted them."""
-        self._database.execute(
-            f"UPDATE {self._by_id} SET sent_at = {self._dialect.now}, queue = NULL, "
-            f"ordering_hash = NULL, leased_until = NULL WHERE {_match_ids(ids)}"
-        )
+        if ids:
+            self._database.execute(
+                f"UPDATE {self._by_id} SET sent_at = {self._dialect.now}, queue = NULL, "
+                f"ordering_hash = NULL, leased_until = NULL WHERE {_match_ids(ids)}"
+            )
 
     def move(self, placements: Sequence[Placement], seconds: float) -> None:
         """Move unsent rows to side queues, all or none. Each row is next tried after `seconds`."""

@@ -1,10 +1,11 @@
 """The relay's loop: lease a queue, publish its first rows, and wait out failures.
 
 Order does not depend on locks. Suppose that row A was committed before row B was inserted. Then A
-has the lower id, and every read that sees B also sees A. A relay always reads a queue from its
-start, and keeps no cursor. So it sends B only after A, or after it has seen that A was sent or
-refused. A request that is repeated or arrives late creates nothing twice, because each row has an
-idempotency key. This holds for any number of relays, wherever they crash or freeze.
+has the lower id, and every read that sees B also sees A. A relay keeps no cursor: it always reads a
+queue from its start, and skips only the rows that it is sending. So it sends B only after A, or
+after it has seen that A was sent or refused. A request that is repeated or arrives late creates
+nothing twice, because each row has an idempotency key. This holds for any number of relays,
+wherever they crash or freeze.
 
 The lease only saves relays from sending the same rows. It can expire at any time without harm.
 
@@ -17,6 +18,8 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 
@@ -25,13 +28,15 @@ from restante_agent.errors import ConfigurationError, RestanteError, get_retry_a
 from restante_agent.jsontext import escape_controls
 from restante_agent.outbox.batch import Batch
 from restante_agent.outbox.database import Database, DatabaseUnavailable
-from restante_agent.outbox.queues import MAIN_QUEUE, MAX_IDS, Head, Queues
+from restante_agent.outbox.queues import MAIN_QUEUE, MAX_IDS, Head, Page, Queues
 
 log = logging.getLogger("restante_agent")
 
 LEASE_SECONDS = 3.0
 MAX_BATCH_BYTES = 800_000
 """With its keys, a batch then usually fits the 1 MiB that nginx allows by default."""
+BATCHES_PER_TURN = 10
+"""How many batches of the main queue are published before a side queue gets its turn."""
 MIN_BACKOFF_SECONDS = 0.25
 MAX_BACKOFF_SECONDS = 5.0
 MAX_RETRY_AFTER_SECONDS = 300.0
@@ -102,7 +107,7 @@ class Relay:
                 self._sleep(self._poll_seconds)
 
     def run_once(self) -> bool:
-        """Publish a batch of the main queue and one of a side queue, and prune if that is due.
+        """Publish from the main queue and from one side queue, and prune if that is due.
 
         Returns:
             Whether there may be more to do at once.
@@ -132,25 +137,66 @@ class Relay:
         return False
 
     def _publish(self, head: Head) -> bool:
-        """Publish a batch of a queue. Return False if the queue is leased."""
-        if head.is_leased or not self._queues.lease(head, LEASE_SECONDS):
+        """Lease a queue and publish its first rows. Return False if it is already leased."""
+        if head.is_leased or not self._queues.lease(head.queue, head.id, LEASE_SECONDS):
             return False
-        batch, is_complete = Batch(self._client, self._database, head.queue, self.totals), False
+        is_healthy = head.queue == MAIN_QUEUE and self._batch_rows == MAX_IDS
         try:
-            rows = self._queues.read(
-                head.queue, max_rows=self._batch_rows, max_bytes=MAX_BATCH_BYTES
-            )
-            is_complete = batch.publish(rows, lambda: self._is_stopping)
+            self._publish_batches(head.queue, BATCHES_PER_TURN if is_healthy else 1)
         except RestanteError:
-            # Start again with one row, in case the size of the batch was the cause.
-            self._batch_rows, self._failed_key = 1, batch.current_key
+            self._batch_rows = 1  # The size of the batch may have been the cause.
             raise
-        finally:
-            if not is_complete:
-                with suppress(DatabaseUnavailable):  # The lease then expires.
-                    self._queues.release(head)
         self._batch_rows = min(8 * self._batch_rows, MAX_IDS)
         return True
+
+    def _publish_batches(self, queue: str, limit: int) -> None:
+        """Publish up to `limit` batches, one after the other.
+
+        With a backlog, the database works while the server does: during each request, a second
+        thread marks the previous batch as sent and reads the next one.
+        """
+        page = self._read(queue)
+        unmarked: Sequence[int] = ()
+        with ThreadPoolExecutor(1, thread_name_prefix="restante-outbox") as background:
+            while page.rows:
+                limit -= 1
+                following = background.submit(
+                    self._advance, queue, unmarked, page, read_ahead=page.is_full and limit > 0
+                )
+                batch, is_complete = Batch(self._client, self._database, queue, self.totals), False
+                try:
+                    is_complete = batch.publish(page.rows, lambda: self._is_stopping)
+                except RestanteError:
+                    self._failed_key = batch.current_key
+                    raise
+                finally:
+                    if following.exception() or not is_complete:
+                        self._give_up(batch.sent_ids, page.rows[0].id)
+                if not is_complete:
+                    return
+                unmarked, page = batch.sent_ids, following.result()
+        self._queues.mark_sent(unmarked)
+
+    def _advance(
+        self, queue: str, unmarked: Sequence[int], current: Page, *, read_ahead: bool
+    ) -> Page:
+        """Move the lease on to the current page, mark the page before it, and read the next."""
+        ids = [row.id for row in current.rows]
+        if unmarked:
+            read_ahead &= self._queues.lease(queue, ids[0], LEASE_SECONDS)
+            self._queues.mark_sent(unmarked)
+        return self._read(queue, skip=ids) if read_ahead else Page()
+
+    def _read(self, queue: str, skip: Sequence[int] = ()) -> Page:
+        return self._queues.read(
+            queue, max_rows=self._batch_rows, max_bytes=MAX_BATCH_BYTES, skip=skip
+        )
+
+    def _give_up(self, sent_ids: Sequence[int], head_id: int) -> None:
+        """Record the progress of an interrupted batch, and let another relay try the rest."""
+        with suppress(DatabaseUnavailable):  # The lease then expires, and the rows are repeated.
+            self._queues.mark_sent(sent_ids)
+            self._queues.release(head_id)
 
     def _wait_out(self, error: RestanteError, backoff: float) -> None:
         seconds = max(backoff, min(get_retry_after(error) or 0.0, MAX_RETRY_AFTER_SECONDS))

@@ -112,7 +112,7 @@ def _is_async(connection: object) -> bool:
     )
 
 
-def _build_row(publication: object, key: str | None) -> tuple[str, str]:
+def _build_row(publication: object, key: object) -> tuple[str, str]:
     """Return the row's idempotency key and JSON text."""
     if isinstance(publication, Publication):
         if not publication.project or not publication.recipients:
