@@ -171,7 +171,7 @@ class Targets:
             if access is None or not access.public_reason or "GET" not in (rule.methods or ()):
                 continue
             names = {"slug": "overloaded", "filename": "css/base.css", "secret": "x" * 43}
-            names["name"] = "agents"
+            names |= {"name": "agents", "agent_id": self.home.ids.agent_id}
             path = _build_path(rule, names)
             segments = tuple(names[name] for name in rule.arguments)
             parameters = ("next", "code", "state", "iss", "user_code", "q", "client_id")

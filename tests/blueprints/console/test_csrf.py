@@ -105,8 +105,8 @@ def test_wu_003_every_unsafe_route_requires_a_token(world: World) -> None:
         if rule.endpoint.startswith(CONSOLE):
             # This route returns 404 without an identity provider.
             expected = {404} if rule.rule == "/sign-in/oidc" else {403}
-        elif rule.rule == "/in/<source_id>":
-            expected = {404}  # Only a source that exists has a secret to check the signature with.
+        elif rule.rule in ("/in/<source_id>", "/a2a/<agent_id>"):
+            expected = {404}  # These routes ask for credentials only if their target exists.
         else:
             assert access is not None
             expected = {400, 401, 405} if access.public_reason else {401}
