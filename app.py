@@ -97,6 +97,8 @@ def create_app(settings: Settings | None = None) -> Flask:
 
 @requires(public("style sheets of public pages"))
 def _serve_static(filename: str) -> Response:
+    # An invalid range would raise an error. A server may ignore ranges (RFC 9110, section 14.2).
+    request.environ.pop("HTTP_RANGE", None)
     return add_security_headers(send_from_directory(APP_ROOT / "static", filename, max_age=300))
 
 

@@ -33,6 +33,7 @@ def find() -> Response:
 def read(name: str) -> Response:
     """Show a page, or send one of the images."""
     if name.startswith("images/"):
+        request.environ.pop("HTTP_RANGE", None)  # An invalid range would raise an error.
         return send_from_directory(FOLDER / "images", name.removeprefix("images/"), max_age=300)
     if name not in list_page_names():
         raise NotFound

@@ -54,3 +54,9 @@ def test_page_has_links_that_work_without_javascript(world: World) -> None:
     assert {"/docs", "/problems", "/api/v1/openapi.json"} <= navigation
     fallback = {link.attributes["href"] for link in page.one("noscript").all("a")}
     assert "/api/v1/openapi.json" in fallback
+
+
+def test_invalid_range_header_is_ignored(world: World) -> None:
+    for path in ("/static/css/base.css", "/docs/images/architecture.svg"):
+        with world.app.test_client().get(path, headers={"Range": "bytes=x"}) as response:
+            assert response.status_code == 200, path
