@@ -80,6 +80,11 @@ class Task:
         return encode_id(Prefix.TASK, self.task_id)
 
     @property
+    def ordering_key_id(self) -> ordering.OrderingKeyId:
+        """The id of the ordering key that the task's events share."""
+        return self.agent_id, self.project_id, hash_key(self.public_id)
+
+    @property
     def ids(self) -> dict[str, str]:
         """The fields with which a message or an update refers to this task."""
         return {"taskId": self.public_id, "contextId": self.context_id.decode()}
@@ -122,7 +127,7 @@ def find_open_events(session: Session, task_ids: Collection[bytes]) -> dict[byte
 
 def lock_ordering_key(session: Session, task: Task) -> None:
     """Lock the ordering key of a task's events."""
-    ordering.lock_keys(session, [(task.agent_id, task.project_id, hash_key(task.public_id))])
+    ordering.lock_keys(session, [task.ordering_key_id])
 
 
 def lock_events(session: Session, event_ids: Collection[bytes]) -> None:

@@ -14,7 +14,7 @@ from datetime import datetime
 from functools import cache
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, select, update
+from sqlalchemy import bindparam, delete, select, update
 from sqlalchemy.orm import Session
 
 from restante.inbox import indexes
@@ -121,6 +121,17 @@ def save_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
         for key in keys
     ]
     _SAVE.defer_merged(session, values)
+
+
+def delete_key(session: Session, key: OrderingKey) -> None:
+    """Delete a locked key whose events are all archived. If it is used again, its fences restart."""
+    session.connection().execute(
+        delete(ordering_key).where(
+            ordering_key.c.recipient_id == key.recipient_id,
+            ordering_key.c.project_id == key.project_id,
+            ordering_key.c.key_hash == key.key_hash,
+        )
+    )
 
 
 def block_events(session: Session, waiting: Collection[tuple[OrderingKey, int]]) -> None:

@@ -15,9 +15,11 @@ from restante.a2a.retention import prune_tasks
 from restante.a2a.tasks import KEPT_RETRY_ENTRIES
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject
+from restante.inbox.publishing.publication import hash_key
 from restante.lifecycle import State
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
+from restante.storage.tables.inbox import ordering_key
 from tests.blueprints.support.a2a import get_state, get_text
 from tests.factories import Mailbox, make_tenant, pass_time, set_rules
 from tests.restante.a2a.support import ASK_FOR_INPUT, A2ATasks
@@ -242,15 +244,45 @@ def test_only_idle_tasks_are_pruned_after_the_retention_period(
     mail.ack(mail.take_one(), ASK_FOR_INPUT)
     pass_time(mail.database, days=29)
     assert mail.run(prune_tasks) == 0
-    pass_time(mail.database, days=2)
+    pass_time(mail.database, days=3)
     assert mail.run(prune_tasks) == 2
     with pytest.raises(TaskNotFound):
         tasks.get(completed)
     assert get_state(tasks.get(waiting)) == "SUBMITTED"
     mail.set_limits(status="removed")
     mail.retain()
-    pass_time(mail.database, days=31)
+    pass_time(mail.database, days=32)
     assert mail.run(prune_tasks) == 1
     for table in (a2a_task, a2a_entry, a2a_message):
         count = select(func.count()).select_from(table)
         assert mail.run(lambda s, count=count: s.connection().execute(count).scalar()) == 0
+
+
+def list_key_hashes(mail: Mailbox) -> set[bytes]:
+    query = select(ordering_key.c.key_hash).where(ordering_key.c.recipient_id == mail.id)
+    return mail.run(lambda session: set(session.connection().scalars(query)))
+
+
+def test_ordering_key_is_pruned_with_its_task(mail: Mailbox, tasks: A2ATasks) -> None:
+    tasks.send()
+    event = mail.take_one()
+    mail.ack(event)
+    pass_time(mail.database, days=30.5)
+    assert mail.run(prune_tasks) == 0
+    mail.retain()
+    pass_time(mail.database, days=1)
+    assert mail.run(prune_tasks) == 1
+    assert list_key_hashes(mail) == set()
+
+
+def test_ordering_key_is_kept_while_the_inbox_has_an_event_with_it(
+    mail: Mailbox, tasks: A2ATasks
+) -> None:
+    shared, rejected = tasks.send(), tasks.send()
+    mail.ack(mail.take_one())
+    mail.reject(mail.take_one())
+    pass_time(mail.database, days=32)
+    mail.retain()
+    mail.publish(ordering_key=shared.public_id)
+    assert mail.run(prune_tasks) == 2
+    assert list_key_hashes(mail) == {hash_key(rejected.public_id), hash_key(shared.public_id)}
