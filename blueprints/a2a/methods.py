@@ -14,7 +14,7 @@ from blueprints.a2a.params import (
     TaskParams,
     read_params,
 )
-from blueprints.a2a.stream import check_stream_limit, stream_task
+from blueprints.a2a.stream import check_stream_limits, stream_task
 from blueprints.api.call import Affects, ApiResponse
 from blueprints.api.endpoint import LATENCY_START_KEY, wait_for_outcome
 from blueprints.api.parsing import traceparent
@@ -25,8 +25,8 @@ from restante.a2a.tasks import Task
 from restante.a2a.views import Json, read_task, serialize_task, serialize_tasks
 from restante.storage.transaction import Session
 
-MAX_WAIT_SECONDS = 30
-"""How long SendMessage blocks. The protocol has no limit, but an agent can be offline for days."""
+MAX_WAIT_SECONDS = 29.5
+"""How long SendMessage blocks, so that it responds within 30 seconds. An agent can be offline."""
 
 
 def send_message(call: A2ACall) -> Response:
@@ -41,7 +41,7 @@ def send_message(call: A2ACall) -> Response:
 def send_streaming_message(call: A2ACall) -> Response:
     """Send a message, and stream the task until it ends or needs input."""
     params = _read_send_params(call)
-    check_stream_limit(call.state)
+    check_stream_limits(call)
     return stream_task(call, *_send(call, params), ends_at_input=True)
 
 

@@ -21,15 +21,16 @@ from restante.a2a.errors import A2AError
 from restante.a2a.tasks import Task
 from restante.a2a.views import Json, list_updates, read_task
 from restante.auth.access_tokens import Claims
-from restante.errors import OutcomeUnknown, Overloaded, RestanteError
+from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
 from restante.notifications.notify import OUTCOME
-from restante.notifications.streams import EndReason, Stream
+from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
 from restante.storage.transaction import Session
-from restante_server.extensions import AppState
 
 INTERNAL_ERROR = -32603
 MAX_FAILED_READS = 3
 RETRY_SECONDS = 1.0
+CALLER_SHARE = 0.1
+"""The part of a process's streams that one caller can hold."""
 
 _KEEP_ALIVE = b": keep-alive\n\n"
 # JSON strings may contain these characters, but some clients take them for the end of a line.
@@ -43,10 +44,23 @@ _END_CAUSES = {
 _NO_ROOM = "This server is shutting down or has too many open streams. Retry later, or use GetTask."
 
 
-def check_stream_limit(state: AppState) -> None:
-    """Raise Overloaded if this process cannot open another stream."""
-    if not state.streams.has_room:
+def check_stream_limits(call: A2ACall) -> None:
+    """Check that this process can open another stream for the caller.
+
+    Raises:
+        Overloaded: The process has no room.
+        RateLimited: The caller has its share. The rest is for other callers and for inboxes.
+    """
+    streams, caller_id = call.state.streams, call.req.principal.id
+    if not streams.has_room:
         raise Overloaded(_NO_ROOM)
+    limit = max(MAX_STREAMS_PER_AGENT, int(streams.limit * CALLER_SHARE))
+    if sum(stream.subscriber.principal_id == caller_id for stream in streams.all()) >= limit:
+        raise RateLimited(
+            f"You have {limit:,} open streams, which is the limit for one caller. Close one, or "
+            "use SendMessage and GetTask.",
+            retry_after_seconds=1,
+        )
 
 
 def stream_task(call: A2ACall, task: Task, snapshot: Json, *, ends_at_input: bool) -> Response:
@@ -60,7 +74,9 @@ def stream_task(call: A2ACall, task: Task, snapshot: Json, *, ends_at_input: boo
 
     Raises:
         Overloaded: This process cannot open another stream.
+        RateLimited: The caller has too many streams.
     """
+    check_stream_limits(call)
     state, claims, environ = call.state, call.req.claims, call.req.http_request.environ
     stream = state.streams.open(task.task_id, [OUTCOME], subscriber=claims)
     if stream is None:

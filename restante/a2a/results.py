@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any
 
@@ -54,11 +54,16 @@ class A2AResult(ProtoModel):
     message: AgentMessage | None = None
     artifacts: Annotated[list[Artifact], Field(max_length=MAX_ARTIFACTS, fail_fast=True)] = []
 
-    @field_validator("state")
+    @field_validator("state", mode="wrap")
     @classmethod
-    def _check_state(cls, state: TaskState) -> TaskState:
+    def _check_state(cls, value: Any, parse: Callable[[Any], TaskState]) -> TaskState:
+        expected = f"Input should be one of {', '.join(_RESULT_STATES)}"
+        try:
+            state = parse(value)
+        except ValidationError:
+            raise ValueError(expected) from None
         if state not in _RESULT_STATES:
-            raise ValueError(f"Input should be one of {', '.join(_RESULT_STATES)}, but is {state}")
+            raise ValueError(f"{expected}, but is {state}")
         return state
 
     @field_validator("message", mode="before")

@@ -111,7 +111,7 @@ def _build_task(session: Session, channel: Channel, message: CallerMessage) -> T
         tenant_id=channel.caller.tenant_id,
         agent_id=channel.agent_id,
         caller_id=channel.caller.id,
-        project_id=channel.choose_project(_get_option(message, "project")).id,
+        project_id=channel.choose_project(_get_project_slug(message)).id,
         context_id=context_id.encode(),
         context_hash=hash_key(context_id),
         status_at=database_now(session),
@@ -123,7 +123,7 @@ def _continue_task(session: Session, channel: Channel, message: CallerMessage) -
     task = find_task(session, channel, message.task_id)
     if message.context_id and message.context_id.encode() != task.context_id:
         raise InvalidParams("The contextId is not that of the task. Leave it out, or correct it.")
-    slug = _get_option(message, "project")
+    slug = _get_project_slug(message)
     if slug is not None and channel.choose_project(slug).id != task.project_id:
         raise InvalidParams(
             f"The task is not in the project {slug}. Leave out metadata.project, or start a new task."
@@ -147,16 +147,13 @@ def _publish(
 ) -> Published:
     context_id = task.context_id.decode()
     payload = {"task_id": task.public_id, "context_id": context_id, "message": message.serialize()}
-    causation_id = _get_option(message, "causation_id")
-    if causation_id is not None and decode_id(Prefix.EVENT, causation_id) is None:
-        raise InvalidParams("The field metadata.causation_id must be an event ID (evt_…).")
     publication = Publication(
         recipients=(channel.agent_id,),
         project=next(p.slug for p in channel.projects if p.id == task.project_id),
         type=A2A_REQUEST,
         payload=_serialize_payload(session, payload),
         correlation_id=_derive_correlation_id(context_id),
-        causation_id=causation_id,
+        causation_id=_get_causation_id(message),
         ordering_key=task.public_id,
         traceparent=traceparent,
     )
@@ -191,9 +188,15 @@ def _derive_correlation_id(context_id: str) -> str:
     return f"sha256:{hash_key(context_id).hex()}"
 
 
-def _get_option(message: CallerMessage, name: str) -> str | None:
-    """Return a field of the message's metadata that Restante reads, or None if it is missing."""
-    value = (message.metadata or {}).get(name)
-    if value is not None and (type(value) is not str or not 1 <= len(value) <= 64):
-        raise InvalidParams(f"The field metadata.{name} must be a string of 1 to 64 characters.")
-    return value
+def _get_project_slug(message: CallerMessage) -> str | None:
+    """Return the message's `metadata.project`, or None if it is missing."""
+    slug = (message.metadata or {}).get("project")
+    if slug is not None and (type(slug) is not str or not 1 <= len(slug) <= 64):
+        raise InvalidParams("The field metadata.project must be a string of 1 to 64 characters.")
+    return slug
+
+
+def _get_causation_id(message: CallerMessage) -> str | None:
+    """Return `metadata.causation_id` if it is an event id. Callers may use it for their own ids."""
+    value = (message.metadata or {}).get("causation_id")
+    return value if type(value) is str and decode_id(Prefix.EVENT, value) else None

@@ -81,7 +81,6 @@ def test_invalid_message_is_refused_and_names_the_field(client: A2AClient, alice
         ({"contextId": 7}, "message.contextId"),
         ({"metadata": []}, "message.metadata"),
         ({"metadata": {"project": 1}}, "metadata.project"),
-        ({"metadata": {"causation_id": "x"}}, "metadata.causation_id"),
         ({"parts": [{"data": deep}]}, "nested deeper"),
     ):
         response = client.post(
@@ -251,13 +250,13 @@ def test_blocking_send_returns_when_it_is_notified(
     assert (waits.notified, waits.now) == ([True, True], 0)
 
 
-def test_blocking_send_returns_the_open_task_after_30_seconds(
+def test_blocking_send_returns_the_open_task_within_30_seconds(
     world: World, client: A2AClient, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waits = replace_waits(world, monkeypatch)
     waits.steps = [lambda: alice.claim(lease_seconds=600)]
     assert get_state(client.call("SendMessage", message=build_message())["task"]) == "WORKING"
-    assert waits.now == 30
+    assert 29 < waits.now < 30
     waits.steps = [world.house.hub.drain]
     assert get_state(client.call("SendMessage", message=build_message())["task"]) == "SUBMITTED"
 
@@ -268,3 +267,13 @@ def test_blocking_send_ends_when_the_caller_is_disabled(
     admin, waits = administrator(world), replace_waits(world, monkeypatch)
     waits.steps = [lambda: admin.post(f"admin/services/{client.caller.id}/disable")]
     assert problem(client.post("SendMessage", message=build_message())) == (401, "unauthenticated")
+
+
+def test_causation_id_of_another_system_stays_in_the_metadata(
+    client: A2AClient, alice: Caller
+) -> None:
+    for value in ("order-17", {"span": 1}):
+        client.send(metadata={"causation_id": value})
+        event = answer(alice, None)
+        assert event["causation_id"] is None
+        assert event["payload"]["message"]["metadata"] == {"causation_id": value}

@@ -129,3 +129,14 @@ def test_every_form_of_ack_delivers_its_result(client: A2AClient, alice: Caller)
     task, model = client.send(), Model(alice)
     model.ok("ack", lease=model.claim()["lease"], result={"by": "mcp"})
     assert client.get(task)["artifacts"][0]["parts"] == [{"data": {"by": "mcp"}}]
+
+
+@pytest.mark.parametrize("state", ["done", "TASK_STATE_WORKING", 2, []])
+def test_error_for_a_wrong_state_offers_only_the_allowed_ones(
+    client: A2AClient, alice: Caller, state: object
+) -> None:
+    task = client.send()
+    answer(alice, {"a2a": {"state": state}})
+    text = get_text(client.get(task)["status"]["message"])
+    assert "TASK_STATE_INPUT_REQUIRED" in text
+    assert "TASK_STATE_SUBMITTED" not in text

@@ -162,3 +162,20 @@ def test_streams_count_against_the_limits(world: World, client: A2AClient, alice
         "overloaded",
     )
     assert client.call("ListTasks")["totalSize"] == 1
+
+
+def test_one_caller_cannot_take_all_streams(world: World, client: A2AClient) -> None:
+    world.house.streams.limit = 100
+    streams = [client.stream("SendStreamingMessage", message=build_message()) for _ in range(10)]
+    task = next(streams[0])["task"]
+    for response in (
+        client.post("SubscribeToTask", id=task["id"]),
+        client.post("SendStreamingMessage", message=build_message()),
+    ):
+        assert response.status_code == 429
+    assert client.call("ListTasks")["totalSize"] == len(streams)
+    other = A2AClient(world.service("acme", "other", ["tenant:events:publish"]), client.agent_id)
+    assert "task" in next(other.stream("SendStreamingMessage", message=build_message()))
+    client.call("CancelTask", id=task["id"])
+    list(streams[0])
+    assert "task" in next(client.stream("SendStreamingMessage", message=build_message()))
