@@ -8,6 +8,7 @@ from pydantic import Field
 
 from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
+from blueprints.api.auth import any_of
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
@@ -28,6 +29,7 @@ from restante.errors import (
 )
 from restante.inbox.envelope import format_timestamp
 from restante.permissions.roles import Permission
+from restante.permissions.scopes import TenantScope
 from restante.sources import manage
 from restante.sources.counts import Outcome
 from restante.sources.schemes import Scheme
@@ -210,7 +212,7 @@ def create_source(session: Session, call: ApiRequest) -> ApiResponse:
 
 @Endpoint(
     method="GET",
-    access=any_permission(Permission.SOURCES_READ),
+    access=any_of(TenantScope.SOURCES_READ),
     tag=TAG,
     summary="List sources",
     description="Returns the tenant's sources with their delivery counts, sorted by name.",

@@ -8,7 +8,7 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
-from secrets import token_bytes
+from secrets import compare_digest, token_bytes
 
 from sqlalchemy import delete, func, insert, or_, select, update
 from sqlalchemy.orm import Session
@@ -77,13 +77,19 @@ class SourceSecrets:
         self._encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
 
     def add(self, session: Session, source_id: bytes, secret: str, *, now: datetime) -> None:
-        """Store a source's new secret, and let the current one expire. The source must be locked."""
+        """Store a source's new secret, and let the current one expire. The source must be locked.
+
+        Setting the current secret again changes nothing, so retries cannot push out an old one.
+        """
         connection, secret_id = session.connection(), new_id()
         of_source = source_secret.c.source_id == source_id
+        is_current = of_source & source_secret.c.expires_at.is_(None)
+        row = connection.execute(select(source_secret).where(is_current)).first()
+        current = None if row is None else self._decrypt(row.secret_id, row.secret_encrypted)
+        if current is not None and compare_digest(current.encode(), secret.encode()):
+            return
         connection.execute(
-            update(source_secret)
-            .where(of_source, source_secret.c.expires_at.is_(None))
-            .values(expires_at=now + ROTATION_OVERLAP)
+            update(source_secret).where(is_current).values(expires_at=now + ROTATION_OVERLAP)
         )
         old = select(source_secret.c.secret_id).where(of_source)
         newest_first = connection.scalars(old.order_by(source_secret.c.expires_at.desc())).all()

@@ -9,6 +9,7 @@ import pytest
 from sqlalchemy import select
 
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
+from restante.sources.secrets import MAX_OLD_SECRETS
 from restante.storage.tables.sources import source, source_count, source_secret
 from restante_server.cli import doctor
 from restante_server.jobs.cleanup import CleanupJob
@@ -93,6 +94,24 @@ def test_creating_and_changing_also_need_the_publish_scope(world: World) -> None
     ):
         assert (response.status_code, response.json["required_scope"]) == (403, ADMIN_SCOPES[1])
     assert sender.call("DELETE").status_code == 200
+
+
+def test_listing_needs_the_read_scope(world: World) -> None:
+    sender = create_sender(world)
+    writer = world.narrowed(sender.admin, ADMIN_SCOPES[:2])
+    response = writer.get("admin/sources")
+    assert (response.status_code, response.json["required_scope"]) == (403, "tenant:sources:read")
+    assert writer.get(f"admin/sources/{sender.source_id}").status_code == 200
+
+
+def test_setting_the_current_secret_again_does_not_end_the_old_one(world: World) -> None:
+    sender = create_sender(world)
+    expiries = {
+        sender.update(secret=OTHER_SECRET)["old_secret_expires_at"]
+        for _ in range(MAX_OLD_SECRETS + 1)
+    }
+    assert sender.deliver(build_body(), secret=SECRET) == "accepted"
+    assert len(expiries) == 1
 
 
 def test_invalid_field_is_422_and_the_secret_is_not_echoed(world: World) -> None:

@@ -20,7 +20,7 @@ from tests.blueprints.support.world import Caller, World
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 OTHER_SECRET = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD"
 SCHEMES = ("github", "stripe", "slack", "standard_webhooks")
-ADMIN_SCOPES = ["tenant:sources:write", "tenant:events:publish"]
+ADMIN_SCOPES = ["tenant:sources:write", "tenant:events:publish", "tenant:sources:read"]
 SIGNATURE_HEADERS = {
     "github": "X-Hub-Signature-256",
     "stripe": "Stripe-Signature",
