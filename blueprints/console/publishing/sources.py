@@ -47,8 +47,8 @@ from restante_server.extensions import app_state
 blueprint = Blueprint("sources", __name__)
 
 PAGE_SIZE = 50
-MAX_FORM_BYTES = 128 * 1024
-"""Enough for the longest lists of recipients and types."""
+MAX_FORM_BYTES = 64 * 1024
+"""Leaves room for long lists of recipients and types, as the API does."""
 
 
 @blueprint.get("/sources")
