@@ -67,6 +67,8 @@ def loads(text: bytes | str) -> Any:
         return json.loads(text)
     except json.JSONDecodeError:
         raise
+    except RecursionError:
+        raise ValueError("The JSON is nested too deeply.") from None
     except ValueError:
         return json.loads(text, parse_int=_bounded_int)
 

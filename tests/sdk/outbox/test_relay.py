@@ -165,6 +165,7 @@ def test_413_for_a_whole_batch_poisons_nothing(
 
 
 PUBLISH, TOKEN = "/api/v1/events", "/oauth/token"
+JSON_HEADERS = {"content-type": "application/json"}
 OUTAGES = [
     (PUBLISH, httpx2.Response(403, html="<h1>Forbidden</h1>")),
     (PUBLISH, httpx2.Response(413, html="<h1>Too large</h1>")),
@@ -176,8 +177,7 @@ OUTAGES = [
     (PUBLISH, httpx2.Response(201, json={"events": []})),
     (PUBLISH, httpx2.Response(302, headers={"location": "/login"})),
     (PUBLISH, httpx2.Response(502, html="Bad gateway")),
-    (PUBLISH, build_problem(400, "digest-mismatch")),
-    (PUBLISH, build_problem(400, "ambiguous-credentials")),
+    (PUBLISH, httpx2.Response(400, text="[" * 100_000, headers=JSON_HEADERS)),
     (PUBLISH, build_problem(401, "signature-not-yet-valid")),
     (PUBLISH, build_problem(401, "unauthenticated")),
     (PUBLISH, build_problem(404, "not-found")),
@@ -203,6 +203,37 @@ def test_failures_that_are_not_about_the_row_leave_it_unsent(
 
     network.hook = lambda _: None
     drain(make_relay(sqlite_outbox))  # No failed relay has kept its lease.
+    assert recipient.read_labels() == ["a"]
+
+
+def test_every_refusal_of_a_publish_request_poisons_the_row(
+    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+) -> None:
+    refusals = {
+        "unreadable": build_problem(400, "bad-request"),
+        "digest": build_problem(400, "digest-mismatch"),
+        "credentials": build_problem(400, "ambiguous-credentials"),
+        "rewritten": build_problem(422, "validation-error", instance="urn:request:1"),
+    }
+    worker = make_relay(sqlite_outbox)
+
+    for key, answer in refusals.items():
+        network.hook = lambda request: answer if is_publish(request) else None  # noqa: B023
+        sqlite_outbox.add(**{key: recipient.message(key)})
+        drain(worker)
+
+    assert sqlite_outbox.list_failed() == {key: r.status_code for key, r in refusals.items()}
+
+
+@pytest.mark.parametrize("slug", ["bad-request", "digest-mismatch"])
+def test_request_that_is_damaged_once_is_sent_again(
+    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory, slug: str
+) -> None:
+    network.on_next_publish(lambda _: build_problem(400, slug))
+    sqlite_outbox.add(a=recipient.message("a"))
+
+    drain(make_relay(sqlite_outbox))
+
     assert recipient.read_labels() == ["a"]
 
 
@@ -301,6 +332,22 @@ def test_replay_leaves_a_corrected_row_with_the_same_key(
 
     assert list(poison.replay(outbox.database)) == [("a", False)]
     drain(make_relay(outbox))
+
+    assert recipient.read_labels() == ["corrected"]
+    assert outbox.list_failed() == {}
+
+
+def test_replay_queues_the_latest_of_two_poison_rows_with_one_key(
+    outbox: Outbox, real_server: Server, recipient: Inbox, make_relay: RelayFactory
+) -> None:
+    late, worker = f"{recipient.name}-2", make_relay(outbox)
+    for publication in ("not json", recipient.message("corrected", reply_to=late)):
+        outbox.add(a=publication)
+        drain(worker)
+    real_server.named_agent(late)
+
+    assert list(poison.replay(outbox.database)) == [("a", True), ("a", False)]
+    drain(worker)
 
     assert recipient.read_labels() == ["corrected"]
     assert outbox.list_failed() == {}

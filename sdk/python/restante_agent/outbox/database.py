@@ -1,7 +1,8 @@
 """The connection to the application's database, for the `outbox` commands.
 
-Statements commit by themselves, so a relay holds no lock while it waits for the server or is
-frozen. Nothing relies on a PostgreSQL session, so PgBouncer can run in transaction mode.
+Statements commit by themselves, so a relay holds no lock while it waits for the server. On SQLite,
+a relay that freezes within a statement keeps the database locked. Nothing relies on a PostgreSQL
+session, so PgBouncer can run in transaction mode.
 """
 
 from __future__ import annotations

@@ -83,8 +83,8 @@ def replay(database: Database, keys: Collection[str] = ()) -> Iterator[tuple[str
     """Queue poison rows again with their original keys: all of them, or those with these keys.
 
     Yields:
-        Each row's key, and whether it was queued. If the outbox already has a row with the key,
-        that row stands, and the poison row is only marked.
+        Each row's key, and whether it was queued. If the application has used the key again, the
+        newer row stands, and the older one is only marked.
 
     Raises:
         ConfigurationError: No poison row has one of the keys. Nothing was replayed.
@@ -105,7 +105,9 @@ def replay(database: Database, keys: Collection[str] = ()) -> Iterator[tuple[str
         f"INSERT INTO {OUTBOX} (idempotency_key, publication) "
         f"SELECT idempotency_key, publication FROM {POISON} WHERE id = :id"
     )
-    for row in rows:
+    newest = {row.idempotency_key: row for row in rows}
+    # A key's older rows come last, and then find its newest row in the outbox.
+    for row in sorted(rows, key=lambda row: row is not newest[row.idempotency_key]):
         if wanted and row.idempotency_key not in wanted:
             continue
         with database.transaction() as connection:

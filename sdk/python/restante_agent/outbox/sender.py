@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
+from restante_agent.auth.signing import KEYS_PATH
+from restante_agent.auth.tokens import TOKEN_PATH
 from restante_agent.client import Client
 from restante_agent.errors import (
     ApiError,
     InboxFull,
-    InsufficientScope,
     IntermediaryError,
     RestanteError,
     UnexpectedResponse,
@@ -20,8 +21,8 @@ from restante_agent.protocol.messages import NO_RETRY, Request, Response, parse_
 
 READ_SECONDS = 30.0
 _REFUSAL_STATUSES = (400, 403, 413, 422)
-# These have one of those statuses, but are about the credentials or about damage in transit.
-_NOT_ABOUT_ROWS = ("ambiguous-credentials", "bad-request", "digest-", "signature-", "token-")
+# Damage in transit, or a token that is older than a grant, can cause these refusals.
+_WORTH_ONE_RETRY = ("bad-request", "digest-mismatch", "insufficient-scope")
 
 
 def send_rows(client: Client, rows: Sequence[Row]) -> None:
@@ -34,21 +35,18 @@ def send_rows(client: Client, rows: Sequence[Row]) -> None:
     client = client.with_options(retry=NO_RETRY, read_seconds=READ_SECONDS)
     try:
         client.perform(call)
-    except InsufficientScope:
-        if len(rows) > 1:
+    except ApiError as error:
+        if len(rows) > 1 or error.slug not in _WORTH_ONE_RETRY:
             raise
-        client.forget_tokens()  # The cached token may be older than the grant.
+        client.forget_tokens()
         client.perform(call)
 
 
 def is_refusal(error: ApiError) -> bool:
-    """Return whether Restante itself has rejected the content of a publish request."""
-    return (
-        error.status in _REFUSAL_STATUSES
-        and not error.slug.startswith(_NOT_ABOUT_ROWS)
-        # The requests for a token or a signing key have other paths.
-        and (error.problem.instance or EVENTS_PATH).endswith(EVENTS_PATH)
-    )
+    """Return whether Restante itself has refused a publish request."""
+    # Publishing may first request a token or a signing key. Their errors say nothing about rows.
+    is_about_credentials = error.problem.instance.endswith((TOKEN_PATH, KEYS_PATH))
+    return error.status in _REFUSAL_STATUSES and not is_about_credentials
 
 
 def may_accept_fewer(error: RestanteError) -> bool:
