@@ -294,10 +294,11 @@ def update_schedule(session: Session, request: ApiRequest) -> ApiResponse:
 
 @Endpoint(
     method="DELETE",
-    access=WRITE_ACCESS,
+    access=READ_ACCESS,
     tag=TAG,
     summary="Delete a schedule",
-    description="Deletes a schedule that you created. Its events stay in their inboxes.",
+    description="Deletes a schedule that you created. Its events stay in their inboxes. Your "
+    "token needs the publish scope of the schedule's project, unless you have lost that grant.",
     response=DeletedSchedule,
     response_examples={"deleted": {"schedule_id": SCHEDULE_ID, "deleted": True}},
 ).route(coordination, "/schedules/<schedule_id>")

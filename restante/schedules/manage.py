@@ -4,8 +4,8 @@ An operator sees all of the tenant's schedules, and a tenant admin can change th
 
 An agent or service sees those that it created, if its token may read or publish in the schedule's
 project. If it has lost the grant to publish there, any of its tokens will do, so that it can find
-out why the schedule paused. To change a schedule, its token must be allowed to publish in the
-project. All other callers get NotFound.
+out why the schedule paused and delete it. For any other change, its token must be allowed to
+publish in the project. All other callers get NotFound.
 """
 
 from __future__ import annotations
@@ -187,11 +187,11 @@ def resume_schedule(
     If the cause of a `paused_reason` remains, the schedule pauses again at its next occurrence.
     """
     found = _get_for_change(session, caller, schedule_id)
-    # An occurrence that was published before the pause must not be later than the time read here.
-    session.connection().execute(
-        select(schedule.c.schedule_id).where(schedule.c.schedule_id == found.id).with_for_update()
-    )
-    _, next_at = parse_recurrence(found.cron, found.timezone, database_now(session))
+    # Continue after the last published occurrence, even if the clock has stepped back since.
+    query = select(schedule.c.last_published_at).where(schedule.c.schedule_id == found.id)
+    last_published_at = session.connection().execute(query.with_for_update()).scalar()
+    now = database_now(session)
+    _, next_at = parse_recurrence(found.cron, found.timezone, max(now, last_published_at or now))
     if _set_next_at(session, found, next_at):
         record_change(
             session, caller.tenant_id, audit, Action.SCHEDULE_RESUME, found.id, found.name
@@ -203,7 +203,7 @@ def delete_schedule(
     session: Session, caller: Caller, audit: AuditContext, schedule_id: bytes | None
 ) -> Schedule:
     """Delete a schedule and return it. The events that it published remain. Raises NotFound."""
-    found = _get_for_change(session, caller, schedule_id)
+    found = _get_for_change(session, caller, schedule_id, allow_lost_grant=True)
     statement = delete(schedule).where(schedule.c.schedule_id == found.id)
     if not session.connection().execute(statement).rowcount:
         raise NotFound
@@ -224,11 +224,15 @@ def record_change(
     record(session, AuditEntry(tenant_id, audit, action, target, reason=reason))
 
 
-def _get_for_change(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
+def _get_for_change(
+    session: Session, caller: Caller, schedule_id: bytes | None, *, allow_lost_grant: bool = False
+) -> Schedule:
     if isinstance(caller, Administrator):
         caller.require(Permission.SCHEDULES_MANAGE)
     found = get_schedule(session, caller, schedule_id)
-    if isinstance(caller, Principal):
+    if isinstance(caller, Principal) and (
+        not allow_lost_grant or found.project in list_publishable_projects(session, caller)
+    ):
         caller.require(ScopeAction.PUBLISH, found.project)
     return found
 

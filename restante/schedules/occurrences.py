@@ -161,7 +161,8 @@ def _build_publication(row: Row[Any]) -> Publication:
 
 def _advance(session: Session, rows: Mapping[Occurrence, Row[Any]]) -> None:
     """Move each schedule to its next occurrence. Raises RetryTransaction if one has changed."""
-    now = database_now(session)
+    # If the clock has stepped back, the occurrence that is being published must not come again.
+    now = max(database_now(session), *(occurrence.next_at for occurrence in rows))
     find_next = cache(lambda cron, timezone: Recurrence(cron, timezone).find_next(now))
     changes = []
     for occurrence, row in rows.items():

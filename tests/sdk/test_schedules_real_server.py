@@ -54,21 +54,23 @@ def test_client_manages_a_schedule_although_responses_are_lost(real_server: Serv
     assert transport.lost == {"POST", "GET", "PATCH", "DELETE"}
 
 
-def test_async_client_reads_its_schedule_after_losing_the_publish_scope(
+def test_async_client_deletes_its_schedule_after_losing_the_publish_scope(
     real_server: Server,
 ) -> None:
     account = real_server.agent()
     event = Publication(recipients=account.client_id, type="tick", payload={})
 
-    async def create_and_read() -> None:
+    async def create_and_delete() -> None:
         async with account.async_client() as client:
             created = await client.create_schedule("leap", CRON, event)
             grants = ["agent:demo:read"]
             real_server.administer("PUT", f"agents/{account.client_id}/grants", grants=grants)
             assert (await client.schedule(created.schedule_id)).name == "leap"
             assert len(await client.schedules()) == 1
+            await client.delete_schedule(created.schedule_id)
+            assert await client.schedules() == ()
 
-    anyio.run(create_and_read)
+    anyio.run(create_and_delete)
 
 
 def test_schedule_commands(real_server: Server, tmp_path: Path) -> None:

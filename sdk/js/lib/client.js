@@ -445,8 +445,8 @@ async function changeMember(core, method, roomId, agent, { project } = {}) {
 
 async function requestSchedule(core, method, scheduleId, body, { project } = {}) {
   const path = `${SCHEDULES_PATH}/${segment(scheduleId, "schedule_id")}`;
-  // A creator that has lost its publish scopes can still read why its schedule paused.
-  const scope = await fetchPublishScope(core, project, { optional: method === "GET" });
+  // A creator that has lost its publish scopes can still read and delete its schedules.
+  const scope = await fetchPublishScope(core, project, { optional: method !== "PATCH" });
   return core.json(method, path, { body, scope, expects: "schedule_id" });
 }
 

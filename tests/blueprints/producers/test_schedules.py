@@ -169,6 +169,15 @@ def test_creator_that_lost_the_project_can_read_the_reason(world: World, bob: Ca
     assert len(bob.claim()) == 1
 
 
+def test_creator_that_lost_the_project_can_delete_its_schedule(world: World) -> None:
+    creator = world.agent("acme", "creator", verbs("main"))
+    admin = world.service("acme", "admin", ["tenant:grants:write"])
+    path, grants = create_path(creator), ["agent:main:read"]
+    assert world.narrowed(creator, grants).call("DELETE", path).status_code == 403
+    admin.call("PUT", f"admin/agents/{creator.id}/grants", json={"grants": grants})
+    assert world.narrowed(creator, grants).call("DELETE", path).status_code == 200
+
+
 def test_payload_is_kept_byte_for_byte(world: World, alice: Caller, bob: Caller) -> None:
     payload = b'{ "type":"odd",  "n":1.10, "big":123456789012345678901234567890, "n":"\\u00e9" }'
     body = b'{"name":"n","cron":"0 * * * *","event":{"recipients":["bob"],"project":"main","payload":%b}}'

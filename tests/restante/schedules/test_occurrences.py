@@ -87,6 +87,19 @@ def test_downtime_gives_one_occurrence_with_one_search(
     assert load_schedule(mail, schedule_id).next_at == datetime(2032, 1, 1, 1)
 
 
+def test_clock_that_steps_back_repeats_no_occurrence(mail: Mailbox) -> None:
+    schedule_id, by = add_schedule(mail), mail.tenant.service
+    pass_time(mail.database, HOUR)
+    (batch,) = mail.run(lambda s: occurrences.list_due(s, limit=10))
+    set_clock(mail.database, START)
+    mail.run(lambda s: occurrences.publish_occurrences(s, batch))
+    assert load_schedule(mail, schedule_id).next_at == datetime(2031, 1, 1, 2)
+
+    mail.run(lambda s: manage.pause_schedule(s, by, IN_PROCESS, schedule_id))
+    resumed = mail.run(lambda s: manage.resume_schedule(s, by, IN_PROCESS, schedule_id))
+    assert resumed.next_at == datetime(2031, 1, 1, 2)
+
+
 def test_resume_skips_the_paused_period(mail: Mailbox) -> None:
     schedule_id, by = add_schedule(mail), mail.tenant.service
     mail.run(lambda s: manage.pause_schedule(s, by, IN_PROCESS, schedule_id))

@@ -806,7 +806,7 @@ class Calls:
             _parser(api_types.DeletedSchedule),
             recover=lambda error: deleted if isinstance(error, NotFound) else None,
         )
-        return _with_publish_scope(call, project)
+        return replace(_with_publish_scope(call, project), accepts_read_scope=True)
 
     def _change_member(
         self, method: str, room_id: str, agent: str, project: str | None
