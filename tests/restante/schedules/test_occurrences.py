@@ -263,7 +263,7 @@ def test_only_an_admin_of_the_tenant_manages_the_schedules_of_others(mail: Mailb
     schedule_id = add_schedule(mail)
     operator, stranger = as_admin(mail.tenant, Role.OPERATOR), as_admin(make_tenant(mail.database))
     with pytest.raises(PermissionDenied):
-        mail.run(lambda s: manage.get_schedule(s, operator, schedule_id))
+        mail.run(lambda s: manage.delete_schedule(s, operator, IN_PROCESS, schedule_id))
     with pytest.raises(NotFound):
         mail.run(lambda s: manage.delete_schedule(s, stranger, IN_PROCESS, schedule_id))
     deleted = mail.run(
