@@ -8,13 +8,18 @@ import runpy
 import shlex
 import subprocess
 import sys
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from click.testing import CliRunner
-from sqlalchemy import NullPool, create_engine
+from sqlalchemy import Engine, NullPool, create_engine, text
+from sqlalchemy.exc import DBAPIError
 
 from restante_agent.outbox import enqueue
 from tests.docs.checkout import follow, serve_demo
@@ -35,6 +40,9 @@ from django.core.management import call_command
 database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}
 settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["shop"])
 django.setup()
+call_command("migrate")
+call_command("migrate", "shop", "0001")
+assert django.db.connection.introspection.table_names() == ["django_migrations"]
 call_command("migrate")
 """
 
@@ -61,6 +69,61 @@ def assert_outbox_accepts_a_row(database_url: str) -> None:
     with create_engine(database_url, poolclass=NullPool).begin() as connection:
         enqueue(connection, {"type": "test"})
     assert json.loads(run_outbox_command(database_url, "status", "--json"))["unsent"] == 1
+
+
+@contextmanager
+def connect_with_privileges(database_url: str, privileges: str) -> Iterator[Engine]:
+    """Connect as a new user with only these privileges on the outbox. SQLite has no users."""
+    owner = create_engine(database_url, poolclass=NullPool, isolation_level="AUTOCOMMIT")
+    if owner.name == "sqlite":
+        yield owner
+        return
+    name, is_postgresql = f"shop_{uuid.uuid4().hex[:16]}", owner.name == "postgresql"
+    user = name if is_postgresql else f"{name}@'127.0.0.1'"
+    with owner.connect() as connection:
+        connection.execute(text(f"CREATE USER {user}"))
+        try:
+            connection.execute(text(f"GRANT {privileges} ON restante_outbox TO {user}"))
+            yield create_engine(owner.url.set(username=name, password=""), poolclass=NullPool)
+        finally:
+            if is_postgresql:
+                connection.execute(text(f"DROP OWNED BY {user}"))
+            connection.execute(text(f"DROP USER {user}"))
+
+
+def test_repeated_key_is_skipped_with_the_documented_privileges(
+    application_backend: str, application_database_url: str
+) -> None:
+    url, is_mysql = application_database_url, application_backend in ("mysql", "mariadb")
+    statement = text(find_snippets("publish-with-an-outbox", "sql")[is_mysql])
+    privileges = "INSERT, SELECT, UPDATE" if is_mysql else "INSERT"
+    run_outbox_command(url, "init")
+
+    with connect_with_privileges(url, privileges) as engine:
+        with engine.begin() as connection:
+            for key, publication in [("a", "first"), ("a", "second"), ("b", "third")]:
+                connection.execute(statement, {"key": key, "publication": publication})
+        with pytest.raises(DBAPIError, match="key_length"), engine.begin() as connection:
+            connection.execute(statement, {"key": "k" * 129, "publication": "{}"})
+
+    with create_engine(url, poolclass=NullPool).connect() as connection:
+        stored = connection.scalars(text("SELECT publication FROM restante_outbox ORDER BY id"))
+        assert stored.all() == ["first", "third"]
+
+
+def test_insert_privilege_is_enough_for_the_application_but_not_for_the_commands(
+    application_backend: str, application_database_url: str
+) -> None:
+    run_outbox_command(application_database_url, "init")
+
+    with connect_with_privileges(application_database_url, "INSERT") as engine:
+        with engine.begin() as connection:
+            enqueue(connection, {"type": "test"})
+        url = engine.url.render_as_string(hide_password=False)
+        result = CliRunner().invoke(AGENT_CLI, ["outbox", "status", "--database-url", url])
+
+    names_the_grants = "SELECT, INSERT, UPDATE and DELETE" in result.stderr
+    assert names_the_grants == (application_backend != "sqlite"), result.output
 
 
 def test_node_example_publishes_only_the_committed_order(
@@ -90,7 +153,7 @@ def test_alembic_revision_creates_the_outbox(application_database_url: str, tmp_
     assert_outbox_accepts_a_row(application_database_url)
 
 
-def test_django_migration_creates_the_outbox(tmp_path: Path) -> None:
+def test_django_migration_creates_the_outbox_and_is_reversible(tmp_path: Path) -> None:
     (migration,) = find_snippets("publish-from-django", "python")
     url, folder = f"sqlite:///{tmp_path / 'shop.db'}", tmp_path / "shop" / "migrations"
     folder.mkdir(parents=True)
@@ -121,5 +184,6 @@ def test_systemd_unit_relays_with_the_variables_of_its_environment_file(tmp_path
     """
     with serve_demo(tmp_path) as checkout:
         follow(
-            checkout, [Block("", "sh", script), Block("", "text", "… Rows sent: 1. Refused: 0.")]
+            checkout,
+            [Block("", "sh", script), Block("", "text", "… Rows sent: 1. New poison rows: 0.")],
         )

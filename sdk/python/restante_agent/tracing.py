@@ -16,7 +16,7 @@ try:
     from opentelemetry import trace
     from opentelemetry.context import Context
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-except ImportError:  # It is installed with restante-agent[otel].
+except ImportError:  # It is installed with the `otel` extra.
     trace = None  # type: ignore[assignment]  # optional dependency
 
 TRACEPARENT = "traceparent"

@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 
 from restante_agent.cli.main import main
 from tests.sdk.outbox.conftest import Inbox, Outbox, RelayFactory, drain
-from tests.sdk.real_server import Account
+from tests.sdk.real_server import Account, Server
 from tests.support.waiting import wait_until
 
 
@@ -29,6 +29,16 @@ def run_without(module: str, *words: str) -> subprocess.CompletedProcess[str]:
     )
     command = [sys.executable, "-c", program, "outbox", *words]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+
+
+def relay_until_empty(account: Account, url: str, folder: Path, *options: str) -> tuple[int, str]:
+    """Run a relay process, and return its exit code and log."""
+    words = ("outbox", "relay", "--until-empty", "--database-url", url, *options)
+    process = account.start(*words, state=folder, log=folder / "relay.log")
+    try:
+        return process.popen.wait(120), process.tail()
+    finally:
+        process.kill_group()
 
 
 def test_init_creates_the_tables_once(tmp_path: Path) -> None:
@@ -56,7 +66,7 @@ def test_missing_library_names_the_extra(module: str) -> None:
 
     assert result.returncode == 2
     (line,) = result.stderr.splitlines()
-    assert "pip install 'restante-agent[outbox]'" in line
+    assert "pip install './sdk/python[outbox]'" in line
 
 
 def test_failed_and_replay(sqlite_outbox: Outbox, make_relay: RelayFactory) -> None:
@@ -89,6 +99,70 @@ def test_status_is_a_health_check(sqlite_outbox: Outbox) -> None:
     assert run(url, "status", "--max-age", "nan").exit_code == 2
 
 
+def test_poison_row_fails_the_health_check_until_it_is_dismissed(
+    outbox: Outbox, make_relay: RelayFactory
+) -> None:
+    url = outbox.url
+    outbox.add(a="not json", b="[]")
+    drain(make_relay(outbox))
+
+    assert run(url, "status").exit_code == 0
+    assert run(url, "dismiss").exit_code == 2
+    assert run(url, "dismiss", "--key", "b", "--key", "typo").exit_code == 2
+    assert run(url, "dismiss", "--key", "a").stdout == "Rows dismissed: 1.\n"
+    check = run(url, "status", "--json", "--max-age", "3600")
+    assert (check.exit_code, json.loads(check.stdout)["poison"]) == (1, 1)
+    assert "outbox replay" in check.stderr
+
+    result = run(url, "dismiss", "--key", "a", "--key", "b", "--json")
+    assert json.loads(result.stdout) == {"dismissed": ["b"]}
+    assert run(url, "status", "--max-age", "3600").exit_code == 0
+    kept = json.loads(run(url, "failed", "--all", "--json").stdout)
+    assert [row["idempotency_key"] for row in kept if row["dismissed_at"]] == ["a", "b"]
+    run(url, "replay")
+    run(url, "replay", "--key", "b")
+    assert outbox.list_unsent() == ["b"]
+
+
+@pytest.mark.slow
+def test_relay_without_the_publish_scope_says_to_grant_it_and_replay(
+    sqlite_outbox: Outbox, real_server: Server, recipient: Inbox, tmp_path: Path
+) -> None:
+    sqlite_outbox.add(a=recipient.message("a"))
+    account = real_server.named_agent(f"{recipient.name}-2", "read")
+
+    code, log = relay_until_empty(account, sqlite_outbox.url, tmp_path, "--timeout", "3600")
+
+    *_, refusal, summary = log.splitlines()
+    assert code == 0
+    assert "lacks the scope agent:demo:publish" in refusal
+    assert "/oauth/token" not in log
+    for line in (refusal, summary):
+        assert "grant" in line
+        assert "outbox replay" in line
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("request_hangs", [False, True])
+def test_timeout_ends_a_relay_that_cannot_publish(
+    sqlite_outbox: Outbox, publisher: Account, tmp_path: Path, *, request_hangs: bool
+) -> None:
+    sqlite_outbox.add(a="{}")
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        if request_hangs:
+            server.listen()
+        account = replace(publisher, url=f"http://127.0.0.1:{server.getsockname()[1]}")
+        code, log = relay_until_empty(account, sqlite_outbox.url, tmp_path, "--timeout", "0.5")
+
+    assert (code, "Timed out after 0.5 s" in log) == (1, True)
+    assert sqlite_outbox.list_unsent() == ["a"]
+
+
+def test_timeout_needs_until_empty(sqlite_outbox: Outbox) -> None:
+    assert "needs --until-empty" in run(sqlite_outbox.url, "relay", "--timeout", "1").stderr
+
+
 @pytest.mark.slow
 def test_relay_follows_the_outbox_until_sigterm(
     sqlite_outbox: Outbox, publisher: Account, recipient: Inbox, tmp_path: Path
@@ -103,7 +177,7 @@ def test_relay_follows_the_outbox_until_sigterm(
         code = process.stop()
 
     assert code == 0
-    assert '{"sent":1,"failed":0}' in process.tail()
+    assert '{"sent":1,"poison":0}' in process.tail()
 
 
 @pytest.mark.slow

@@ -155,7 +155,7 @@ def test_two_relays_poison_a_row_once(
     drain(make_relay(outbox))
 
     assert len(network.bodies) == 2
-    assert outbox.fetch_status().failed == 1
+    assert outbox.fetch_status().poison == 1
 
 
 def test_until_empty_waits_for_the_rows_of_another_relay(

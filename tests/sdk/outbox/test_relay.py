@@ -318,7 +318,7 @@ def test_replay_keeps_the_key_and_the_poison_rows(
         {**message, "idempotency_key": key} for key in "Aa"
     ]
     assert outbox.fetch_status() == (0, 0, 0, 0)
-    history = poison.list_poison(outbox.database, include_replayed=True)
+    history = poison.list_poison(outbox.database, include_resolved=True)
     assert [row.idempotency_key for row in history if row.replayed_at] == ["a", "A", "a"]
     assert "recipient-refused" in history[0].error
 

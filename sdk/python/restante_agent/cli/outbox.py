@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from importlib.util import find_spec
 from itertools import chain
-from threading import Timer
+from threading import Event, Timer
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -35,7 +35,7 @@ from restante_agent.cli.output import (
 )
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.jsontext import format_timestamp
-from restante_agent.outbox.schema import build_ddl, get_dialect
+from restante_agent.outbox.schema import INSTALL_HINT, build_ddl, get_dialect
 
 if TYPE_CHECKING:
     from restante_agent.outbox.database import Database
@@ -45,10 +45,15 @@ log = logging.getLogger("restante_agent")
 STOP_SECONDS = 5.0
 _METRIC_HELP = {
     "unsent": ("unsent_rows", "Committed rows that have not been published."),
-    "waiting": ("waiting_rows", "Unsent rows that wait for a full inbox."),
-    "failed": ("failed_rows", "Poison rows that have not been replayed."),
+    "unsent_inbox_full": ("unsent_inbox_full_rows", "Unsent rows that a full inbox holds up."),
+    "poison": ("poison_rows", "Poison rows that have been neither replayed nor dismissed."),
     "oldest_unsent_seconds": ("oldest_unsent_seconds", "Age of the oldest unsent row."),
 }
+_POISON_HINT = (
+    "List the errors with `restante-agent outbox failed`. Fix their cause (for example, grant a "
+    "missing scope), and then run `restante-agent outbox replay`. If a row can never be sent, run "
+    "`restante-agent outbox dismiss --key KEY`."
+)
 
 database_option = env_option(
     "--database-url",
@@ -110,6 +115,12 @@ def init(*, database_url: str, as_json: bool, print_only: bool) -> None:
 @json_option
 @database_option
 @click.option("--until-empty", is_flag=True, help="Exit when no unsent row is left.")
+@click.option(
+    "--timeout",
+    type=_Range(0.01, 86400),
+    metavar="SECONDS",
+    help="With --until-empty, give up after this time and exit with 1. Default: no limit.",
+)
 @option_with_default(
     "--poll-interval",
     type=_Range(0.01, 3600),
@@ -129,6 +140,7 @@ def relay(
     *,
     database_url: str,
     until_empty: bool,
+    timeout: float | None,
     poll_interval: float,
     retention_days: float,
 ) -> None:
@@ -138,6 +150,8 @@ def relay(
     failure. You can run several relays, all with the same client ID. SIGTERM or Ctrl-C stops the
     relay after its current request.
     """
+    if timeout is not None and not until_empty:
+        raise click.UsageError("--timeout needs --until-empty.")
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(message)s")
     logging.getLogger("httpx2").setLevel(logging.WARNING)
     with _open_database(database_url) as database, connection.client() as client:
@@ -146,31 +160,36 @@ def relay(
         worker = Relay(
             client, database, poll_seconds=poll_interval, retention_seconds=retention_days * 86400
         )
-        with _stop_on_signal(worker.stop):
+        with _stop_on_signal(worker.stop), _stop_after(timeout, worker.stop) as timed_out:
             worker.run(until_empty=until_empty)
-    sent, refused = worker.totals["sent"], worker.totals["failed"]
-    log.info("Stopped. Rows sent: %d. Refused: %d.", sent, refused)
+    sent, poison = worker.totals["sent"], worker.totals["poison"]
+    hint = f" {_POISON_HINT}" if poison else ""
+    log.info("Stopped. Rows sent: %d. New poison rows: %d.%s", sent, poison, hint)
     if connection.as_json:
-        print_json({"sent": sent, "failed": refused})
+        print_json({"sent": sent, "poison": poison})
+    if timed_out.is_set():
+        sys.exit(1)
 
 
 @outbox.command()
 @database_option
 @json_option
-@click.option("--all", "include_replayed", is_flag=True, help="Include rows that were replayed.")
-def failed(*, database_url: str, as_json: bool, include_replayed: bool) -> None:
+@click.option(
+    "--all", "include_resolved", is_flag=True, help="Include replayed and dismissed rows."
+)
+def failed(*, database_url: str, as_json: bool, include_resolved: bool) -> None:
     """List the poison rows: those that Restante has refused, with their errors."""
     with _report_errors(as_json=as_json), _open_database(database_url) as database:
         from restante_agent.outbox.poison import list_poison
 
         database.require_tables()
-        rows = list_poison(database, include_replayed=include_replayed)
+        rows = list_poison(database, include_resolved=include_resolved)
     items = [{name: _to_json(value) for name, value in row._asdict().items()} for row in rows]
     if as_json:
         print_json(items)
     elif items:
         columns = ["idempotency_key", "failed_at", "status", "error"]
-        columns += ["replayed_at"] if include_replayed else []
+        columns += ["replayed_at", "dismissed_at"] if include_resolved else []
         print_table(columns, ([item[name] for name in columns] for item in items))
     else:
         print_text("There are no poison rows.", stderr=True)
@@ -205,15 +224,45 @@ def replay(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
 @outbox.command()
 @database_option
 @json_option
+@click.option(
+    "--key",
+    "keys",
+    multiple=True,
+    required=True,
+    help="Dismiss the row with this idempotency key. Can be repeated.",
+)
+def dismiss(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
+    """Give up on poison rows that can never be sent, so that `status` no longer counts them.
+
+    The rows stay in restante_outbox_poison. `replay --key` can still queue them.
+    """
+    with _report_errors(as_json=as_json), _open_database(database_url) as database:
+        from restante_agent.outbox import poison
+
+        database.require_tables()
+        dismissed = poison.dismiss(database, keys)
+    if as_json:
+        print_json({"dismissed": dismissed})
+    else:
+        print_text(f"Rows dismissed: {len(dismissed)}.")
+
+
+@outbox.command()
+@database_option
+@json_option
 @click.option("--prometheus", is_flag=True, help="Print metrics in the Prometheus text format.")
 @click.option(
     "--max-age",
     type=_Range(min=0),
     metavar="SECONDS",
-    help="Exit with 1 if an unsent row is older than this. Use it as a health check.",
+    help="Health check: exit with 1 if an unsent row is older than this, or there is a poison row.",
 )
 def status(*, database_url: str, as_json: bool, prometheus: bool, max_age: float | None) -> None:
-    """Print the numbers of unsent and failed rows, and the age of the oldest unsent row."""
+    """Print the numbers of unsent and poison rows, and the age of the oldest unsent row.
+
+    unsent_inbox_full is the part of the unsent rows that a full inbox holds up. Poison rows count
+    until you replay or dismiss them.
+    """
     if as_json and prometheus:
         raise click.UsageError("Pass either --json or --prometheus, but not both.")
     with _report_errors(as_json=as_json), _open_database(database_url) as database:
@@ -230,20 +279,23 @@ def status(*, database_url: str, as_json: bool, prometheus: bool, max_age: float
             print(f"# HELP {name} {description}\n# TYPE {name} gauge\n{name} {value}")
     else:
         print_fields(current._asdict())
-    if max_age is not None and current.oldest_unsent_seconds > max_age:
+    if max_age is None:
+        return
+    if is_late := current.oldest_unsent_seconds > max_age:
         print_text(
             f"The oldest unsent row is older than {max_age:g} seconds. Check that a relay is "
             "running, and read its log.",
             stderr=True,
         )
+    if current.poison:
+        print_text(f"Poison rows: {current.poison}. {_POISON_HINT}", stderr=True)
+    if is_late or current.poison:
         sys.exit(1)
 
 
 def _open_database(url: str) -> Database:
     if find_spec("sqlalchemy") is None:
-        raise ConfigurationError(
-            "This command needs the outbox extra, so run `pip install 'restante-agent[outbox]'`."
-        )
+        raise ConfigurationError(f"This command needs the outbox extra. {INSTALL_HINT}")
     from restante_agent.outbox.database import Database
 
     return Database(url)
@@ -276,6 +328,28 @@ def _stop_on_signal(stop: Callable[[], None]) -> Iterator[None]:
         for number, handler in previous.items():
             signal.signal(number, handler)
         deadline.cancel()
+
+
+@contextmanager
+def _stop_after(seconds: float | None, stop: Callable[[], None]) -> Iterator[Event]:
+    """Call `stop` and set the yielded event after `seconds`. Exit with 1 `STOP_SECONDS` later."""
+    timed_out = Event()
+
+    def give_up() -> None:
+        timed_out.set()
+        log.error("Timed out after %g s. The unsent rows stay in the outbox.", seconds)
+        stop()
+
+    timers = []
+    if seconds is not None:
+        timers = [Timer(seconds, give_up), Timer(seconds + STOP_SECONDS, os._exit, (1,))]
+    for timer in timers:
+        timer.start()
+    try:
+        yield timed_out
+    finally:
+        for timer in timers:
+            timer.cancel()
 
 
 def _to_json(value: object) -> object:

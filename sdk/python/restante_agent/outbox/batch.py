@@ -138,9 +138,9 @@ class Batch:
 
     def _poison(self, row_id: int, key: str, error: ApiError) -> None:
         if poison.move_to_poison(self._database, row_id, error):
-            self._totals["failed"] += 1
+            self._totals["poison"] += 1
             log.error(
-                "Row %r was refused and moved to the poison table: %s",
+                "Row %r is now a poison row: %s",
                 key,
                 poison.describe_refusal(error),
             )

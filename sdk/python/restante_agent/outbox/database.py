@@ -32,6 +32,12 @@ _FOREIGN_OPTIONS = (
     "prepared_statement_cache_size",
     "statement_cache_size",
 )
+_PRIVILEGES_HINT = (
+    f"Grant this database user SELECT, INSERT, UPDATE and DELETE on {schema.OUTBOX} and "
+    f"{schema.POISON}. Only `outbox init` also needs CREATE."
+)
+_POSTGRESQL_DENIED = "42501"
+_MYSQL_DENIED = (1044, 1142, 1143)  # For a database, a table and a column.
 
 
 class DatabaseUnavailable(Unreachable):
@@ -121,9 +127,10 @@ class Database:
                 yield connection
         except DBAPIError as error:
             # The cause is dropped because SQLAlchemy's message quotes the parameters.
-            raise DatabaseUnavailable(
-                f"The database {self.name} failed: {self._describe(error.orig)}"
-            ) from None
+            message = f"The database {self.name} failed: {self._describe(error.orig)}"
+            if _is_permission_error(error.orig):
+                message += f". {_PRIVILEGES_HINT}"
+            raise DatabaseUnavailable(message) from None
 
     def _open_connection(self) -> Connection:
         try:
@@ -151,6 +158,12 @@ def to_datetime(value: datetime | str) -> datetime:
 def to_bytes(value: str | bytes) -> bytes:
     """Return the bytes of a text column. SQLite also allows blobs and invalid UTF-8 in them."""
     return value if isinstance(value, bytes) else value.encode(errors="surrogateescape")
+
+
+def _is_permission_error(error: BaseException | None) -> bool:
+    if getattr(error, "sqlstate", None) == _POSTGRESQL_DENIED:
+        return True
+    return error is not None and bool(error.args) and error.args[0] in _MYSQL_DENIED
 
 
 def _parse_url(given: str, dialect: Dialect) -> URL:
@@ -191,8 +204,7 @@ def _create_engine(url: URL, dialect: Dialect) -> Engine:
         )
     except ImportError:
         raise ConfigurationError(
-            f"The driver for {dialect.name} is missing, so run "
-            "`pip install 'restante-agent[outbox]'`."
+            f"The driver for {dialect.name} is missing. {schema.INSTALL_HINT}"
         ) from None
     except (ArgumentError, TypeError, ValueError):
         raise ConfigurationError("An option in the database URL has an invalid value.") from None

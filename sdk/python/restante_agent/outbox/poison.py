@@ -1,6 +1,7 @@
 """The poison table (dead-letter queue): rows that the server has refused.
 
 Each refusal adds a row. A replay copies the row back to the outbox and sets its `replayed_at`.
+Dismissing a row sets its `dismissed_at`.
 """
 
 # ruff: noqa: S608 - statements interpolate only constants
@@ -8,15 +9,16 @@ Each refusal adds a row. A replay copies the row back to the outbox and sets its
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from dataclasses import replace
 from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import text
 
-from restante_agent.errors import ApiError, ConfigurationError
+from restante_agent.errors import ApiError, ConfigurationError, InsufficientScope
 from restante_agent.jsontext import escape_controls
 from restante_agent.outbox.database import Database, to_bytes, to_datetime
-from restante_agent.outbox.schema import OUTBOX, POISON
+from restante_agent.outbox.schema import IS_UNRESOLVED, OUTBOX, POISON
 
 MAX_ERROR_LENGTH = 2000
 
@@ -31,6 +33,7 @@ class PoisonRow(NamedTuple):
     created_at: datetime
     failed_at: datetime
     replayed_at: datetime | None
+    dismissed_at: datetime | None
 
 
 def move_to_poison(database: Database, row_id: int, error: ApiError) -> bool:
@@ -52,6 +55,13 @@ def move_to_poison(database: Database, row_id: int, error: ApiError) -> bool:
 
 def describe_refusal(error: ApiError) -> str:
     """Return the error as one line of limited length that every database can store."""
+    if isinstance(error, InsufficientScope) and error.required_scope:
+        # The server advises requesting the scope, but a relay already requests all that it may.
+        detail = (
+            f"The relay's agent or service lacks the scope {error.required_scope}. Check the "
+            "row's project, grant the scope, and then run `restante-agent outbox replay`."
+        )
+        error = InsufficientScope(replace(error.problem, detail=detail))
     message = escape_controls(error)
     half = MAX_ERROR_LENGTH // 2  # The end has the problem type and the request id.
     return (
@@ -59,11 +69,11 @@ def describe_refusal(error: ApiError) -> str:
     )
 
 
-def list_poison(database: Database, *, include_replayed: bool = False) -> list[PoisonRow]:
+def list_poison(database: Database, *, include_resolved: bool = False) -> list[PoisonRow]:
     """Return the poison rows in the order in which they were inserted into the outbox."""
     rows = database.fetch(
         f"SELECT {', '.join(PoisonRow._fields)} FROM {POISON} "
-        f"{'' if include_replayed else 'WHERE replayed_at IS NULL'} ORDER BY outbox_id, id"
+        f"{'' if include_resolved else f'WHERE {IS_UNRESOLVED}'} ORDER BY outbox_id, id"
     )
     return [
         PoisonRow(
@@ -74,6 +84,7 @@ def list_poison(database: Database, *, include_replayed: bool = False) -> list[P
             to_datetime(row.created_at),
             to_datetime(row.failed_at),
             row.replayed_at and to_datetime(row.replayed_at),
+            row.dismissed_at and to_datetime(row.dismissed_at),
         )
         for row in rows
     ]
@@ -81,6 +92,8 @@ def list_poison(database: Database, *, include_replayed: bool = False) -> list[P
 
 def replay(database: Database, keys: Collection[str] = ()) -> Iterator[tuple[str, bool]]:
     """Queue poison rows again with their original keys: all of them, or those with these keys.
+
+    A dismissed row is queued only if `keys` names it.
 
     Yields:
         Each row's key, and whether it was queued. If the application has used the key again, the
@@ -90,12 +103,8 @@ def replay(database: Database, keys: Collection[str] = ()) -> Iterator[tuple[str
         ConfigurationError: No poison row has one of the keys. Nothing was replayed.
 
     """
-    rows, wanted = list_poison(database, include_replayed=bool(keys)), set(keys)
-    if unknown := wanted - {row.idempotency_key for row in rows}:
-        raise ConfigurationError(
-            f"No poison row has the key {min(unknown)!r}, so nothing was replayed. List the keys "
-            "with `restante-agent outbox failed`."
-        )
+    rows, wanted = list_poison(database, include_resolved=bool(keys)), set(keys)
+    _require_keys(rows, wanted)
     mark = (
         f"UPDATE {POISON} SET replayed_at = {database.dialect.now} "
         "WHERE id = :id AND replayed_at IS NULL"
@@ -116,3 +125,28 @@ def replay(database: Database, keys: Collection[str] = ()) -> Iterator[tuple[str
             if is_queued := not connection.execute(text(find), {"id": row.id}).all():
                 connection.execute(text(copy), {"id": row.id})
         yield row.idempotency_key, is_queued
+
+
+def dismiss(database: Database, keys: Collection[str]) -> list[str]:
+    """Mark the poison rows with these keys as not to be sent, and return the key of each.
+
+    Raises:
+        ConfigurationError: No poison row has one of the keys. Nothing was dismissed.
+
+    """
+    rows, wanted = list_poison(database, include_resolved=True), set(keys)
+    _require_keys(rows, wanted)
+    mark = (
+        f"UPDATE {POISON} SET dismissed_at = {database.dialect.now} "
+        f"WHERE id = :id AND {IS_UNRESOLVED}"
+    )
+    named = [row for row in rows if row.idempotency_key in wanted]
+    return [row.idempotency_key for row in named if database.execute(mark, id=row.id)]
+
+
+def _require_keys(rows: list[PoisonRow], keys: set[str]) -> None:
+    if unknown := keys - {row.idempotency_key for row in rows}:
+        raise ConfigurationError(
+            f"No poison row has the key {min(unknown)!r}, so nothing was changed. List the keys "
+            "with `restante-agent outbox failed`."
+        )

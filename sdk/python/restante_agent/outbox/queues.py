@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from restante_agent.outbox.database import Database, to_bytes, to_datetime
-from restante_agent.outbox.schema import MYSQL, OUTBOX, POISON
+from restante_agent.outbox.schema import IS_UNRESOLVED, MYSQL, OUTBOX, POISON
 
 MAIN_QUEUE = ""
 MAX_IDS = 999
@@ -55,15 +55,15 @@ class Status(NamedTuple):
 
     Attributes:
         unsent: The committed rows that have not been published.
-        waiting: The unsent rows that wait for a full inbox.
-        failed: The poison rows that have not been replayed.
+        unsent_inbox_full: The part of `unsent` that a full inbox holds up.
+        poison: The poison rows that have been neither replayed nor dismissed.
         oldest_unsent_seconds: The age of the oldest unsent row, or 0 if there is none.
 
     """
 
     unsent: int
-    waiting: int
-    failed: int
+    unsent_inbox_full: int
+    poison: int
     oldest_unsent_seconds: float
 
 
@@ -197,14 +197,14 @@ class Queues:
         return len(rows)
 
     def fetch_status(self) -> Status:
-        """Count the unsent and the failed rows, and measure the age of the oldest unsent row."""
-        ((unsent, waiting, failed, oldest, now),) = self._database.fetch(
+        """Count the unsent and the poison rows, and measure the age of the oldest unsent row."""
+        ((unsent, inbox_full, poison, oldest, now),) = self._database.fetch(
             "SELECT COUNT(*), COUNT(NULLIF(queue, '')), "
-            f"(SELECT COUNT(*) FROM {POISON} WHERE replayed_at IS NULL), "
+            f"(SELECT COUNT(*) FROM {POISON} WHERE {IS_UNRESOLVED}), "
             f"MIN(created_at), {self._dialect.now} FROM {self._by_queue} WHERE queue >= ''"
         )
         age = (to_datetime(now) - to_datetime(oldest or now)).total_seconds()
-        return Status(unsent, waiting, failed, round(max(age, 0.0), 3))
+        return Status(unsent, inbox_full, poison, round(max(age, 0.0), 3))
 
     def _use_index(self, index: str) -> str:
         """Return the table for a statement. MySQL would scan, and so lock, all of a small table."""

@@ -54,7 +54,7 @@ class Relay:
         retention_seconds: How long sent rows are kept.
 
     Attributes:
-        totals: The numbers of rows that this relay has `sent` and that have `failed`.
+        totals: The numbers of rows that this relay has `sent` and moved to the `poison` table.
 
     """
 

@@ -19,7 +19,10 @@ from restante_agent.errors import ConfigurationError
 
 OUTBOX = "restante_outbox"
 POISON = "restante_outbox_poison"
+IS_UNRESOLVED = "replayed_at IS NULL AND dismissed_at IS NULL"
+"""The condition for poison rows that still need an operator."""
 MAX_KEY_LENGTH = 128
+INSTALL_HINT = "Run `pip install './sdk/python[outbox]'` in a clone of Restante."
 URL_FORMAT = (
     "Use postgresql://user:password@host/name, mysql://user:password@host/name or "
     "sqlite:///path, and percent-encode special characters in the password."
@@ -150,6 +153,7 @@ def build_ddl(dialect: Dialect) -> dict[str, list[str]]:
         "status INTEGER NOT NULL",
         f"error {dialect.text_type} NOT NULL",
         f"replayed_at {dialect.time_type}",
+        f"dismissed_at {dialect.time_type}",
     ]
     outbox_indexes = [("queue", "id"), ("ordering_hash", "id"), ("sent_at",)]
     return {
