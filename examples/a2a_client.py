@@ -21,7 +21,9 @@ async def fetch_token(http):
         auth=(os.environ["RESTANTE_CLIENT_ID"], os.environ["RESTANTE_CLIENT_SECRET"]),
         data={"grant_type": "client_credentials", "resource": f"{url}/a2a"},
     )
-    return response.raise_for_status().json()["access_token"]
+    if response.is_error:
+        sys.exit(f"The token request failed with {response.status_code}: {response.text}")
+    return response.json()["access_token"]
 
 
 async def main(agent_url, text):

@@ -47,7 +47,7 @@ _CAUSES: dict[type[RestanteError], Outcome] = {
 }
 
 
-@blueprint.post("/in/<source_id>")
+@blueprint.post("/in/<source_id>", strict_slashes=False)
 @requires(public("authenticated by the provider's signature"))
 def receive_webhook(source_id: str) -> Response:
     """Publish a provider's delivery, and return 200 once it is committed."""
@@ -56,7 +56,7 @@ def receive_webhook(source_id: str) -> Response:
         raise NotFound
     # Read the body first, so that a slow sender cannot keep an expired secret or timestamp valid.
     try:
-        body = read_content(request, state.settings.payload_limit_bytes)
+        body = _read_body(state.settings.payload_limit_bytes)
     except RestanteError as error:
         _count_refusal(state.database.run(lambda session: load_source(session, raw_id)), error)
         raise
@@ -66,6 +66,18 @@ def receive_webhook(source_id: str) -> Response:
     except RestanteError as error:
         _count_refusal(verifier.source, error)
         raise
+
+
+def _read_body(limit: int) -> bytes:
+    """Read the body. A provider cannot send less, so the error gives advice to the operator."""
+    try:
+        return read_content(request, limit)
+    except BodyTooLarge as error:
+        raise BodyTooLarge(
+            f"The delivery is larger than the limit of {limit:,} bytes. Raise "
+            "RESTANTE_PAYLOAD_LIMIT_BYTES on the Restante server, then redeliver it.",
+            **error.members,
+        ) from None
 
 
 def _receive(verifier: SourceVerifier, body: bytes) -> dict[str, Any]:

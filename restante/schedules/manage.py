@@ -37,6 +37,11 @@ from restante.storage.tables.schedules import schedule
 
 Caller = Principal | Administrator
 
+_NOT_VISIBLE = (
+    "You have no schedule with this ID. Only its creator can see a schedule, with a token for the "
+    "schedule's project. The console lists all of a tenant's schedules."
+)
+
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
@@ -131,7 +136,7 @@ def get_schedule(session: Session, caller: Caller, schedule_id: bytes | None) ->
     query = _select_schedules(session, caller).where(schedule.c.schedule_id == schedule_id)
     row = session.connection().execute(query).first()
     if row is None:
-        raise NotFound
+        raise NotFound(_NOT_VISIBLE if isinstance(caller, Principal) else None)
     return _build_schedule(row)
 
 

@@ -44,6 +44,8 @@ from restante.storage.tables.sources import source
 from restante.storage.transaction import RetryTransaction
 
 MAX_RECIPIENTS = 100
+_SETUP_TYPES = ("github.ping", "slack.url_verification")
+"""Deliveries that only test the URL. Ignoring them is no sign of a wrong filter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +112,15 @@ class SourceDetails(Source):
     def has_verified_delivery(self) -> bool:
         """Whether the source has answered any delivery with 200."""
         return sum(count.count for count in self.counts.values()) > self.refused
+
+    @property
+    def filter_drops_everything(self) -> bool:
+        """Whether the filter has ignored deliveries and accepted none since the last change."""
+        ignored, accepted_at = self.counts[Outcome.IGNORED], self.counts[Outcome.ACCEPTED].last_at
+        if self.types is None or ignored.last_at is None or ignored.last_detail in _SETUP_TYPES:
+            return False
+        has_accepted = accepted_at is not None and accepted_at >= self.updated_at
+        return ignored.last_at >= self.updated_at and not has_accepted
 
 
 class SourceChanges(TypedDict, total=False):

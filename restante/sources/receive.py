@@ -16,7 +16,7 @@ from datetime import datetime
 from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
-from restante.errors import NotFound, RecipientRefused
+from restante.errors import NotFound, RecipientRefused, WebhookSignatureInvalid
 from restante.inbox.publishing.idempotency import reserve_if_unused
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
@@ -43,6 +43,11 @@ class SourceVerifier:
 
     def verify(self, headers: Headers, body: bytes) -> None:
         """Raise WebhookSignatureInvalid unless the provider signed this request."""
+        if not self.keys:
+            raise WebhookSignatureInvalid(
+                "The source has no signing secret yet, so it refuses every delivery. Set the "
+                "secret in the console or with `restante source set-secret`, then redeliver."
+            )
         verify_signature(self.source.scheme, self.keys, headers, body, self.now)
 
 

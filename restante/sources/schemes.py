@@ -173,7 +173,7 @@ def _require_header(headers: Headers, name: str) -> bytes:
         return value
     raise WebhookSignatureInvalid(
         f"The request has no {name} header, so its signature cannot be verified. Set a signing "
-        "secret at the provider, and check the source's scheme."
+        "secret at the provider, and check that the source was created for this provider."
     )
 
 

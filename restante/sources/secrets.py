@@ -5,6 +5,7 @@ Secrets are stored encrypted. A secret that is replaced stays valid for 24 hours
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode, b64encode
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
@@ -29,6 +30,8 @@ CHOSEN_SECRET_SCHEMES = frozenset({Scheme.GITHUB, Scheme.STANDARD_WEBHOOKS})
 """Schemes whose senders can be given a secret. The other providers issue their own."""
 
 _STANDARD_PREFIX = "whsec_"
+_API_KEY = re.compile(r"[prs]k_|xox[a-z][-.]|xapp-")
+"""The start of Stripe's API keys and Slack's tokens, which are easy to paste by mistake."""
 
 
 def generate_secret(scheme: Scheme) -> str:
@@ -47,6 +50,8 @@ def check_secret(scheme: Scheme, secret: str) -> None:
         problem = f"must be 1 to {MAX_SECRET_LENGTH} characters long"
     elif not secret.isprintable() or secret != secret.strip():
         problem = "must be printable, with no leading or trailing spaces or line breaks"
+    elif _API_KEY.match(secret):
+        problem = "looks like an API key or access token, not a webhook signing secret"
     elif not derive_hmac_keys(scheme, secret):
         problem = f"must be valid base64 after the {_STANDARD_PREFIX} prefix"
     else:

@@ -30,6 +30,7 @@ from restante_server.cli.base import (
     print_result,
     tenant_option,
 )
+from restante_server.cli.public_url import load_public_url
 
 MAX_PAGE_SIZE = 1000
 A2A_HELP = (
@@ -148,10 +149,19 @@ def update_agent(tenant: str, agent: str, *, as_json: bool, **options: Any) -> N
 
     with open_database() as database:
         updated = database.run(work)
-    a2a = f"on at /a2a/{updated.public_id}" if updated.a2a else "off"
-    print_result(
-        _serialize_agent(updated), f"Updated agent {updated.name}. A2A is {a2a}.", as_json=as_json
-    )
+    data = _serialize_agent(updated)
+    text = f"Updated agent {updated.name}. A2A is {'on' if updated.a2a else 'off'}."
+    if updated.a2a:
+        urls = build_a2a_urls(updated.public_id)
+        data |= urls
+        text += f"\nEndpoint:   {urls['a2a_url']}\nAgent card: {urls['card_url']}"
+    print_result(data, text, as_json=as_json)
+
+
+def build_a2a_urls(agent_id: str) -> dict[str, str]:
+    """Return the URLs of an agent's A2A endpoint and agent card."""
+    endpoint = f"{load_public_url()}/a2a/{agent_id}"
+    return {"a2a_url": endpoint, "card_url": f"{endpoint}/.well-known/agent-card.json"}
 
 
 @click.command("list")

@@ -25,7 +25,6 @@ from restante.permissions.roles import Role
 from restante.permissions.scopes import TenantScope
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
-from restante_server.config import DEFAULT_PUBLIC_URL
 
 TENANT = "demo"
 PROJECT = "demo"
@@ -144,8 +143,6 @@ def format_demo_banner(demo: Demo, url: str, agent_program: Path, *, link: str) 
     """Return the startup message, with a sign-in link and commands to try."""
     program = shlex.quote(_shorten_path(agent_program))
     command = shlex.quote(_shorten_path(agent_program.with_name("restante")))
-    if url != DEFAULT_PUBLIC_URL:
-        command = f"RESTANTE_PUBLIC_URL={url} {command}"
     agent, producer = (
         shlex.quote(_shorten_path(file)) for file in (demo.agent_file, demo.producer_file)
     )

@@ -29,6 +29,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante_server.app_root import MIGRATIONS
 from restante_server.cli.accounts import (
     A2A_HELP,
+    build_a2a_urls,
     list_agents,
     list_all_tenants,
     list_services,
@@ -219,9 +220,9 @@ def agent_create(
 
     with open_database() as database:
         created = database.run(work)
-    _print_credentials(
-        "agent", encode_id(Prefix.AGENT, created.id), created.client_secret, as_json=as_json
-    )
+    agent_id = encode_id(Prefix.AGENT, created.id)
+    urls = build_a2a_urls(agent_id) if a2a else {}
+    _print_credentials("agent", agent_id, created.client_secret, as_json=as_json, **urls)
     if not grants:
         click.echo(
             "Warning: the agent has no scopes, so it cannot read or publish events. Grant scopes "
@@ -271,13 +272,13 @@ def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], as_json: 
     )
 
 
-def _print_credentials(kind: str, public_id: str, secret: str, *, as_json: bool) -> None:
-    print_result(
-        {f"{kind}_id": public_id, "client_id": public_id, "client_secret": secret},
-        f"{kind + '_id:':<15}{public_id}\nclient_id:     {public_id}\nclient_secret: "
-        f"{secret}\nSave the secret now. It will not be shown again.",
-        as_json=as_json,
-    )
+def _print_credentials(
+    kind: str, public_id: str, secret: str, *, as_json: bool, **extra: str
+) -> None:
+    data = {f"{kind}_id": public_id, **extra, "client_id": public_id, "client_secret": secret}
+    lines = [f"{name + ':':<15}{value}" for name, value in data.items()]
+    lines.append("Save the secret now. It will not be shown again.")
+    print_result(data, "\n".join(lines), as_json=as_json)
 
 
 @main.group()

@@ -34,7 +34,8 @@ from restante_server.cli.base import (
     open_database,
     print_result,
 )
-from restante_server.config import load_settings
+from restante_server.cli.public_url import find_public_url
+from restante_server.config import DEFAULT_PUBLIC_URL
 
 _tenant_option = click.option(
     "--tenant",
@@ -246,11 +247,11 @@ def _update_operator(
 def _print_link(work: Any, *, as_json: bool) -> None:
     with open_database() as database:
         account, secret = database.run(work)
-    settings = load_settings()
-    url = f"{settings.public_url}/sign-in/{secret}"
-    if "public_url" not in settings.model_fields_set:
+    public_url = find_public_url()
+    url = f"{public_url or DEFAULT_PUBLIC_URL}/sign-in/{secret}"
+    if public_url is None:
         click.echo(
-            f"RESTANTE_PUBLIC_URL is not set, so the link starts with {settings.public_url}. If "
+            f"RESTANTE_PUBLIC_URL is not set, so the link starts with {DEFAULT_PUBLIC_URL}. If "
             "your server has a different URL, set the variable or edit the link.",
             err=True,
         )

@@ -26,6 +26,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.cli.demo import create_demo_link, format_demo_banner, make_demo
+from restante_server.cli.public_url import save_public_url
 from restante_server.config import PREFIX, Settings, SettingsError, is_loopback, load_settings
 from restante_server.run_dir import RunFolderError, run_folder
 
@@ -154,6 +155,7 @@ def start_server(
             )
     finally:
         engine.dispose()
+    save_public_url(settings)
     exec_gunicorn(
         settings, host=host, port=port, workers=workers, banner=format_banner(banner_data, text)
     )

@@ -45,6 +45,7 @@ from restante_server.cli.base import (
     print_result,
     tenant_option,
 )
+from restante_server.cli.public_url import load_public_url
 from restante_server.config import load_settings
 
 T = TypeVar("T")
@@ -53,7 +54,7 @@ SECRET_VARIABLE = "RESTANTE_SOURCE_SECRET"
 RECIPIENT_HELP = "The name or ID of an agent that gets the events. Repeat the option for more."
 TYPE_HELP = (
     "Publish only this event type, such as github.push or 'stripe.invoice.*'. Repeat the option "
-    "for more."
+    "for more. Deliveries of other types are dropped and cannot be redelivered."
 )
 
 source_argument = click.argument("reference", metavar="SOURCE")
@@ -96,7 +97,13 @@ def source() -> None:
 )
 @click.option("--project", required=True, metavar="SLUG", help="The project of the events.")
 @click.option(
-    "--recipient", "recipients", required=True, multiple=True, metavar="AGENT", help=RECIPIENT_HELP
+    "--recipient",
+    "--to",
+    "recipients",
+    required=True,
+    multiple=True,
+    metavar="AGENT",
+    help=RECIPIENT_HELP,
 )
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)
 @pointer_option
@@ -123,7 +130,7 @@ def create(
 
     If you give no secret, a github or standard_webhooks source gets a random one, which is printed
     once. Stripe and Slack issue their own. You can set it later with `restante source
-    rotate-secret`, and the source refuses every delivery until then.
+    set-secret`, and the source refuses every delivery until then.
     """
     provider, secret, generated = Scheme(scheme), _read_secret(secret_file), None
     if secret is None and provider in CHOSEN_SECRET_SCHEMES:
@@ -151,6 +158,8 @@ def create(
         else f"Source {name} already exists and was not changed: {found.public_id}"
     )
     _print_change(found, headline, generated if is_new else None, as_json=as_json, created=is_new)
+    if is_new and types:
+        _warn_about_filter(found)
 
 
 @source.command("list")
@@ -199,7 +208,9 @@ def show(tenant: str, reference: str, *, as_json: bool) -> None:
 @source_argument
 @click.option("--name", help="The new name.")
 @click.option("--project", metavar="SLUG", help="The new project.")
-@click.option("--recipient", "recipients", multiple=True, metavar="AGENT", help=RECIPIENT_HELP)
+@click.option(
+    "--recipient", "--to", "recipients", multiple=True, metavar="AGENT", help=RECIPIENT_HELP
+)
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)
 @click.option("--all-types", is_flag=True, help="Publish every event type.")
 @pointer_option
@@ -248,6 +259,8 @@ def update(
 
     found = _run(tenant, work)
     _print_change(found, f"Updated source {found.name}.", None, as_json=as_json)
+    if changes.get("types"):
+        _warn_about_filter(found)
 
 
 @source.command(
@@ -301,6 +314,17 @@ def rotate_secret(
     if found.old_secret_expires_at is not None:
         headline += f" The old one is valid until {format_timestamp(found.old_secret_expires_at)}."
     _print_change(found, headline, generated, as_json=as_json)
+
+
+source.add_command(
+    click.Command(
+        "set-secret",
+        callback=rotate_secret.callback,
+        params=rotate_secret.params,
+        help="Set a source's first signing secret.\n\nThis is another name for `rotate-secret`.",
+        epilog=format_examples("restante source set-secret --tenant acme stripe"),
+    )
+)
 
 
 @source.command("delete", epilog=format_examples("restante source delete --tenant acme github"))
@@ -372,9 +396,18 @@ def _print_change(
     if not found.has_secret:
         click.echo(
             "The source has no secret yet, so it refuses every delivery. Set the provider's "
-            "signing secret with `restante source rotate-secret`.",
+            "signing secret with `restante source set-secret`.",
             err=True,
         )
+
+
+def _warn_about_filter(found: SourceDetails) -> None:
+    click.echo(
+        f"The source publishes only these types: {', '.join(found.types or ())}. Check their "
+        "spelling. A delivery of any other type is dropped for good, and redelivering it after you "
+        "change the filter has no effect.",
+        err=True,
+    )
 
 
 def _describe(found: SourceDetails, names: dict[str, str]) -> str:
@@ -383,7 +416,7 @@ def _describe(found: SourceDetails, names: dict[str, str]) -> str:
         secret += f", old one valid until {format_timestamp(found.old_secret_expires_at)}"
     facts = {
         "Source": f"{found.name} ({found.public_id})",
-        "URL": found.build_url(load_settings().public_url),
+        "URL": found.build_url(load_public_url()),
         "Scheme": found.scheme,
         "Secret": secret,
         "Project": found.project,
@@ -399,6 +432,12 @@ def _describe(found: SourceDetails, names: dict[str, str]) -> str:
         # A sender chooses part of the detail, so keep its control characters off the terminal.
         detail = "".join(filter(str.isprintable, count.last_detail or ""))
         lines.append(f"{outcome:<15}{count.count:<7} {last}  {detail}".rstrip())
+    if found.filter_drops_everything:
+        lines.append(
+            "\nWarning: since the source was last changed, its type filter has dropped deliveries "
+            "and accepted none. Compare Types with the last ignored type, and correct the filter "
+            "with `restante source update --type`. Dropped deliveries cannot be redelivered."
+        )
     return "\n".join(lines)
 
 
@@ -406,7 +445,7 @@ def _serialize(found: SourceDetails) -> dict[str, Any]:
     return {
         "source_id": found.public_id,
         "name": found.name,
-        "url": found.build_url(load_settings().public_url),
+        "url": found.build_url(load_public_url()),
         "scheme": found.scheme,
         "project": found.project,
         "recipients": list(found.recipients),
@@ -418,6 +457,7 @@ def _serialize(found: SourceDetails) -> dict[str, Any]:
         "updated_at": format_timestamp(found.updated_at),
         "last_delivery_at": format_timestamp(found.last_delivery_at),
         "refused": found.refused,
+        "filter_drops_everything": found.filter_drops_everything,
         "deliveries": {
             outcome: {
                 "count": count.count,

@@ -114,14 +114,28 @@ def test_agent_update_changes_only_the_given_settings(here: RestanteCommand) -> 
     here.upgrade()
     here.create_tenant("acme")
     create = ("agent", "create", "--tenant", "acme", "--name", "bob", "--capability", "pack")
-    agent_id = here.json(*create, "--a2a")["agent_id"]
+    created = here.json(*create, "--a2a")
+    agent_id = created["agent_id"]
+    assert created["card_url"] == f"{created['a2a_url']}/.well-known/agent-card.json"
     update = ("agent", "update", "--tenant", "acme")
     bob = here.json(*update, "bob", "--description", "Packs.")
     assert (bob["a2a"], bob["capabilities"], bob["description"]) == (True, ["pack"], "Packs.")
     bob = here.json(*update, agent_id, "--no-a2a", "--capability", "ship")
     assert (bob["a2a"], bob["capabilities"], bob["description"]) == (False, ["ship"], "Packs.")
-    assert f"A2A is on at /a2a/{agent_id}." in here.text(*update, "bob", "--a2a")
+    assert created["card_url"] in here.text(*update, "bob", "--a2a")
     assert here.run(*update, "bob").returncode == 2
+
+
+def test_commands_print_the_url_of_the_local_server(
+    here: RestanteCommand, tmp_path: Path, serve: Callable[..., Served]
+) -> None:
+    here.upgrade()
+    here.create_tenant("acme")
+    settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
+    served = serve(f"sqlite:///{tmp_path / 'mail.db'}", settings=settings)
+    agent = here.json("agent", "create", "--tenant", "acme", "--name", "bob", "--a2a")
+    assert agent["a2a_url"] == f"{served.url}/a2a/{agent['agent_id']}"
+    assert here.json(*INVITE)["url"].startswith(f"{served.url}/sign-in/")
 
 
 def test_maintain_once_reports_its_jobs(command: RestanteCommand) -> None:

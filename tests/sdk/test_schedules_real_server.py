@@ -91,6 +91,13 @@ def test_schedule_commands(real_server: Server, tmp_path: Path) -> None:
     assert "paused" in run("list")
     assert "-02-29T00:00:00Z" in run("resume", schedule_id)
     assert "active" in run("show", schedule_id)
-    assert "schedule list" in run("delete", "leap", code=2)
+    kept = json.loads(run(*create, CRON, "--if-missing", "--json"))
+    assert (kept["schedule_id"], kept["created"]) == (schedule_id, False)
+    assert run("pause", "leap") == f"Paused {schedule_id}.\n"
+    assert f"also used by {schedule_id}" in run(*create, CRON)
+    assert "2 schedules are named 'leap'" in run("delete", "leap", code=2)
     assert run("delete", schedule_id) == f"Deleted {schedule_id}.\n"
-    assert run("list") == "No schedules.\n"
+    assert "Only its creator" in run("show", schedule_id, code=3)
+    run("delete", "leap")
+    assert "only the schedules that it created" in run("show", "leap", code=2)
+    assert run("list").startswith("No schedules.\nA client sees only")

@@ -23,7 +23,7 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
+from restante.accounts.names import display_names, find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.errors import RecipientRefused, ValidationFailed
 from restante.inbox.publishing.recipients import load_recipients
@@ -31,6 +31,7 @@ from restante.permissions.roles import Permission
 from restante.reporting.sources import REFUSAL_WINDOW
 from restante.sources.counts import REFUSALS
 from restante.sources.manage import (
+    MAX_RECIPIENTS,
     Source,
     SourceChanges,
     create_source,
@@ -86,7 +87,7 @@ def new(session: Session) -> Response:
 )
 def create(session: Session) -> Response:
     """Create a source without a secret, and redirect to its set-up steps."""
-    settings = _parse_form()
+    settings = _parse_form(session)
     try:
         if (scheme := request.form.get("scheme", type=Scheme)) is None:
             return _render_form(session, None, settings, errors={"scheme": "Choose a provider"})
@@ -146,7 +147,7 @@ def edit(session: Session, source_id: str) -> Response:
 )
 def update(session: Session, source_id: str) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
-    admin, submitted = current_user.admin, _parse_form()
+    admin, submitted = current_user.admin, _parse_form(session)
     source = get_source(session, admin, source_id, locked=True)
     current = _load_settings(session, source)
     changes = find_form_changes(request.form, submitted, current)
@@ -187,20 +188,30 @@ def delete(session: Session, source_id: str) -> Response:
     return redirect(url_for("console.sources.index"))
 
 
-def _parse_form() -> dict[str, Any]:
+def _parse_form(session: Session) -> dict[str, Any]:
     """Return the submitted settings, in the form that the engine and `_load_settings` use."""
     form = request.form
     return {
         "name": form.get("name", "").strip(),
         "project": form.get("project", ""),
-        "recipients": _split_lines(form.get("recipients", "")),
-        "types": _split_lines(form.get("types", "")) or None,
+        "recipients": _parse_recipients(session, form.get("recipients", "")),
+        "types": _split_list(form.get("types", "")) or None,
         "ordering_key_pointer": form.get("ordering_key_pointer") or None,
     }
 
 
-def _split_lines(text: str) -> list[str]:
-    return [stripped for line in text.splitlines() if (stripped := line.strip())]
+def _parse_recipients(session: Session, text: str) -> list[str]:
+    """Split the text like `_split_list`, but keep a line that is an agent's name with a comma."""
+    lines = [line.strip() for line in text.splitlines()]
+    unclear = [line for line in lines if "," in line and line.isprintable()][:MAX_RECIPIENTS]
+    tenant_id = current_user.admin.tenant_id
+    names = {line for line in unclear if find_agent_id_by_name(session, tenant_id, line)}
+    return [item for line in lines for item in ([line] if line in names else _split_list(line))]
+
+
+def _split_list(text: str) -> list[str]:
+    """Split the text at line breaks and commas."""
+    return [stripped for item in text.replace(",", "\n").splitlines() if (stripped := item.strip())]
 
 
 def _load_settings(session: Session, source: Source) -> dict[str, Any]:

@@ -16,6 +16,8 @@ from standardwebhooks import Webhook
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante_server.cli.main import main
+from restante_server.cli.public_url import save_public_url
+from restante_server.config import load_settings
 from tests.blueprints.console.support.publishing import deliver
 from tests.blueprints.support.world import World, open_world, verbs
 from tests.support.serving import RestanteCommand
@@ -135,8 +137,35 @@ def test_errors_name_the_problem(command: SourceCommand) -> None:
         (("update", "hub"), "", 2, "at least one setting"),
         (("update", "hub", "--type", "a", "--all-types"), "", 2, "not both"),
         (("rotate-secret", "hub"), "", 1, "secret: must be 1 to 512"),
+        (("set-secret", "hub"), "xoxb-1-abc", 1, "secret: looks like an API key"),
+        (("update", "hub", "--to", "nobody"), "", 1, "'nobody' cannot"),
         (("rotate-secret", "hub"), b"\xff", 1, "secret: must be printable"),
     ):
         result = command.run(*words, stdin=stdin)
         assert (result.exit_code, result.stdout) == (code, ""), words
         assert expected in result.stderr
+
+
+def test_filter_is_explained_when_set_and_reported_when_it_drops_everything(
+    command: SourceCommand,
+) -> None:
+    result = command.run(*CREATE, "github", "--type", "psuh", "--json")
+    source = json.loads(result.stdout)
+    assert "dropped for good" in result.stderr
+    assert "Warning" not in command.run("show", "hub").stdout
+    deliver(command.world, source["source_id"], secret=source["secret"])
+    assert "accepted none" in command.run("show", "hub").stdout
+    assert "dropped for good" in command.run("update", "hub", "--type", "push").stderr
+    assert command.run("update", "hub", "--all-types").stderr == ""
+    assert not command.json("show", "hub")["filter_drops_everything"]
+
+
+def test_url_comes_from_the_variable_or_else_from_the_local_server(
+    command: SourceCommand, tmp_path: Path
+) -> None:
+    local, database_url = "http://127.0.0.1:8123", command.environment["RESTANTE_DATABASE_URL"]
+    assert command.json(*CREATE, "github")["url"].startswith("http://127.0.0.1:8000/in/")
+    save_public_url(load_settings(instance=tmp_path, database_url=database_url, public_url=local))
+    assert command.json("show", "hub")["url"].startswith(f"{local}/in/")
+    shown = command.json("show", "hub", RESTANTE_PUBLIC_URL="https://inbox.example")
+    assert shown["url"].startswith("https://inbox.example/in/")

@@ -13,6 +13,7 @@ from restante_agent.cli.options import (
     env_option,
     id_argument,
     idempotency_option,
+    json_argument,
     json_object,
     json_option,
     option_with_default,
@@ -75,8 +76,8 @@ def agents(connection: Connection, **filters: str | None) -> None:
 @click.command()
 @pass_connection
 @json_option
-@click.argument("payload", type=json_object, default="-", metavar="[PAYLOAD]")
-@click.option("--to", help="Name or ID of the agent.")
+@json_argument("payload", json_object)
+@click.option("--to", "--recipient", "to", help="Name or ID of the agent.")
 @click.option("--capability", help="Instead of --to, ask any agent that has this capability.")
 @option_with_default(
     "--timeout",

@@ -13,6 +13,7 @@ from restante_agent.cli.options import (
     causation_option,
     id_argument,
     idempotency_option,
+    json_argument,
     json_object,
     json_option,
     own_project_option,
@@ -36,7 +37,7 @@ def assignment() -> None:
 @assignment.command("create")
 @pass_connection
 @json_option
-@click.argument("payload", type=json_object, default="-", metavar="[PAYLOAD]")
+@json_argument("payload", json_object)
 @click.option("--capability", help="Capability that the agent must have.")
 @click.option(
     "--candidate",

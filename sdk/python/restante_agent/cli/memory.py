@@ -10,6 +10,7 @@ from restante_agent.api_types import MemoryEntry
 from restante_agent.cli.options import (
     Connection,
     env_option,
+    json_argument,
     json_option,
     json_value,
     pass_connection,
@@ -47,7 +48,7 @@ def get_key(connection: Connection, key: str, project: str) -> None:
 @pass_connection
 @json_option
 @click.argument("key")
-@click.argument("value", type=json_value, default="-", metavar="[VALUE]")
+@json_argument("value", json_value)
 @project_option
 @if_version_option
 def put_key(

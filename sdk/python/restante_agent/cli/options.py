@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
+from json import JSONDecodeError
 from pathlib import Path
 from typing import Any
 
@@ -186,9 +187,10 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
 def event_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the payload and the options that `publish` and `schedule create` share."""
     decorators = [
-        click.argument("payload", type=json_object, default="-", metavar="[PAYLOAD]"),
+        json_argument("payload", json_object),
         click.option(
             "--to",
+            "--recipient",
             "recipients",
             multiple=True,
             required=True,
@@ -227,6 +229,19 @@ def event_options(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
+def json_argument(name: str, parse: Callable[[str], Any]) -> Callable[[Any], Any]:
+    """Return a JSON argument that defaults to stdin, unless stdin is a terminal."""
+
+    def default() -> str:
+        if sys.stdin.isatty():
+            raise click.UsageError(
+                f"Missing argument {name.upper()}. Pass JSON such as '{{}}', @file, or - for stdin."
+            )
+        return "-"
+
+    return click.argument(name, type=parse, default=default, metavar=f"[{name.upper()}]")
+
+
 def id_argument(name: str, prefix: str, hint: str) -> Callable[[Any], Any]:
     """Return an argument for an ID that starts with `prefix`. `hint` follows the error message."""
 
@@ -253,6 +268,8 @@ def json_value(argument: str, hint: str = _STRING_HINT) -> Any:
     try:
         value = jsontext.loads_keeping_numbers(_read_argument(argument))
         jsontext.dumps(value)  # Rejects NaN and infinities, which Python's parser accepts.
+    except JSONDecodeError as error:
+        raise click.BadParameter(f"The value is not valid JSON: {error}. {hint}") from error
     except (OSError, ValueError, RecursionError) as error:
         raise click.BadParameter(f"{error}. {hint}") from error
     return value
@@ -287,5 +304,7 @@ def timestamp(argument: str) -> datetime:
 
 def _read_argument(argument: str) -> str | bytes:
     if argument == "-":
-        return sys.stdin.buffer.read()
+        if not (content := sys.stdin.buffer.read()).strip():
+            raise ValueError("No JSON was given as an argument, and stdin is empty")
+        return content
     return Path(argument[1:]).read_bytes() if argument.startswith("@") else argument

@@ -12,6 +12,7 @@ from restante_agent.cli.options import (
     causation_option,
     id_argument,
     idempotency_option,
+    json_argument,
     json_option,
     json_value,
     option_with_default,
@@ -103,7 +104,7 @@ def remove_member(connection: Connection, **options: Any) -> None:
 @pass_connection
 @json_option
 @room_argument
-@click.argument("content", type=json_value, default="-", metavar="[CONTENT]")
+@json_argument("content", json_value)
 @own_project_option
 @causation_option
 @idempotency_option

@@ -11,7 +11,6 @@ from restante_agent.api_types import Publication, Schedule
 from restante_agent.cli.options import (
     Connection,
     event_options,
-    id_argument,
     idempotency_option,
     json_option,
     option_with_default,
@@ -19,11 +18,27 @@ from restante_agent.cli.options import (
     pass_connection,
     warn_if_report_is_ignored,
 )
-from restante_agent.cli.output import print_fields, print_json, print_table, to_json_text
-
-schedule_argument = id_argument(
-    "schedule_id", "sch_", "To find a schedule's ID, run `restante-agent schedule list`."
+from restante_agent.cli.output import (
+    print_fields,
+    print_json,
+    print_table,
+    print_text,
+    to_json_text,
 )
+from restante_agent.client import Client
+
+ONLY_CREATOR = "A client sees only the schedules that it created. The console lists all of them."
+schedule_argument = click.argument("reference", metavar="SCHEDULE")
+
+
+def _require_quoted(_context: click.Context, _parameter: click.Parameter, cron: str) -> str:
+    """Reject a single word, which is what remains of an expression without quotes."""
+    if len(cron.split()) == 1 and not cron.startswith("@"):
+        raise click.BadParameter(
+            f"Expected five fields, but got {cron!r}. Put the expression in quotes, as in "
+            "--cron '0 9 * * *', or the shell splits it and replaces each * with file names."
+        )
+    return cron
 
 
 @click.group()
@@ -38,6 +53,8 @@ def schedule() -> None:
 @click.option(
     "--cron",
     required=True,
+    callback=_require_quoted,
+    is_eager=True,  # Without quotes, the rest of the expression would be reported as the payload.
     help="Minute, hour, day of month, month and day of week, such as '0 9 * * MON-FRI'.",
 )
 @option_with_default("--timezone", default="UTC", help="IANA time zone, such as Europe/Berlin.")
@@ -48,7 +65,14 @@ def schedule() -> None:
 )
 @event_options
 @idempotency_option
-def create_schedule(connection: Connection, name: str, cron: str, **fields: Any) -> None:
+@click.option(
+    "--if-missing",
+    is_flag=True,
+    help="If you already have a schedule with this name, leave it unchanged and create nothing.",
+)
+def create_schedule(
+    connection: Connection, name: str, cron: str, *, if_missing: bool, **fields: Any
+) -> None:
     """Create a schedule that publishes an event to one or more agents.
 
     PAYLOAD is a JSON object, @file, or - for stdin.
@@ -57,11 +81,25 @@ def create_schedule(connection: Connection, name: str, cron: str, **fields: Any)
     event = Publication(**fields)
     with connection.client() as client:
         warn_if_report_is_ignored(client, event.report)
+        namesakes = _find_by_name(client, name, event.project)
+        if if_missing and namesakes:
+            existing = namesakes[0]
+            connection.print_result(
+                {key: existing.raw[key] for key in ("schedule_id", "next_at")} | {"created": False},
+                f"Schedule {name} already exists and was not changed: {existing.schedule_id}",
+            )
+            return
         created = client.create_schedule(name, cron, event, **options)
     connection.print_result(
-        created.raw,
+        {**created.raw, "created": True} if if_missing else created.raw,
         f"Created {created.schedule_id}. The first occurrence is at {_format(created.next_at)}.",
     )
+    if others := [s.schedule_id for s in namesakes if s.schedule_id != created.schedule_id]:
+        print_text(
+            f"Warning: the name {name!r} is also used by {', '.join(others)}. Each schedule "
+            "publishes its own events. To avoid a duplicate, pass --if-missing.",
+            stderr=True,
+        )
 
 
 @schedule.command("list")
@@ -81,6 +119,8 @@ def list_schedules(connection: Connection, project: str | None) -> None:
     else:
         listing = {"schedules": [item.raw for item in found], "next_page_token": None}
         connection.print_result(listing, "No schedules.")
+        if not connection.as_json:
+            print_text(ONLY_CREATOR, stderr=True)
 
 
 @schedule.command("show")
@@ -88,10 +128,13 @@ def list_schedules(connection: Connection, project: str | None) -> None:
 @json_option
 @schedule_argument
 @own_project_option
-def show_schedule(connection: Connection, **options: Any) -> None:
-    """Show a schedule, its event, and why it is paused or delayed."""
+def show_schedule(connection: Connection, reference: str, project: str | None) -> None:
+    """Show a schedule, its event, and why it is paused or delayed.
+
+    SCHEDULE is the schedule's name or ID.
+    """
     with connection.client() as client:
-        found = client.schedule(**options)
+        found = client.schedule(_resolve_id(client, reference, project), project=project)
     if connection.as_json:
         print_json(found.raw)
         return
@@ -116,10 +159,13 @@ def show_schedule(connection: Connection, **options: Any) -> None:
 @json_option
 @schedule_argument
 @own_project_option
-def pause_schedule(connection: Connection, **options: Any) -> None:
-    """Stop publishing until the schedule is resumed."""
+def pause_schedule(connection: Connection, reference: str, project: str | None) -> None:
+    """Stop publishing until the schedule is resumed.
+
+    SCHEDULE is the schedule's name or ID.
+    """
     with connection.client() as client:
-        paused = client.pause_schedule(**options)
+        paused = client.pause_schedule(_resolve_id(client, reference, project), project=project)
     connection.print_result(paused.raw, f"Paused {paused.schedule_id}.")
 
 
@@ -128,10 +174,13 @@ def pause_schedule(connection: Connection, **options: Any) -> None:
 @json_option
 @schedule_argument
 @own_project_option
-def resume_schedule(connection: Connection, **options: Any) -> None:
-    """Resume a schedule. Occurrences from the pause are not published."""
+def resume_schedule(connection: Connection, reference: str, project: str | None) -> None:
+    """Resume a schedule. Occurrences from the pause are not published.
+
+    SCHEDULE is the schedule's name or ID.
+    """
     with connection.client() as client:
-        resumed = client.resume_schedule(**options)
+        resumed = client.resume_schedule(_resolve_id(client, reference, project), project=project)
     connection.print_result(
         resumed.raw,
         f"Resumed {resumed.schedule_id}. The next occurrence is at {_format(resumed.next_at)}.",
@@ -143,13 +192,34 @@ def resume_schedule(connection: Connection, **options: Any) -> None:
 @json_option
 @schedule_argument
 @own_project_option
-def delete_schedule(connection: Connection, **options: Any) -> None:
-    """Delete a schedule. Its events stay in their inboxes."""
+def delete_schedule(connection: Connection, reference: str, project: str | None) -> None:
+    """Delete a schedule. Its events stay in their inboxes.
+
+    SCHEDULE is the schedule's name or ID.
+    """
     with connection.client() as client:
-        deleted = client.delete_schedule(**options)
+        deleted = client.delete_schedule(_resolve_id(client, reference, project), project=project)
     connection.print_result(
         {"schedule_id": deleted.schedule_id, "deleted": True}, f"Deleted {deleted.schedule_id}."
     )
+
+
+def _find_by_name(client: Client, name: str, project: str | None) -> list[Schedule]:
+    return [found for found in client.schedules(project=project) if found.name == name]
+
+
+def _resolve_id(client: Client, reference: str, project: str | None) -> str:
+    """Return the ID of the schedule that `reference` names. A name must be unambiguous."""
+    if reference.startswith("sch_"):
+        return reference
+    ids = [found.schedule_id for found in _find_by_name(client, reference, project)]
+    if not ids:
+        raise click.UsageError(f"You have no schedule named {reference!r}. {ONLY_CREATOR}")
+    if len(ids) > 1:
+        raise click.UsageError(
+            f"{len(ids)} schedules are named {reference!r}. Pass one of their IDs: {', '.join(ids)}."
+        )
+    return ids[0]
 
 
 def _get_status(found: Schedule) -> str:

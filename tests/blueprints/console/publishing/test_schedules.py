@@ -24,6 +24,7 @@ def test_pages_explain_the_expression_and_list_local_times(
     schedule_id = make_schedule(ci, alice, name="<b>report</b>")
     browser.get("/schedules")
     row = browser.page.one("tbody")
+    assert schedule_id in row.text
     assert "At 09:00 on Monday through Friday Europe/Berlin active" in row.text
     assert row.one("a", href=f"/services/{ci.id}").text == "ci"
     browser.get(f"/search?q={schedule_id}")

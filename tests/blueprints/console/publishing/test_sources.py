@@ -56,7 +56,7 @@ def test_new_source_shows_its_url_and_asks_for_the_secret_at_the_providers_step(
         ("project", "nowhere", "not a project in this tenant"),
         ("recipients", "alice\nnobody", "'nobody' cannot receive events in this project"),
         ("recipients", "", "must name 1 to 100 agents"),
-        ("types", "a,b", "must be one event type"),
+        ("types", "a*b", "must be one event type"),
         ("ordering_key_pointer", "repository", "must be a JSON Pointer"),
     ],
 )
@@ -200,3 +200,34 @@ def test_names_and_event_types_are_escaped(world: World, alice: Caller, admin: B
             assert text in admin.heading
             skeletons.append(skeleton(admin.page))
     assert skeletons[:4] == skeletons[4:]
+
+
+@pytest.mark.usefixtures("alice", "bob")
+def test_lists_accept_commas_and_keep_a_name_that_has_one(world: World, admin: Browser) -> None:
+    world.agent("acme", "Doe, Jo", verbs("main"))
+    admin.get(NEW)
+    admin.send(NEW, **{**FIELDS, "recipients": "alice, bob,\nDoe, Jo", "types": "push, issues"})
+    admin.follow()
+    assert "Recipients alice bob Doe, Jo Event types push issues" in admin.page.text
+
+
+def test_filter_that_has_matched_nothing_since_its_change_is_reported(
+    world: World, alice: Caller, admin: Browser
+) -> None:
+    source_id = make_source(world, alice)
+    path = f"/sources/{source_id}"
+
+    def is_reported_after(event: str) -> bool:
+        deliver(world, source_id, f'{{"event": "{event}"}}'.encode(), event=event)
+        admin.get(path)
+        return "accepted none" in admin.page.text
+
+    assert not is_reported_after("push")
+    world.pass_time(1)
+    assert "dropped for good" in admin.get(f"{path}/edit").text
+    admin.send(f"{path}/edit", project="main", types="isues, star")
+    assert not is_reported_after("ping")
+    assert is_reported_after("issues")
+    assert admin.heading == "hub filter has matched nothing"
+    assert "github.issues" in admin.page.one("p", id="filter-warning").text
+    assert not is_reported_after("star")

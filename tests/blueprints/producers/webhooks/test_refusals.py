@@ -11,6 +11,7 @@ from restante.errors import Overloaded
 from restante.sources import refusals
 from restante_server.jobs.schedule import REFUSALS_JOB
 from tests.blueprints.api.test_body_limits import send
+from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.sources import OTHER_SECRET, build_body, create_sender
 from tests.blueprints.support.world import Caller, World
@@ -51,6 +52,29 @@ def test_oversized_body_is_413_and_counted(world: World, *, chunked: bool) -> No
         response, _ = send(world, "POST", path, body, chunked=chunked, **sender.sign(body))
         assert response.status_code == status
     assert sender.counts() == {"too_large": 1, "accepted": 1}
+    detail = sender.call("GET").json["deliveries"]["too_large"]["last_detail"]
+    assert "Raise RESTANTE_PAYLOAD_LIMIT_BYTES" in detail
+
+
+def test_source_without_a_secret_says_so(world: World, alice: Caller) -> None:
+    response = deliver(world, make_source(world, alice, secret=None))
+    assert response.status_code == 401
+    assert "has no signing secret" in response.json["detail"]
+
+
+def test_trailing_slash_is_accepted_without_a_redirect(world: World) -> None:
+    sender = create_sender(world)
+    response = world.client.post(f"/in/{sender.source_id}/", data=BODY, headers=sender.sign(BODY))
+    assert (response.status_code, response.json["outcome"]) == (200, "accepted")
+
+
+def test_api_key_is_refused_as_a_secret(world: World) -> None:
+    sender = create_sender(world, "stripe", secret="any-other-text")
+    for key in ("sk_test_51abcdef", "rk_live_1", "pk_test_1", "xoxb-1", "xoxe.xoxp-1", "xapp-1"):
+        response = sender.call("PATCH", secret=key)
+        assert response.status_code == 422
+        assert "looks like an API key" in response.text
+        assert key not in response.text
 
 
 def test_flood_of_forgeries_causes_few_writes_and_blocks_no_delivery(
