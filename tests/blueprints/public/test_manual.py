@@ -197,7 +197,7 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
         ("partition", "explanation/comparison"),
         ("result backend", "explanation/comparison"),
         ("throughput", "explanation/performance"),
-        ("cron", "explanation/limitations"),
+        ("cron", "how-to/schedule-recurring-events"),
     ],
 )
 def test_terms_from_other_queues_find_the_right_page(term: str, page: str) -> None:

@@ -130,7 +130,7 @@ def test_platform_view_lists_tenants_and_maintenance(mail: Mailbox) -> None:
     (mine,) = [item for item in tenants if item.agents]
     assert (mine.projects, mine.services, token) == (2, 1, None)
     result = mail.run(lambda s: load_system_status(s, who))
-    assert [since for _, since in result.due] == [None] * 4
+    assert [since for _, since in result.due] == [None] * 5
     server, revision = mail.run(lambda s: database_report(s, who))
     assert server.product in ("SQLite", "MariaDB", "MySQL")
     assert revision is None or revision.isdigit()

@@ -31,6 +31,7 @@ OTHER_VALUES: dict[str, Any] = {
     "corrects": b"x",
     "supersedes_key": "x",
     "report": frozenset({"expired"}),
+    "occurrence": (b"x", datetime(2030, 1, 1)),
 }
 NOT_COMPARED: dict[str, Any] = {
     "recipients": (b"other",),
