@@ -339,7 +339,14 @@ def load_grants_by_principal(
     grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
     if ids:
         rows = session.connection().execute(
-            select(granted_scope).where(granted_scope.c.principal_id.in_(sorted(ids)))
+            select(granted_scope)
+            # Without statistics, MySQL would scan all grants. The join makes it look up each id.
+            .join_from(
+                principal, granted_scope, granted_scope.c.principal_id == principal.c.principal_id
+            )
+            .where(principal.c.principal_id.in_(sorted(ids)))
+            .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+            .with_hint(granted_scope, "FORCE INDEX (PRIMARY)", "mysql")
         )
         for row in rows:
             if (scope := parse_scope(row.scope)) is not None:
@@ -380,7 +387,11 @@ def _filter_by_grant(
             principal, "FORCE INDEX (PRIMARY)", "mysql"
         )
     # Use a scalar subquery. For EXISTS, MySQL and MariaDB would first collect all holders.
-    agent_grant = holders.where(granted_scope.c.principal_id == principal.c.principal_id).limit(1)
+    agent_grant = (
+        holders.where(granted_scope.c.principal_id == principal.c.principal_id)
+        .with_hint(granted_scope, "FORCE INDEX (PRIMARY)", "mysql")
+        .limit(1)
+    )
     return agents.where(agent_grant.scalar_subquery().is_not(None)).with_hint(
         principal, NAME_INDEX_HINT, "mysql"
     )

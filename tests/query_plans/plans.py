@@ -84,6 +84,26 @@ def freeze_statistics(engine: Engine, tables: list[str]) -> Iterator[None]:
                 connection.execute(text(f"ALTER TABLE {table} STATS_AUTO_RECALC=DEFAULT"))
 
 
+def save_row_counts(engine: Engine, tables: list[str]) -> None:
+    """Store the tables' row counts, and leave their index statistics as they are.
+
+    InnoDB counts inserted rows only in memory. When a busy server closes and reopens a table, it
+    reloads the stored count, and would take the table for empty.
+    """
+    with engine.begin() as connection:
+        for table in tables:
+            rows = connection.execute(text(f"SELECT COUNT(*) FROM {table}")).scalar_one()
+            connection.execute(
+                text(
+                    "UPDATE mysql.innodb_table_stats SET n_rows = :rows "
+                    "WHERE database_name = DATABASE() AND table_name = :table"
+                ),
+                {"rows": rows, "table": table},
+            )
+    with engine.begin() as connection:  # Reopen the tables now, so that every run is the same.
+        connection.execute(text(f"FLUSH TABLES {', '.join(tables)}"))
+
+
 def cost_of(database: Database, work: Callable[[Session], Any]) -> Cost:
     """Run one transaction and return its cost, excluding the measurement itself."""
     cost = Cost()

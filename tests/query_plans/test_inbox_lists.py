@@ -27,7 +27,7 @@ from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.inbox import inbox, presence
 from restante.storage.tables.stats import inbox_depth
-from tests.query_plans.plans import cost_of, freeze_statistics
+from tests.query_plans.plans import cost_of, freeze_statistics, save_row_counts
 from tests.support.databases import TestDatabase
 
 pytestmark = pytest.mark.servers_only
@@ -151,6 +151,7 @@ def test_inbox_pages_read_few_rows(database: TestDatabase, who: Administrator) -
                 token = database.run(page).next_page_token
                 assert token is not None
                 cases.append((f"{case}, on", partial(page, token=token), LINES))
+    save_row_counts(database.engine, [table.name for table in TABLES])
     for looked in ("never", "now"):
         for case, work, most in cases:
             cost = cost_of(database, work)

@@ -23,7 +23,7 @@ from restante.quarantine.selection import FailureFilter
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.quarantine import event_failure
-from tests.query_plans.plans import cost_of, freeze_statistics
+from tests.query_plans.plans import cost_of, freeze_statistics, save_row_counts
 from tests.support.databases import TestDatabase
 
 pytestmark = pytest.mark.servers_only
@@ -101,6 +101,7 @@ def test_quarantine_pages_read_few_rows(database: TestDatabase, who: Administrat
     for chosen in (*rare, often, FailureFilter(), FailureFilter(failure_signature=f"{1:032}")):
         page = partial(list_quarantined, administrator=who, filters=chosen, limit=PAGE)
         cases.append((f"page of {chosen}", page, LOOK))
+    save_row_counts(database.engine, ["restante_event_failure"])
     for looked in ("never", "now"):
         for case, work, most in cases:
             cost = cost_of(database, work)
