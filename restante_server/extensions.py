@@ -10,7 +10,6 @@ import os
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass
-from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -22,7 +21,6 @@ from flask_sqlalchemy import SQLAlchemy
 from gevent import Timeout, idle, monkey
 from gevent.threadpool import ThreadPoolExecutor as RealThreads
 
-from restante.a2a.progress import handle_task_events
 from restante.accounts.origins import AllowedOrigins
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Authenticator
@@ -30,15 +28,10 @@ from restante.auth.denials import DenialRecorder
 from restante.auth.login.oidc_client import OidcProvider
 from restante.auth.login.oidc_flow import OidcFlow
 from restante.auth.login.sessions import Watcher
-from restante.auth.oauth.device_approval import UserCodes
 from restante.auth.oauth.refresh_tokens import RefreshTokens
 from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
-from restante.cache import LRUCache
-from restante.context import EngineContext, KeySchedule, Limits
-from restante.coordination.rerouting import handle_finished_events
-from restante.crypto import derive_key
 from restante.egress.client import Egress
 from restante.egress.connection import (
     RESOLVER_THREADS,
@@ -48,8 +41,6 @@ from restante.egress.connection import (
     PooledResolver,
     create_tls_context,
 )
-from restante.inbox.leasing.in_flight import InFlightEstimator
-from restante.inbox.publishing.capacity import MAX_CACHED_COUNTS
 from restante.inbox.publishing.reachability import ReachabilityCache
 from restante.inbox.read_marks import ReadBuffer
 from restante.instrumentation import combine_listeners
@@ -67,6 +58,7 @@ from restante.storage.transaction import Database, Session
 from restante.webhooks.challenger import Challenger
 from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
+from restante_server.engine_context import build_engine_context
 from restante_server.metrics import Metrics
 from restante_server.tracing import make_tracer_provider
 
@@ -173,16 +165,9 @@ def install(app: Flask, settings: Settings) -> AppState:
     _install_console_extensions(app)
     migrate.init_app(app, db, directory=f"{app.root_path}/migrations")
     hub, metrics, counters = Hub(), Metrics(), CounterBuffer()
-    engine_context = EngineContext(
-        limits=limits_from_settings(settings),
-        page_token_keys=[derive_key(key, "page tokens") for key in settings.secret_keys],
-        user_codes=UserCodes(settings.secret_keys),
-        key_schedule=key_schedule_from_settings(settings),
-        in_flight=InFlightEstimator(),
-        pending_counts=LRUCache(MAX_CACHED_COUNTS),
+    engine_context = build_engine_context(
+        settings,
         on_notify=hub.publish,
-        on_finished=handle_finished_events,
-        on_task_events=handle_task_events,
         on_metrics=combine_listeners(metrics.observe, counters.observe),
     )
     with app.app_context():
@@ -257,31 +242,11 @@ def run_in_db_session(work: Callable[[Session], T]) -> T:
     return app_state().database.run(work, open_session=open_session)
 
 
-def key_schedule_from_settings(settings: Settings) -> KeySchedule:
-    """Return the rotation interval of the server keys, and the secrets that encrypt new ones."""
-    return KeySchedule(settings.secret_keys, timedelta(days=settings.key_rotation_days))
-
-
 def _make_oidc_flow(settings: Settings, database: Database, egress: Egress) -> OidcFlow | None:
     oidc_config = settings.oidc
     if oidc_config is None:
         return None
     return OidcFlow(database, OidcProvider(oidc_config, egress), settings.secret_keys)
-
-
-def limits_from_settings(settings: Settings) -> Limits:
-    """Return the inbox limits that the settings specify."""
-    return Limits(
-        lease_seconds=settings.lease_seconds,
-        max_attempts=settings.max_attempts,
-        max_releases=settings.max_releases,
-        max_pending=settings.max_pending,
-        max_delay_days=settings.max_delay_days,
-        max_in_flight=settings.max_in_flight,
-        max_payload_bytes=settings.payload_limit_bytes,
-        retention_seconds=settings.retention_days * 86_400,
-        retention_keeps_unsettled=settings.retention_unsettled == "keep",
-    )
 
 
 def app_state() -> AppState:

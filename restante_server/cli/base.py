@@ -14,8 +14,6 @@ from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
 
 from restante.audit.entries import Actor, ActorKind, AuditContext
-from restante.context import EngineContext
-from restante.crypto import derive_key
 from restante.errors import RestanteError, ValidationFailed
 from restante.operations import incarnation
 from restante.operations.instance_dir import make_database_file
@@ -25,6 +23,7 @@ from restante.storage.engine import check_database_url, make_engine
 from restante.storage.transaction import Database
 from restante_server.app_root import MIGRATIONS
 from restante_server.config import Settings, SettingsError, load_settings
+from restante_server.engine_context import build_engine_context
 
 COMMAND_READ_TIMEOUT_SECONDS = 3600
 BUSY_TIMEOUT_SECONDS = 10
@@ -86,8 +85,7 @@ def open_database() -> Iterator[Database]:
     engine = open_engine(settings)
     try:
         migrate.check(engine, MIGRATIONS)
-        keys = [derive_key(key, "page tokens") for key in settings.secret_keys]
-        database = Database(engine, context=EngineContext(page_token_keys=keys))
+        database = Database(engine, context=build_engine_context(settings))
         database.run(incarnation.current)  # Raises if the database is an unfinished copy.
         yield database
     finally:

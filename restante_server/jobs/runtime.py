@@ -16,9 +16,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import FrameType
 
-from restante.a2a.progress import handle_task_events
-from restante.context import EngineContext
-from restante.coordination.rerouting import handle_finished_events
 from restante.instrumentation import combine_listeners
 from restante.notifications.hub import Deduplicator
 from restante.notifications.notify import Notification
@@ -28,12 +25,8 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante.webhooks.relay import Relay
 from restante_server.config import Settings
-from restante_server.extensions import (
-    AppState,
-    key_schedule_from_settings,
-    limits_from_settings,
-    make_egress,
-)
+from restante_server.engine_context import build_engine_context
+from restante_server.extensions import AppState, make_egress
 from restante_server.jobs.base import BackgroundJob, JobGroup
 from restante_server.jobs.cleanup import CleanupJob
 from restante_server.jobs.due_work import DueWorkJob
@@ -219,12 +212,9 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Ma
     peers = LocalPeers(folder, _ignore_notifications)
     database = Database(
         make_engine(settings.database_url, slots=JOB_DATABASE_SLOTS),
-        context=EngineContext(
-            limits=limits_from_settings(settings),
-            key_schedule=key_schedule_from_settings(settings),
+        context=build_engine_context(
+            settings,
             on_notify=peers.broadcast,
-            on_finished=handle_finished_events,
-            on_task_events=handle_task_events,
             on_metrics=combine_listeners(metrics.observe, counters.observe),
         ),
     )

@@ -14,7 +14,8 @@ from restante.context import EngineContext
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.config import load_settings
-from restante_server.extensions import limits_from_settings, make_egress
+from restante_server.engine_context import limits_from_settings
+from restante_server.extensions import make_egress
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.schedule import TIMERS_JOB
 from restante_server.jobs.webhooks import WebhookJob, make_relay
