@@ -69,6 +69,9 @@ def create_account_tables() -> None:
         sa.Column("require_signatures", sa.Boolean, nullable=False),
         sa.Column("allowed_origins", sa.Text),
         sa.Column("max_pending", sa.Integer),
+        sa.Column("quota_limits", sa.Text),
+        sa.Column("quota_usage", sa.Text),
+        sa.Column("quota_bounds", sa.Text),
         sa.Column("created_at", INSTANT, nullable=False),
         sa.Column("redacted_paths", sa.Text),
         sa.Column("projects_revision", ID),
@@ -867,6 +870,7 @@ def create_a2a_tables() -> None:
         sa.Index(None, "caller_id", "agent_id", "status_at", "task_id"),
         sa.Index(None, "caller_id", "context_hash"),
         sa.Index(None, "idle_since"),
+        sa.Index(None, "tenant_id", "stored_bytes"),
     )
     create_table(
         "restante_a2a_entry",

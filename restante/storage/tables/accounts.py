@@ -28,8 +28,15 @@ tenant = Table(
     Column("require_signatures", Boolean, nullable=False),
     # The browser origins that may call the API (CORS).
     Column("allowed_origins", Text, nullable=True),
-    # Overrides the server's limit of pending events per inbox.
+    # The tenant's own limit of pending events across all of its inboxes.
     Column("max_pending", Integer, nullable=True),
+    # The next three columns are JSON objects with quota names as keys (see restante/quotas/).
+    # The limits that differ from the defaults. A null value means no limit.
+    Column("quota_limits", Text, nullable=True),
+    # The usage at the last background measurement.
+    Column("quota_usage", Text, nullable=True),
+    # Upper bounds of the numbers of agents, rooms and so on, which let most creations skip a count.
+    Column("quota_bounds", Text, nullable=True),
     Column("created_at", Instant, nullable=False),
     # JSON: the parts of payloads that are hidden from operators.
     Column("redacted_paths", Text, nullable=True),
