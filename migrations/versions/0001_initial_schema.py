@@ -88,6 +88,7 @@ def create_account_tables() -> None:
         sa.Column("unread_after_seconds", sa.Integer),
         sa.Column("unread_escalate_to", ID),
         sa.Column("max_hops", sa.Integer, nullable=False, server_default="50"),
+        sa.Column("keep_payload_seconds", sa.Integer, nullable=False, server_default="0"),
         sa.UniqueConstraint("tenant_id", "slug"),
     )
     create_table(
@@ -531,6 +532,20 @@ def create_inbox_tables() -> None:
         sa.Index(None, "recipient_id", "sequence_number"),
     )
     create_table(
+        "restante_kept_payload",
+        sa.Column("event_id", ID, primary_key=True),
+        sa.Column("recipient_id", ID, nullable=False),
+        sa.Column("payload", BLOB),
+        sa.Column("expires_at", INSTANT, nullable=False),
+        sa.Index(None, "expires_at"),
+    )
+    create_table(
+        "restante_event_copy",
+        sa.Column("event_id", ID, primary_key=True),
+        sa.Column("original_id", ID, nullable=False),
+        sa.Index(None, "original_id"),
+    )
+    create_table(
         "restante_event_correlation",
         sa.Column("tenant_id", ID, primary_key=True),
         sa.Column("correlation_hash", HASH, primary_key=True),
@@ -691,6 +706,8 @@ def create_quarantine_tables() -> None:
         sa.Column("canary_until", INSTANT),
         sa.Column("resumed_at", INSTANT),
         sa.Column("stop_reason", ascii_text(16)),
+        sa.Column("agent_id", ID),
+        sa.Column("position", ascii_text(128)),
         sa.CheckConstraint("(state = 'running') = (finished_at IS NULL)", name="finished_has_time"),
         sa.CheckConstraint("(state = 'running') = (due_at IS NOT NULL)", name="running_has_timer"),
         sa.Index(None, "due_at"),

@@ -37,6 +37,7 @@ from restante.storage.tables.coordination import assignment_sticky, room_post
 from restante.storage.tables.inbox import (
     claim_record,
     idempotency_key,
+    kept_payload,
     publication_key,
     unread_escalation,
 )
@@ -57,6 +58,7 @@ from restante_server.jobs.base import BackgroundJob
 EXPIRY_COLUMNS = (
     (idempotency_key.c.expires_at, timedelta(0)),
     (publication_key.c.expires_at, timedelta(0)),
+    (kept_payload.c.expires_at, timedelta(0)),
     # A claim lasts at most one day. For another day, a retry learns that the claim has ended.
     (claim_record.c.created_at, timedelta(days=2)),
     (signature_nonce.c.expires_at, timedelta(0)),

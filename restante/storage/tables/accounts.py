@@ -63,6 +63,8 @@ project = Table(
     Column("unread_escalate_to", Id, nullable=True),
     # An event with more hops starts in quarantine.
     Column("max_hops", Integer, nullable=False, server_default="50"),
+    # How long operators can still read the payload of a completed event.
+    Column("keep_payload_seconds", Integer, nullable=False, server_default="0"),
     UniqueConstraint("tenant_id", "slug"),
     **TABLE_OPTIONS,
 )

@@ -216,6 +216,31 @@ archived_event = Table(
     **TABLE_OPTIONS,
 )
 
+# The payload of a completed event, in a project with keep_payload_seconds. Only operators read it.
+kept_payload = Table(
+    "restante_kept_payload",
+    metadata,
+    Column("event_id", Id, primary_key=True),
+    Column("recipient_id", Id, nullable=False),
+    Column("payload", Blob, nullable=True),
+    Column("expires_at", Instant, nullable=False),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
+    **TABLE_OPTIONS,
+)
+
+# One event that the server built from another: a delivery report, an escalation, or an amended or
+# republished copy. Erasing follows these rows. A row is needed for as long as its event exists.
+event_copy = Table(
+    "restante_event_copy",
+    metadata,
+    Column("event_id", Id, primary_key=True),
+    Column("original_id", Id, nullable=False),
+    # Finds the copies of an event.
+    Index(None, "original_id"),
+    **TABLE_OPTIONS,
+)
+
 # One event that has a correlation id. It serves the lookup of events by that id.
 event_correlation = Table(
     "restante_event_correlation",

@@ -86,7 +86,7 @@ triage_job = Table(
     metadata,
     Column("job_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
-    # redrive, discard, amend or patch.
+    # redrive, discard, amend, patch, cancel or erase.
     Column("action", ascii_text(16), nullable=False),
     # running, completed or cancelled.
     Column("state", ascii_text(16), nullable=False),
@@ -128,6 +128,9 @@ triage_job = Table(
     Column("resumed_at", Instant, nullable=True),
     # Why the canary stopped the job (canary.Stopped).
     Column("stop_reason", ascii_text(16), nullable=True),
+    # For erase, which has no rows in triage_item: the agent, and how far the search has come.
+    Column("agent_id", Id, nullable=True),
+    Column("position", ascii_text(128), nullable=True),
     CheckConstraint("(state = 'running') = (finished_at IS NULL)", name="finished_has_time"),
     CheckConstraint("(state = 'running') = (due_at IS NOT NULL)", name="running_has_timer"),
     # Finds jobs to run.
