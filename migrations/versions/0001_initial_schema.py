@@ -76,6 +76,9 @@ def create_account_tables() -> None:
         sa.Column("redacted_paths", sa.Text),
         sa.Column("projects_revision", ID),
         sa.Column("protocols", ascii_text(32), nullable=False, server_default="mcp a2a"),
+        sa.Column("status", ascii_text(12), nullable=False, server_default="active"),
+        sa.Column("status_changed_at", INSTANT),
+        sa.CheckConstraint("status IN ('active', 'suspended', 'deleting')", name="status"),
         sa.UniqueConstraint("name"),
     )
     create_table(
@@ -377,6 +380,7 @@ def create_inbox_tables() -> None:
         sa.Column("unsettled_bound", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("scheduled_total", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("changed_at", INSTANT),
+        sa.Column("fence_floor", sa.BigInteger, nullable=False, server_default="0"),
         sa.CheckConstraint("oldest_cursor <= head", name="oldest_cursor_in_range"),
         sa.Index(None, "tenant_id"),
         sa.Index(None, "tenant_id", "changed_at"),
@@ -389,6 +393,9 @@ def create_inbox_tables() -> None:
         sa.Column("head_sequence", sa.BigInteger),
         sa.Column("fence", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("ordering_sequence", sa.BigInteger, nullable=False, server_default="0"),
+        sa.Column("idle_since", INSTANT),
+        sa.Column("idle_sequence", sa.BigInteger),
+        sa.Index(None, "recipient_id", "idle_since"),
     )
     create_table(
         "restante_blocked_event",
@@ -530,6 +537,7 @@ def create_inbox_tables() -> None:
         sa.Column("republished_as", ID),
         sa.CheckConstraint("state BETWEEN 6 AND 8", name="state"),
         sa.Index(None, "recipient_id", "sequence_number"),
+        sa.Index(None, "recipient_id", "archived_at"),
     )
     create_table(
         "restante_kept_payload",
@@ -550,6 +558,7 @@ def create_inbox_tables() -> None:
         sa.Column("tenant_id", ID, primary_key=True),
         sa.Column("correlation_hash", HASH, primary_key=True),
         sa.Column("event_id", ID, primary_key=True),
+        sa.Index(None, "event_id"),
     )
     create_table(
         "restante_idempotency_key",
@@ -759,6 +768,8 @@ def create_coordination_tables() -> None:
         sa.Column("created_by", ascii_text(64), nullable=False),
         sa.Column("created_at", INSTANT, nullable=False),
         sa.Column("last_number", sa.BigInteger, nullable=False, server_default="0"),
+        sa.Column("empty_since", INSTANT),
+        sa.Index(None, "empty_since"),
         sa.Index(None, "tenant_id", "room_id"),
     )
     create_table(
@@ -947,6 +958,7 @@ def create_webhook_tables() -> None:
         sa.Column("suspended_at", INSTANT),
         sa.Column("delivered_at", INSTANT),
         sa.Column("notified_cursor", sa.BigInteger),
+        sa.Column("removed_at", INSTANT),
         sa.CheckConstraint("mode IN ('notify', 'deliver')", name="mode"),
         sa.CheckConstraint(
             "status IN ('challenge_failed', 'pending_approval', 'active', 'suspended',"
@@ -960,6 +972,7 @@ def create_webhook_tables() -> None:
         sa.Index(None, "agent_id", "callback_id"),
         sa.Index(None, "challenge_due_at"),
         sa.Index(None, "due_at"),
+        sa.Index(None, "removed_at"),
         sa.Index(None, "tenant_id", "status", "callback_id"),
     )
     create_table(

@@ -44,6 +44,9 @@ tenant = Table(
     Column("projects_revision", Id, nullable=True),
     # The agent protocols that are turned on, separated by spaces.
     Column("protocols", ascii_text(32), nullable=False, server_default="mcp a2a"),
+    Column("status", ascii_text(12), nullable=False, server_default="active"),
+    Column("status_changed_at", Instant, nullable=True),
+    CheckConstraint("status IN ('active', 'suspended', 'deleting')", name="status"),
     **TABLE_OPTIONS,
 )
 

@@ -213,6 +213,8 @@ archived_event = Table(
     CheckConstraint("state BETWEEN 6 AND 8", name="state"),
     # Lists the archive of one inbox.
     Index(None, "recipient_id", "sequence_number"),
+    # Finds the events of one inbox to prune.
+    Index(None, "recipient_id", "archived_at"),
     **TABLE_OPTIONS,
 )
 
@@ -248,6 +250,8 @@ event_correlation = Table(
     Column("tenant_id", Id, primary_key=True),
     Column("correlation_hash", Hash, primary_key=True),
     Column("event_id", Id, primary_key=True),
+    # Finds the row of an event that is deleted.
+    Index(None, "event_id"),
     **TABLE_OPTIONS,
 )
 
@@ -270,6 +274,8 @@ inbox = Table(
     Column("scheduled_total", Number, nullable=False, server_default="0"),
     # When the inbox last received an event.
     Column("changed_at", Instant, nullable=True),
+    # The highest fence of the ordering keys that were pruned. New keys start above it.
+    Column("fence_floor", Number, nullable=False, server_default="0"),
     CheckConstraint("oldest_cursor <= head", name="oldest_cursor_in_range"),
     # Lists a tenant's inboxes.
     Index(None, "tenant_id"),
@@ -291,6 +297,12 @@ ordering_key = Table(
     Column("fence", Number, nullable=False, server_default="0"),
     # The last position that was assigned within this key.
     Column("ordering_sequence", Number, nullable=False, server_default="0"),
+    # When the key's last event was archived, and that event's position. Publishing leaves both
+    # unchanged, so the key is idle only while idle_sequence equals ordering_sequence.
+    Column("idle_since", Instant, nullable=True),
+    Column("idle_sequence", Number, nullable=True),
+    # Finds the keys of one inbox to prune.
+    Index(None, "recipient_id", "idle_since"),
     **TABLE_OPTIONS,
 )
 

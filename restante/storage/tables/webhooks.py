@@ -69,6 +69,8 @@ callback = Table(
     Column("delivered_at", Instant, nullable=True),
     # In notify mode, the inbox cursor of the last notification.
     Column("notified_cursor", Number, nullable=True),
+    # Indexed for pruning.
+    Column("removed_at", Instant, nullable=True, index=True),
     CheckConstraint("mode IN ('notify', 'deliver')", name="mode"),
     CheckConstraint(
         "status IN ('challenge_failed', 'pending_approval', 'active', 'suspended', 'rejected', 'removed')",
