@@ -1158,6 +1158,14 @@ def create_statistics_tables() -> None:
         sa.Column("incarnation_id", ascii_text(40), primary_key=True),
         sa.Column("started_at", INSTANT, nullable=False),
         sa.Column("checkpoint", sa.BigInteger, nullable=False, server_default="0"),
+        sa.Column("rewound_at", INSTANT),
+    )
+    create_table(
+        "restante_commit_mark",
+        sa.Column("connection_id", ID, primary_key=True),
+        sa.Column("commit_number", sa.BigInteger, nullable=False),
+        sa.Column("marked_at", INSTANT, nullable=False),
+        sa.Index(None, "marked_at"),
     )
 
 

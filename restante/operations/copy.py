@@ -34,13 +34,14 @@ from restante.storage.tables import metadata
 from restante.storage.tables.audit import audit_chain
 from restante.storage.tables.inbox import agent_inbox, inbox
 from restante.storage.tables.notifications import node, notification, open_stream
-from restante.storage.tables.stats import incarnation, sample
+from restante.storage.tables.stats import commit_mark, incarnation, sample
 from restante.storage.transaction import Database
 
 SKIPPED_TABLES = {
     node: "the server processes of the source database",
     open_stream: "the open streams of those processes",
     notification: "notifications that were already sent",
+    commit_mark: "the last commit of each connection to the source database",
 }
 """The tables that describe only the old deployment and are not copied, with their content."""
 
@@ -130,9 +131,9 @@ def checksum_table(session: Session, table: Table) -> TableChecksum:
 
 
 def non_empty_tables(session: Session) -> list[str]:
-    """Return the names of the tables that have rows, except the incarnation table."""
+    """Return the names of the tables that have rows, except the incarnation and its marks."""
     connection = session.connection()
-    tables = (t for t in metadata.sorted_tables if t is not incarnation)
+    tables = (t for t in metadata.sorted_tables if t not in (incarnation, commit_mark))
     return [t.name for t in tables if connection.execute(select(_has_rows(t))).scalar()]
 
 

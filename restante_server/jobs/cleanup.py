@@ -44,7 +44,7 @@ from restante.storage.tables.inbox import (
 from restante.storage.tables.notifications import subscribe_ticket
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.sources import source_secret
-from restante.storage.tables.stats import inbox_history, sample, tenant_history
+from restante.storage.tables.stats import commit_mark, inbox_history, sample, tenant_history
 from restante.storage.tables.webhooks import (
     callback_attempt,
     callback_challenge,
@@ -79,6 +79,7 @@ EXPIRY_COLUMNS = (
     (sign_in_link.c.expires_at, timedelta(days=1)),
     (refresh_token.c.expires_at, timedelta(days=1)),
     (sample.c.sampled_at, timedelta(days=3)),
+    (commit_mark.c.marked_at, timedelta(days=7)),
     (tenant_history.c.expires_at, timedelta(0)),
     (inbox_history.c.expires_at, timedelta(0)),
     (triage_job.c.finished_at, timedelta(days=30)),

@@ -96,5 +96,19 @@ incarnation = Table(
     Column("started_at", Instant, nullable=False),
     # A counter that only grows. A lower value than last time reveals a restored backup.
     Column("checkpoint", Number, nullable=False, server_default="0"),
+    # When commits were found to be missing. No server uses the database while this is set.
+    Column("rewound_at", Instant, nullable=True),
+    **TABLE_OPTIONS,
+)
+
+# The last commit of each connection to MySQL or MariaDB. See `storage.mysql.commit_marks`.
+commit_mark = Table(
+    "restante_commit_mark",
+    metadata,
+    Column("connection_id", Id, primary_key=True),
+    Column("commit_number", Number, nullable=False),
+    Column("marked_at", Instant, nullable=False),
+    # Finds the newest mark, and rows to prune.
+    Index(None, "marked_at"),
     **TABLE_OPTIONS,
 )
