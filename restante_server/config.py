@@ -33,7 +33,7 @@ from restante.egress.policy import (
     parse_ports,
 )
 from restante.operations.instance_dir import InstanceError, load_or_create_secret
-from restante.storage.engine import check_database_url, parse_database_url
+from restante.storage.url import check_database_url, parse_database_url
 from restante_server.app_root import APP_ROOT, IS_CHECKOUT
 
 PREFIX = "RESTANTE_"

@@ -13,7 +13,7 @@ import stat
 import tempfile
 from pathlib import Path
 
-from restante.storage.engine import parse_database_url
+from restante.storage.url import parse_database_url
 
 MAX_PATH_BYTES = 80
 """The maximum length of the folder's path. The path of a socket in it is limited to 107 bytes."""

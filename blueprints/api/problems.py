@@ -18,7 +18,6 @@ from urllib.parse import quote
 
 import orjson
 from flask import Flask, Request, Response, request
-from sqlalchemy.exc import DBAPIError
 from werkzeug.exceptions import HTTPException, MethodNotAllowed, RequestEntityTooLarge
 
 from blueprints.api.auth import audit_denial, build_bearer_challenge, has_query
@@ -31,6 +30,7 @@ from restante.auth.signatures.verify import accept_signature
 from restante.errors import RestanteError
 from restante.permissions.protocols import ProtocolDisabled
 from restante.permissions.roles import PermissionDenied
+from restante.storage.failures import is_database_refusal
 
 # The pages about signature and digest problems are generated from the errors' docstrings.
 
@@ -311,30 +311,22 @@ def handle_http_exception(error: HTTPException) -> Response:
 
 def _handle_unexpected_error(error: Exception) -> Response:
     """Log an unexpected error. The response reveals only the request id."""
-    if is_lost_connection(error):
+    if is_database_refusal(error):
         log.warning(
-            "The request failed because the database connection was lost.",
+            "The request failed because the database is unavailable.",
             extra={
                 "verb": "request_failed",
                 "request_id": request_id(request),
-                "cause": "connection_lost",
+                "cause": "database_refused",
             },
         )
-        return problem_response(
-            errors.Overloaded("The server lost its database connection. Retry the request."),
-            request,
-        )
+        return problem_response(errors.Overloaded(), request)
     log.error(
         "The request failed with an unexpected error.",
         extra={"verb": "request_failed", "request_id": request_id(request)},
         exc_info=error,
     )
     return problem_response(InternalError(), request)
-
-
-def is_lost_connection(error: Exception) -> bool:
-    """Return whether the database connection was lost, so that a retry may succeed."""
-    return isinstance(error, DBAPIError) and bool(error.connection_invalidated)
 
 
 RAW_PROBLEM_EXTENSION = "restante.unread"

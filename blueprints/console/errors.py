@@ -26,6 +26,7 @@ from blueprints.console.responses import (
 )
 from restante import errors
 from restante.permissions.roles import PermissionDenied, SudoRequired
+from restante.storage.failures import is_database_refusal
 from restante_server.extensions import app_state, htmx
 
 log = logging.getLogger("restante.http")
@@ -158,7 +159,7 @@ def _choose_error_page(error: Exception) -> _ErrorPage:
         return _ErrorPage(422, error.title, error.detail)
     if isinstance(error, HTTPException):
         return _BY_STATUS.get(error.code or 500, _SERVER_ERROR)
-    if problems.is_lost_connection(error):
+    if is_database_refusal(error):
         return _BY_EXCEPTION[errors.Overloaded]
     pages = (_BY_EXCEPTION[base] for base in type(error).__mro__ if base in _BY_EXCEPTION)
     return next(pages, _SERVER_ERROR)

@@ -28,7 +28,7 @@ from restante.auth.oauth.assertions import ASSERTION_TYPE, authenticate_by_asser
 from restante.auth.oauth.client_documents import get_document_host
 from restante.auth.oauth.device_flow import is_public_client
 from restante.auth.oauth.public_clients import PublicClient, find_registered_client
-from restante.errors import Overloaded, RateLimited, RestanteError
+from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
 from restante.permissions.principal import PrincipalKind
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
@@ -89,7 +89,7 @@ def install_error_handlers(blueprint: Blueprint) -> None:
         if isinstance(error, RateLimited):
             wait = str(error.retry_after_seconds)
             return oauth_error("temporarily_unavailable", error.detail, 429, Retry_After=wait)
-        status = 503 if isinstance(error, Overloaded) else 500
+        status = 503 if isinstance(error, Overloaded | OutcomeUnknown) else 500
         return oauth_error("temporarily_unavailable", error.detail, status, Retry_After="1")
 
     @blueprint.errorhandler(HTTPException)

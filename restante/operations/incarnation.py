@@ -21,8 +21,8 @@ from sqlalchemy.orm import Session
 from restante.errors import RestanteError
 from restante.operations.instance_dir import write_private
 from restante.storage.clock import database_now
-from restante.storage.engine import parse_database_url
 from restante.storage.tables.stats import incarnation
+from restante.storage.url import parse_database_url
 
 
 class DatabaseOlderThanSeen(RestanteError):

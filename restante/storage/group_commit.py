@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, TypeVar
 from sqlalchemy.orm import Session
 
 from restante.errors import OutcomeUnknown, Overloaded, RestanteError
-from restante.storage.engine import LOCK_WAIT_SECONDS
+from restante.storage.mysql.connector import LOCK_WAIT_SECONDS
 from restante.storage.transaction import MAX_ATTEMPTS, Database
 
 log = logging.getLogger("restante.storage")

@@ -19,6 +19,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Generic, TypeVar
@@ -30,7 +31,7 @@ from sqlalchemy.orm import Session
 
 from restante.context import EngineContext
 from restante.errors import OutcomeUnknown, Overloaded
-from restante.storage.mysql.failover import WRITE_REJECTED_CODES
+from restante.storage.failures import Refusal, classify, error_code
 from restante.storage.session import FastSession
 
 # Blueprints may not import SQLAlchemy, so they import the Session type from here.
@@ -39,16 +40,15 @@ __all__ = ["Session"]
 log = logging.getLogger("restante.storage")
 T = TypeVar("T")
 
-# Lock wait timeout, deadlock, NOWAIT conflict, record changed (MariaDB snapshot isolation), write
-# conflict or certification failure in a cluster, and read-only errors.
-RETRYABLE_CODES = frozenset({1205, 1213, 3572, 1020, 1180, 3100, 3101, 1792}) | WRITE_REJECTED_CODES
-# Cannot connect, too many connections, server shutting down, server gone away, connection lost.
-UNREACHABLE_CODES = frozenset({2002, 2003, 2006, 2013, 1040, 1053, 1077, 1927})
-# Disk full, table full, error writing a file.
-DISK_FULL_CODES = frozenset({1021, 1114, 1026})
-DISK_FULL_MESSAGES = ("disk is full", "errno: 28", "No space left", "error 28 ")
 MAX_ATTEMPTS = 4
 SQLITE_WAIT_SECONDS = 1.0
+# How often a transaction runs in total. After any other refusal, an immediate retry cannot help.
+_ATTEMPTS = {
+    Refusal.CONFLICT: MAX_ATTEMPTS,
+    Refusal.READ_ONLY: MAX_ATTEMPTS,
+    Refusal.LIMIT: 2,
+    Refusal.UNAVAILABLE: 2,
+}
 
 
 @dataclass(slots=True)
@@ -253,7 +253,7 @@ class Database:
 
         Raises:
             Overloaded: No connection (on SQLite, the write lock) became free within a second, the
-                retries ran out, or the disk is full.
+                retries ran out, or the database refused to work (see `failures`).
             OutcomeUnknown: The connection broke during COMMIT.
         """
         if self._sqlite_lock is None:
@@ -281,7 +281,7 @@ class Database:
         self.retries[" ".join((error.statement or "COMMIT").split()[:3])] += 1
         log.warning(
             "Retrying a transaction.",
-            extra={"verb": "retry", "code": _error_code(error), "try": retries + 1},
+            extra={"verb": "retry", "code": error_code(error), "try": retries + 1},
         )
 
     def _run_with_retries(
@@ -304,7 +304,7 @@ class Database:
             except PoolTimeout:
                 raise Overloaded from None
             except RetryTransaction:
-                session.rollback()
+                _roll_back(session)
                 if not wait:
                     raise
                 retries += 1
@@ -312,15 +312,16 @@ class Database:
                     raise Overloaded from None
                 continue
             except DBAPIError as error:
-                session.rollback()
+                _roll_back(session)
                 if not wait:
-                    if _error_code(error) in RETRYABLE_CODES:
+                    if classify(error) in (Refusal.CONFLICT, Refusal.READ_ONLY):
                         self.count_retry(error)
                     raise
                 retries = self._prepare_retry(error, retries, started_at)
                 continue
             finally:
-                session.close()
+                with suppress(DBAPIError):  # See `_roll_back`.
+                    session.close()
             return result, session
 
     def _prepare_retry(self, error: DBAPIError, retries: int, started_at: float) -> int:
@@ -330,32 +331,37 @@ class Database:
                 raise Overloaded from None
             self._sleep(random.uniform(0.005, 0.05))  # noqa: S311 - jitter, not a secret
             return retries
-        if _is_disk_full(error):
-            log.error(
-                "The database has run out of disk space.",
-                extra={"verb": "disk_full", "code": _error_code(error)},
-            )
-            raise Overloaded from error
-        if (code := _error_code(error)) is None:
+        refusal = classify(error)
+        if refusal is None:
             raise error
-        # Retry only after a transient error, a dead connection or an unreachable server.
-        if (
-            code not in RETRYABLE_CODES
-            and code not in UNREACHABLE_CODES
-            and not error.connection_invalidated
-        ):
-            raise error
-        self.count_retry(error, retries)
-        if retries + 1 >= (MAX_ATTEMPTS if code in RETRYABLE_CODES else 2):
+        if refusal in _ATTEMPTS:
+            self.count_retry(error, retries)
+        if retries + 1 >= _ATTEMPTS.get(refusal, 1):
+            _log_refusal(error, refusal)
             raise Overloaded from error
         if retries:
             self._sleep(random.uniform(0, 0.02 * 2**retries))  # noqa: S311 - jitter, not a secret
         return retries + 1
 
 
-def _error_code(error: DBAPIError) -> int | None:
-    code = error.orig.args[0] if error.orig and error.orig.args else None
-    return code if isinstance(code, int) else None
+def _roll_back(session: Session) -> None:
+    # If ROLLBACK fails, the engine closes the connection, which has the same effect.
+    with suppress(DBAPIError):
+        session.rollback()
+
+
+def _log_refusal(error: DBAPIError, refusal: Refusal) -> None:
+    if refusal is Refusal.DISK_FULL:
+        log.error(
+            "The database has run out of disk space.",
+            extra={"verb": "disk_full", "code": error_code(error)},
+        )
+    elif refusal is not Refusal.CONFLICT:
+        # The server's message is left out, because a proxy's errors can quote the statement.
+        log.warning(
+            "The database refused a transaction. Run `restante doctor` to find out why.",
+            extra={"verb": "refused", "code": error_code(error), "cause": refusal.name.lower()},
+        )
 
 
 def is_lock_conflict(error: DBAPIError) -> bool:
@@ -371,9 +377,9 @@ def commit(session: Session) -> None:
     """Commit the session.
 
     Raises:
-        OutcomeUnknown: The connection broke during COMMIT, or the server left its replication group
-            (see `mysql.failover`). A server that rejects the write has certainly not committed, so
-            its error is raised unchanged.
+        OutcomeUnknown: The connection or a proxy failed during COMMIT, or the server left its
+            replication group (see `mysql.failover`). A server that is read-only or over a limit has
+            certainly not committed, so its error is raised unchanged.
     """
     try:
         session.commit()
@@ -382,7 +388,7 @@ def commit(session: Session) -> None:
         if (
             error.connection_invalidated
             and at_commit
-            and _error_code(error) not in WRITE_REJECTED_CODES
+            and classify(error) not in (Refusal.READ_ONLY, Refusal.LIMIT)
         ):
             raise OutcomeUnknown from error
         raise
@@ -390,9 +396,3 @@ def commit(session: Session) -> None:
 
 def _is_sqlite_busy(error: DBAPIError) -> bool:
     return type(error.orig).__module__ == "sqlite3" and "locked" in str(error.orig)
-
-
-def _is_disk_full(error: DBAPIError) -> bool:
-    return _error_code(error) in DISK_FULL_CODES or any(
-        message in str(error.orig) for message in DISK_FULL_MESSAGES
-    )

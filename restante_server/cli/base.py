@@ -19,8 +19,9 @@ from restante.operations import incarnation
 from restante.operations.instance_dir import make_database_file
 from restante.storage import migrate
 from restante.storage.diagnostics import check_server
-from restante.storage.engine import check_database_url, make_engine
+from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from restante.storage.url import check_database_url
 from restante_server.app_root import MIGRATIONS
 from restante_server.config import Settings, SettingsError, load_settings
 from restante_server.engine_context import build_engine_context

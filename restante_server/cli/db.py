@@ -26,8 +26,9 @@ from restante.operations.restore import (
     restore_rooms,
 )
 from restante.storage import migrate as schema
-from restante.storage.engine import check_database_url, make_engine, parse_database_url
+from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from restante.storage.url import check_database_url, parse_database_url
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
 from restante_server.cli.base import (

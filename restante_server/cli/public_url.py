@@ -6,7 +6,7 @@ import hashlib
 from pathlib import Path
 
 from restante.operations.instance_dir import write_private
-from restante.storage.engine import parse_database_url
+from restante.storage.url import parse_database_url
 from restante_server.config import DEFAULT_PUBLIC_URL, Settings, check_origin, load_settings
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from restante.storage.engine import check_database_url
+from restante.storage.url import check_database_url
 from restante_server.config import PREFIX, Settings
 from tests.docs.command_words import assert_parses
 from tests.docs.pages import ROOT, blocks

@@ -7,8 +7,8 @@ import shlex
 
 import pytest
 
-from restante.storage.engine import check_database_url
 from restante.storage.mysql.failover import REQUIRED_GRANT
+from restante.storage.url import check_database_url
 from tests.chaos.faults import OF_BACKENDS
 from tests.chaos.run import arguments
 from tests.docs.pages import ROOT, blocks

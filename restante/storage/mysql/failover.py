@@ -12,7 +12,6 @@ from typing import Any
 
 import pymysql
 from pymysql.constants import CR, ER
-from sqlalchemy import Engine, event
 
 REQUIRED_GRANT = "GRANT SELECT ON performance_schema.replication_group_members"
 # Ask a server whether it is in the group, is the primary, and can reach a majority. A partitioned
@@ -45,15 +44,15 @@ class PrimaryLocator:
         self._hosts = list(hosts)
         self._primary_index = 0
 
-    def connect(self, dialect: Any, _record: Any, cargs: Any, cparams: dict[str, Any]) -> Any:
-        """Connect to the primary, trying the last known one first. Handles `do_connect` events."""
+    def connect(self, connector: Any, _record: Any, cargs: Any, cparams: dict[str, Any]) -> Any:
+        """Connect to the primary, trying the last known one first."""
         failures = []
         start = self._primary_index
         for step in range(len(self._hosts)):
             index = (start + step) % len(self._hosts)
             host, port = self._hosts[index]
             try:
-                connection = dialect.connect(
+                connection = connector.connect(
                     *cargs,
                     **{
                         **cparams,
@@ -100,11 +99,6 @@ def check_primary(connection: Any) -> str | None:
     if read_only:
         return "is read-only"
     return None if has_majority else "cannot reach a majority of its group"
-
-
-def follow_primary(engine: Engine, hosts: Sequence[tuple[str, int]]) -> None:
-    """Make the engine connect to whichever of `hosts` is the primary."""
-    event.listen(engine, "do_connect", PrimaryLocator(hosts).connect)
 
 
 def reset_pool_on_failover(context: Any) -> None:

@@ -33,6 +33,7 @@ Rows of a batch usually differ only in these columns. The remaining bytes are de
 distinct value.
 """
 
+_QUERY = bytes((COMMAND.COM_QUERY,))
 _OK = 0x00
 _NULL = 0xFB
 _EOF = 0xFE
@@ -71,6 +72,9 @@ def execute_batch(connection: Any, statements: Sequence[str]) -> list[StatementR
 
     A statement runs even if an earlier one fails, so never put COMMIT after other statements.
 
+    Unless `connection.pipelining` is set (see `connector`), each statement waits for the previous
+    result, as some proxies require. Only the number of round trips differs.
+
     Raises:
         StatementFailed: The server returned an error. The first error of the batch is raised.
         pymysql.MySQLError: The connection is closed or was lost.
@@ -78,14 +82,28 @@ def execute_batch(connection: Any, statements: Sequence[str]) -> list[StatementR
     encoded = [text.encode(connection.encoding, "surrogateescape") for text in statements]
     if connection._sock is None:
         raise pymysql.err.InterfaceError(0, "")
-    if sum(map(len, encoded)) + len(encoded) >= MAX_PACKET_BYTES:
-        return [_execute_one(connection, text) for text in statements]
-    query = bytes((COMMAND.COM_QUERY,))
-    _send(
-        connection,
-        b"".join([(len(text) + 1).to_bytes(4, "little") + query + text for text in encoded]),
-    )
-    return _read_results(connection, statements)
+    fits = sum(map(len, encoded)) + len(encoded) < MAX_PACKET_BYTES
+    if fits and (len(encoded) == 1 or getattr(connection, "pipelining", False)):
+        _send(connection, b"".join([_frame(text) for text in encoded]))
+        return _read_results(connection, statements)
+    results: list[StatementResult] = []
+    failure: StatementFailed | None = None
+    for sql, text in zip(statements, encoded, strict=True):
+        if len(text) + 1 < MAX_PACKET_BYTES:
+            _send(connection, _frame(text))
+        else:  # PyMySQL splits the statement into several packets.
+            connection._execute_command(COMMAND.COM_QUERY, text)
+        try:
+            results += _read_results(connection, (sql,))
+        except StatementFailed as error:
+            failure = failure or error
+    if failure is not None:
+        raise failure
+    return results
+
+
+def _frame(sql: bytes) -> bytes:
+    return (len(sql) + 1).to_bytes(4, "little") + _QUERY + sql
 
 
 def _send(connection: Any, data: bytes) -> None:
@@ -116,12 +134,6 @@ def commit(connection: Any) -> None:
         execute_batch(connection, ("COMMIT",))
     except StatementFailed as failure:
         raise failure.error from None
-
-
-def _execute_one(connection: Any, sql: str) -> StatementResult:
-    connection._execute_command(COMMAND.COM_QUERY, sql)
-    (result,) = _read_results(connection, (sql,))
-    return result
 
 
 def _read_results(connection: Any, statements: Sequence[str]) -> list[StatementResult]:

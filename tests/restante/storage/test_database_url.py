@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 from sqlalchemy.engine import make_url
-from sqlalchemy.exc import ArgumentError
 
-from restante.storage.engine import parse_database_url
+from restante.storage.url import parse_database_url
 
 
 @pytest.mark.parametrize(
@@ -43,12 +42,12 @@ def test_multi_host_url_parses_hosts_and_ports() -> None:
         "mysql://u@db1:a,db2/mail",
         "mysql://u@db1:one/mail",
         "no url",
-        "mysql://u:sec@ret@db/mail",
-        "mysql://u:sec@r/et@db/mail",
+        "mysql://u@db:65536/mail",
+        "mysql://u@fd00::7/mail",
     ],
 )
 def test_invalid_host_list_is_rejected(text: str) -> None:
-    with pytest.raises(ArgumentError):
+    with pytest.raises(ValueError, match=r"valid|twice"):
         parse_database_url(text)
 
 
@@ -68,7 +67,7 @@ def test_identity_ignores_host_order() -> None:
 @pytest.mark.parametrize(
     ("text", "shown"),
     [
-        ("mysql://u:secret@db/mail?ssl_key=secret", "mysql://u@db:3306/mail"),
+        ("mysql://u:secret@db/mail?ssl_cert=a&ssl_key_password=secret", "mysql://u@db:3306/mail"),
         ("mariadb+pymysql://db:3307/mail", "mariadb+pymysql://db:3307/mail"),
         ("mysql://u:secret@db1,[fd00::3]:3308/mail", "mysql://u@db1:3306,[fd00::3]:3308/mail"),
         ("sqlite:////var/lib/mail.db", "sqlite:////var/lib/mail.db"),

@@ -13,13 +13,14 @@ from sqlalchemy.orm import Session
 
 from app import create_app
 from restante.errors import OutcomeUnknown
+from restante.storage.failures import Refusal, classify
 from restante.storage.mysql.failover import (
     PROBE_TIMEOUT_SECONDS,
     REQUIRED_GRANT,
     PrimaryLocator,
     reset_pool_on_failover,
 )
-from restante.storage.transaction import RETRYABLE_CODES, commit
+from restante.storage.transaction import commit
 from restante_server import extensions
 from restante_server.config import load_settings
 from tests.support.serving import SECRET_KEY
@@ -202,19 +203,7 @@ def test_an_application_is_made_on_several_hosts(tmp_path: Path) -> None:
 
 
 def test_what_a_group_refuses_is_repeated() -> None:
-    assert {
-        1180,
-        3100,
-        3101,
-        1290,
-        1836,
-        3781,
-        3782,
-        3783,
-        3796,
-        3797,
-        3798,
-        3799,
-    } <= RETRYABLE_CODES
+    for code in (1180, 3100, 3101, 1290, 1836, 3781, 3782, 3783, 3796, 3797, 3798, 3799):
+        assert classify(pymysql.OperationalError(code)) in (Refusal.CONFLICT, Refusal.READ_ONLY)
     # a table that no group takes: it would be refused for ever
-    assert 3098 not in RETRYABLE_CODES
+    assert classify(pymysql.OperationalError(3098)) is None
