@@ -15,6 +15,7 @@ from typing import Any, Protocol
 from sqlalchemy import Select, delete, select, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.names import find_client_id
 from restante.accounts.operators import Administrator
 from restante.accounts.throttle import THROTTLE_COLUMNS, Throttle
 from restante.audit.chain import record
@@ -181,6 +182,22 @@ def find_client(
     if client_id is None or row is None:
         raise NotFound
     return client_from_row(row)
+
+
+def lookup_client(
+    session: Session, tenant_id: bytes, kind: PrincipalKind, reference: str, *, locked: bool = False
+) -> Client | None:
+    """Return the client with this public id or name, even if it is removed, or None."""
+    client_id = decode_id(PREFIXES[kind], reference)
+    if client_id is None and reference.isprintable():
+        client_id = find_client_id(session, tenant_id, kind, reference)
+    if client_id is None:
+        return None
+    public_id = encode_id(PREFIXES[kind], client_id)
+    try:
+        return find_client(session, tenant_id, kind, public_id, locked=locked)
+    except NotFound:
+        return None
 
 
 def lock_live_client(

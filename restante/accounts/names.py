@@ -110,7 +110,7 @@ def display_names(
 
 def find_agent_id_by_name(session: Session, tenant_id: bytes, name: str) -> bytes | None:
     """Return the id of the tenant's agent with this name, even if it is removed, or None."""
-    return _find_client_id(session, tenant_id, PrincipalKind.AGENT, name)
+    return find_client_id(session, tenant_id, PrincipalKind.AGENT, name)
 
 
 def load_client_name(session: Session, principal_id: bytes) -> str:
@@ -151,14 +151,15 @@ def find_id_by_name(session: Session, tenant_id: bytes, name: str) -> str | None
         (PrincipalKind.AGENT, Prefix.AGENT),
         (PrincipalKind.SERVICE, Prefix.SERVICE),
     ):
-        if (row_id := _find_client_id(session, tenant_id, kind, name)) is not None:
+        if (row_id := find_client_id(session, tenant_id, kind, name)) is not None:
             return encode_id(prefix, row_id)
     return None
 
 
-def _find_client_id(
+def find_client_id(
     session: Session, tenant_id: bytes, kind: PrincipalKind, name: str
 ) -> bytes | None:
+    """Return the id of the agent or service with this name, even if it is removed, or None."""
     rows = session.connection().execute(
         select(principal.c.principal_id, principal.c.name).where(
             principal.c.tenant_id == tenant_id,

@@ -161,6 +161,12 @@ def find_operator(session: Session, email: str, tenant_id: bytes | None = None) 
     return matches[0]
 
 
+def lookup_operator(session: Session, email: str, tenant_id: bytes | None) -> Operator | None:
+    """Return the tenant's operator with this address, or None. Tenant None is the platform."""
+    matches = _find_by_email(session, check_email(email), operator.c.tenant_id == tenant_id)
+    return matches[0] if matches else None
+
+
 def get_operator(session: Session, operator_id: bytes) -> Operator:
     """Return the operator with this id, or raise NotFound."""
     row = (

@@ -12,6 +12,7 @@ from typing import Any
 
 import orjson
 from sqlalchemy import Select, func, insert, literal, select, update
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import STATUS_INDEX_HINT
@@ -28,6 +29,7 @@ from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id, not_self_test
 from restante.storage.tables.accounts import principal, project, tenant
+from restante.storage.transaction import RetryTransaction
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,19 +46,22 @@ def create_tenant(
 ) -> Tenant:
     """Create a tenant, without a permission check. Raises ValidationFailed if the name is taken."""
     check_name(name)
-    if _find_by_id_or_name(session, name) is not None:
+    if lookup_tenant(session, name) is not None:
         raise ValidationFailed.at(
             "/name", f"must be unique, but a tenant named {name!r} already exists"
         )
     created = Tenant(new_id(), name, require_signatures)
-    session.connection().execute(
-        insert(tenant).values(
-            tenant_id=created.id,
-            name=name,
-            require_signatures=require_signatures,
-            created_at=database_now(session),
+    try:
+        session.connection().execute(
+            insert(tenant).values(
+                tenant_id=created.id,
+                name=name,
+                require_signatures=require_signatures,
+                created_at=database_now(session),
+            )
         )
-    )
+    except IntegrityError:
+        raise RetryTransaction from None  # The retry will find the concurrent insert.
     target, signed = (
         encode_id(Prefix.TENANT, created.id),
         "" if require_signatures else ", signatures optional",
@@ -67,13 +72,14 @@ def create_tenant(
 
 def find_tenant(session: Session, text: str) -> Tenant:
     """Return the tenant with this public id or name, or raise NotFound."""
-    found = _find_by_id_or_name(session, text)
+    found = lookup_tenant(session, text)
     if found is None:
         raise NotFound(f"No tenant has the ID or name {text!r}.")
     return found
 
 
-def _find_by_id_or_name(session: Session, text: str) -> Tenant | None:
+def lookup_tenant(session: Session, text: str) -> Tenant | None:
+    """Return the tenant with this public id or name, or None."""
     tenant_id = decode_id(Prefix.TENANT, text)
     condition = tenant.c.tenant_id == tenant_id if tenant_id else tenant.c.name == text
     row = (

@@ -45,6 +45,15 @@ def record(session: Session, *entries: AuditEntry) -> None:
     before_commit_last(session, _write_pending)
 
 
+def lock_platform_chain(session: Session) -> None:
+    """Wait for other audited changes that belong to no tenant, and block them until the commit.
+
+    This makes it safe to check for a row and then insert it, where no unique index applies. Audit
+    chains come last in the lock order, so the caller may only read and insert afterwards.
+    """
+    _lock_chain(session, PLATFORM_CHAIN_ID)
+
+
 def entry_hash(row: Mapping[str, Any] | RowMapping) -> bytes:
     """Return the SHA-256 of the canonical JSON of an entry's columns, including `previous_hash`."""
     fields = {name: _to_json_value(row[name]) for name in _HASHED_COLUMNS}

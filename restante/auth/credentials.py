@@ -184,6 +184,37 @@ def add_secret(
     return _audit_and_load(session, admin, client, raw_id, CLIENT_SECRET, secret=secret)
 
 
+def rotate_secret(
+    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str, *, keep_old: bool
+) -> tuple[Credential, list[str]]:
+    """Create a client secret, and revoke all others with their tokens unless `keep_old` is set.
+
+    Returns:
+        The new credential, and the public ids of the revoked ones.
+
+    Raises:
+        NotFound: The client does not exist.
+        TooManyKeys: `keep_old` is set, and the client already has `MAX_SECRETS` live secrets.
+    """
+    revoked = [] if keep_old else revoke_old_secrets(session, admin, kind, public_id, keep=0)
+    return add_secret(session, admin, kind, public_id), revoked
+
+
+def revoke_old_secrets(
+    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str, *, keep: int = 1
+) -> list[str]:
+    """Revoke all client secrets but the `keep` newest, and return their public ids."""
+    admin.require(Permission.CREDENTIALS_WRITE)
+    client = lock_live_client(session, admin.tenant_id, kind, public_id)
+    query = _select_live(session, client).where(credential.c.kind == CLIENT_SECRET)
+    # Ids come from the clocks of different hosts, but `created_at` comes from the database.
+    rows = sorted(session.connection().execute(query), key=lambda row: row.created_at)
+    revoked = [encode_id(Prefix.KEY, row.credential_id) for row in rows[::-1][keep:]]
+    for credential_id in revoked:
+        revoke_credential(session, admin, kind, public_id, credential_id)
+    return revoked
+
+
 def add_key(
     session: Session,
     admin: Administrator,

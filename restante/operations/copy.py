@@ -73,13 +73,16 @@ def copied_tables() -> list[Table]:
     return [*first, incarnation]
 
 
-def copy(source: Session, target: Database, report: ProgressReporter) -> dict[str, TableChecksum]:
+def copy(
+    source: Session, target: Database, report: ProgressReporter, on_rows: Callable[[int], None]
+) -> dict[str, TableChecksum]:
     """Copy all rows that one source transaction sees, resuming an interrupted copy.
 
     Call `finish` afterwards.
 
     Args:
         report: Called with a line of progress after each table.
+        on_rows: Called with the number of rows in each batch that was copied.
 
     Returns:
         The checksum of each table, by name.
@@ -90,7 +93,7 @@ def copy(source: Session, target: Database, report: ProgressReporter) -> dict[st
     target.run(lambda session: _mark_target(source, session))
     checksums: dict[str, TableChecksum] = {}
     for table in copied_tables()[:-1]:
-        _copy_rows(source, target, table)
+        _copy_rows(source, target, table, on_rows)
         expected = checksum_table(source, table)
         actual = target.run(partial(checksum_table, table=table))
         if expected != actual:
@@ -161,11 +164,14 @@ def _mark_target(source: Session, session: Session) -> None:
     connection.execute(insert(incarnation), {**old, "incarnation_id": mark})
 
 
-def _copy_rows(source: Session, target: Database, table: Table) -> None:
+def _copy_rows(
+    source: Session, target: Database, table: Table, on_rows: Callable[[int], None]
+) -> None:
     after = target.run(lambda session: _last_key(session, table))
     for batch in _iter_batches(source, table, after):
         rows = [dict(row) for row in batch]
         target.run(partial(_insert, table=table, rows=rows))
+        on_rows(len(rows))
 
 
 def _insert(session: Session, table: Table, rows: list[dict[str, Any]]) -> None:

@@ -23,6 +23,7 @@ from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id
 from restante_server.cli.base import (
     command_audit_context,
+    escape_unprintable,
     format_examples,
     handle_errors,
     json_option,
@@ -254,7 +255,7 @@ def print_page(
 
 
 def _format_cell(value: object) -> str:
-    return " ".join(value) if isinstance(value, list) else str(value or "-")
+    return escape_unprintable(" ".join(value) if isinstance(value, list) else str(value or "-"))
 
 
 def _serialize_tenant(tenant: TenantSummary) -> dict[str, Any]:

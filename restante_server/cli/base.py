@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import getpass
 import json
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
@@ -13,6 +14,8 @@ import click
 from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
 
+from restante.accounts.grants import MAX_REASON_LENGTH
+from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.errors import RestanteError, ValidationFailed
 from restante.operations import incarnation
@@ -44,12 +47,27 @@ def format_examples(*commands: str) -> str:
     return "\n  ".join([f"\b\n{heading}", *(text.replace("\n", " \\\n    ") for text in commands)])
 
 
+def check_reason(_: click.Context, __: click.Parameter, text: str | None) -> str | None:
+    """Validate a `--reason` option as the API validates a reason. This is a click callback."""
+    if text is not None and len(text) > MAX_REASON_LENGTH:
+        raise click.BadParameter(f"It must have at most {MAX_REASON_LENGTH} characters.")
+    if text is not None and not re.fullmatch(REASON_PATTERN, text):
+        raise click.BadParameter(f"It {REASON_MESSAGE}.")
+    return text
+
+
+def escape_unprintable(text: str) -> str:
+    """Replace control and invisible characters with escapes, so that they cannot alter a terminal."""
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+
+
 def _name_parameter(pointer: str) -> str:
     """Return the option or argument behind a JSON pointer: `--grant` for `/grants/0`."""
     field = pointer.lstrip("/").partition("/")[0]
     for parameter in click.get_current_context().command.params:
         if parameter.name == field:
-            return parameter.opts[0]
+            is_argument = isinstance(parameter, click.Argument) and parameter.metavar
+            return str(parameter.metavar).strip("[].") if is_argument else parameter.opts[0]
     return field
 
 
@@ -70,6 +88,12 @@ def handle_errors(command: Command) -> Command:
             ) from None
         except RestanteError as error:
             raise click.ClickException(error.detail) from None
+        except UnicodeEncodeError:
+            raise click.ClickException("An argument or a variable is not valid UTF-8.") from None
+        except OSError as error:
+            if error.filename is None:
+                raise
+            raise click.ClickException(f"Cannot use {error.filename}: {error.strerror}.") from None
         except DBAPIError as error:
             raise click.ClickException(
                 f"The database returned an error: {error.orig}. Run `restante doctor` to check the "

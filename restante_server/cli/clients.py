@@ -7,9 +7,11 @@ from typing import Any
 import click
 from sqlalchemy.orm import Session
 
+from restante.audit.chain import lock_platform_chain
 from restante.auth.oauth.public_clients import (
     PublicClient,
     delete_registered_client,
+    find_registered_client_by_name,
     list_registered_clients,
     register_client,
 )
@@ -21,6 +23,12 @@ from restante_server.cli.base import (
     json_option,
     open_database,
     print_result,
+)
+from restante_server.cli.if_missing import (
+    describe_creation,
+    find_or_create,
+    if_missing_option,
+    print_creation,
 )
 
 
@@ -45,20 +53,27 @@ def client() -> None:
     help="A URL that may receive authorization codes. It must use https, or http on localhost, "
     "127.0.0.1 or [::1], where any port matches. Repeat the option for more URLs.",
 )
+@if_missing_option
 @json_option
 @handle_errors
-def create(name: str, redirect_uris: tuple[str, ...], *, as_json: bool) -> None:
+def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool, as_json: bool) -> None:
     """Register a client and print its ID.
 
     The client has no secret and belongs to no tenant. It gets access only when a tenant admin
     approves a login.
     """
-    with open_database() as database:
-        created = database.run(
-            lambda s: register_client(s, name, redirect_uris, audit=command_audit_context())
-        )
-    text = f"Created client {name}: {created.client_id}"
-    print_result(_serialize(created), text, as_json=as_json)
+
+    def find(session: Session) -> PublicClient | None:
+        lock_platform_chain(session)  # The names of these clients have no unique index.
+        return find_registered_client_by_name(session, name)
+
+    found, is_new = find_or_create(
+        find,
+        lambda s: register_client(s, name, redirect_uris, audit=command_audit_context()),
+        if_missing=if_missing,
+    )
+    text = describe_creation("client", name, found.client_id, is_new=is_new)
+    print_creation(_serialize(found), text, is_new=is_new, as_json=as_json)
 
 
 @client.command("list")

@@ -41,6 +41,7 @@ from restante_server.cli.base import (
     open_engine,
     print_result,
 )
+from restante_server.cli.progress import Progress
 from restante_server.config import Settings, load_settings
 
 
@@ -72,7 +73,8 @@ def db_upgrade(*, as_json: bool) -> None:
         settings.database_url, read_timeout_seconds=COMMAND_READ_TIMEOUT_SECONDS, busy_seconds=1
     )
     try:
-        revision = migrate.upgrade(engine, MIGRATIONS)
+        with Progress("Upgrading the schema"):
+            revision = migrate.upgrade(engine, MIGRATIONS)
     finally:
         engine.dispose()
     with open_database():  # Raises if the database is an unfinished copy.
@@ -95,7 +97,7 @@ def db_restored(*, as_json: bool) -> None:
     """
     settings = load_settings()
     warn_if_default_database(settings)
-    with open_database() as database:
+    with open_database() as database, Progress("Recovering", unit="inboxes") as progress:
         if settings.embedded:
             lock_for_serving(settings.database_file)  # Held until the command exits.
         restore_log = RestoreLog(settings.instance, database.run(incarnation.current).id)
@@ -106,6 +108,8 @@ def db_restored(*, as_json: bool) -> None:
                 functools.partial(restore_inboxes, after=last, skip_count=restore_log.skip_count)
             )
             inboxes += count
+            progress.advance(count)
+        progress.start_step("Recovering memory, rooms and logins")
         last = b""
         while last is not None:
             last = database.run(functools.partial(restore_memory, after=last))
@@ -166,8 +170,9 @@ def db_copy(url: str, *, as_json: bool) -> None:
     with (
         open_idle_database(settings, "source") as source,
         open_idle_database(target_settings, "target") as target,
+        Progress("Copying", unit="rows") as progress,
     ):
-        contents, source_state = source.run(lambda session: _copy_tables(session, target))
+        contents, source_state = source.run(lambda session: _copy_tables(session, target, progress))
         _require_idle(source, "source")
         if source.run(copy.checksum_activity) != source_state[1]:
             raise CopyError(
@@ -175,7 +180,7 @@ def db_copy(url: str, *, as_json: bool) -> None:
                 "Restante processes, empty the target, run `restante db upgrade` on it, and copy "
                 "again."
             )
-        chains = _verify_audit_log(target)
+        chains = _verify_audit_log(target, progress)
         target.run(lambda session: copy.finish(session, source_state[0]))
         target.run(
             lambda s: record(s, AuditEntry(None, command_audit_context(), Action.DATABASE_COPIED))
@@ -253,17 +258,19 @@ def _require_idle(database: Database, label: str) -> None:
         )
 
 
-def _copy_tables(source: Session, target: Database) -> Any:
+def _copy_tables(source: Session, target: Database, progress: Progress) -> Any:
     """Copy all tables. Return their contents, and the source's history and write marker."""
     source_state = copy.load_incarnation_row(source), copy.checksum_activity(source)
-    return copy.copy(source, target, lambda line: click.echo(line, err=True)), source_state
+    return copy.copy(source, target, progress.print_line, progress.advance), source_state
 
 
-def _verify_audit_log(database: Database) -> VerificationProgress:
+def _verify_audit_log(database: Database, display: Progress) -> VerificationProgress:
     """Verify the audit log's hash chains, and raise an error if one is broken."""
+    display.start_step("Verifying the audit log", unit="entries")
     progress = VerificationProgress()
     while not progress.finished:
         progress = database.run(functools.partial(verify_batch, progress=progress))
+        display.update(progress.entries)
     if (broken := progress.broken) is not None:
         raise CopyError(
             f"The audit log of {broken.tenant_id or 'the platform'} is broken at entry "

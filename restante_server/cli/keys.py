@@ -20,6 +20,7 @@ from restante_server.cli.base import (
     open_database,
     print_result,
 )
+from restante_server.cli.progress import Progress
 from restante_server.config import load_settings
 
 
@@ -118,9 +119,9 @@ def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
     decrypt a value.
     """
     secret_keys = load_settings().secret_keys
-    with open_database() as database:
+    with open_database() as database, Progress("Re-encrypting", unit="values") as progress:
         columns = {
-            str(column): _reencrypt_column(database, column, secret_keys)
+            str(column): _reencrypt_column(database, column, secret_keys, progress)
             for column in ENCRYPTED_COLUMNS
         }
         reencrypted = sum(counts["reencrypted"] for counts in columns.values())
@@ -154,7 +155,7 @@ def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
 
 
 def _reencrypt_column(
-    database: Database, column: EncryptedColumn, secret_keys: tuple[str, ...]
+    database: Database, column: EncryptedColumn, secret_keys: tuple[str, ...], progress: Progress
 ) -> dict[str, Any]:
     reencrypted = unchanged = 0
     undecryptable: list[str] = []
@@ -166,6 +167,7 @@ def _reencrypt_column(
         reencrypted += batch.reencrypted
         unchanged += batch.already_current
         undecryptable += batch.undecryptable
+        progress.advance(batch.reencrypted + batch.already_current)
         after, more = batch.after, batch.after is not None
     return {
         "reencrypted": reencrypted,

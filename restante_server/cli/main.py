@@ -15,21 +15,14 @@ from secrets import randbits
 from typing import Any
 
 import click
-from sqlalchemy.orm import Session
 
 from restante import __version__
-from restante.accounts.agents import create_agent
-from restante.accounts.projects import create_project
-from restante.accounts.services import create_service
-from restante.accounts.tenants import create_tenant, find_tenant
 from restante.audit.verify import VerificationProgress, verify_batch
-from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.permissions.principal import PrincipalKind
 from restante.storage.diagnostics import Severity
-from restante.storage.ids import Prefix, encode_id
 from restante_server.app_root import MIGRATIONS
+from restante_server.cli.access import build_access_commands, grant, revoke
 from restante_server.cli.accounts import (
-    A2A_HELP,
-    build_a2a_urls,
     list_agents,
     list_all_tenants,
     list_services,
@@ -37,7 +30,6 @@ from restante_server.cli.accounts import (
     update_agent,
 )
 from restante_server.cli.base import (
-    command_audit_context,
     format_examples,
     format_result,
     handle_errors,
@@ -45,28 +37,20 @@ from restante_server.cli.base import (
     open_database,
     open_engine_on,
     print_result,
-    tenant_option,
 )
 from restante_server.cli.clients import client
+from restante_server.cli.create import agent_create, project_create, service_create, tenant_create
 from restante_server.cli.db import db
 from restante_server.cli.doctor import Doctor
 from restante_server.cli.egress import egress
 from restante_server.cli.keys import keys, secrets
 from restante_server.cli.operators import operator
+from restante_server.cli.progress import Progress
+from restante_server.cli.quarantine import quarantine
 from restante_server.cli.serve import start_server
 from restante_server.cli.sources import source
 from restante_server.config import load_settings
 from restante_server.jobs.maintain import run_maintenance
-
-GRANT_HELP = (
-    "A scope that the agent may request, as agent:PROJECT:ACTION. Use * for all projects. The "
-    f"actions are {', '.join(ScopeAction)}. Repeat the option for more scopes. You can change the "
-    "scopes later in the console or through the admin API."
-)
-SCOPE_HELP = (
-    "A scope that the service may request. Use agent:PROJECT:publish to publish in one project, or "
-    f"any of {', '.join(TenantScope)}. Repeat the option for more scopes."
-)
 
 
 @click.group(
@@ -90,6 +74,7 @@ main.add_command(db)
 main.add_command(egress)
 main.add_command(operator)
 main.add_command(keys)
+main.add_command(quarantine)
 main.add_command(secrets)
 main.add_command(source)
 
@@ -100,27 +85,7 @@ def tenant() -> None:
 
 
 tenant.add_command(list_all_tenants)
-
-
-@tenant.command("create", epilog=format_examples("restante tenant create acme"))
-@click.argument("name")
-@click.option(
-    "--unsigned-ok",
-    is_flag=True,
-    help="Allow this tenant's agents to call the API without HTTP message signatures (RFC 9421).",
-)
-@json_option
-@handle_errors
-def tenant_create(name: str, *, unsigned_ok: bool, as_json: bool) -> None:
-    """Create a tenant called NAME."""
-    with open_database() as database:
-        created = database.run(
-            lambda s: create_tenant(
-                s, name, require_signatures=not unsigned_ok, audit=command_audit_context()
-            )
-        )
-    tenant_id = encode_id(Prefix.TENANT, created.id)
-    print_result({"tenant_id": tenant_id}, f"Created tenant {name}: {tenant_id}", as_json=as_json)
+tenant.add_command(tenant_create)
 
 
 @main.group()
@@ -129,29 +94,7 @@ def project() -> None:
 
 
 project.add_command(list_tenant_projects)
-
-
-@project.command("create", epilog=format_examples("restante project create --tenant acme shop"))
-@tenant_option
-@click.argument("slug")
-@json_option
-@handle_errors
-def project_create(tenant: str, slug: str, *, as_json: bool) -> None:
-    """Create a project in a tenant.
-
-    SLUG is the project's name in scopes and events. It can have up to 64 letters, digits, hyphens
-    and underscores.
-    """
-    with open_database() as database:
-        created = database.run(
-            lambda s: create_project(
-                s, find_tenant(s, tenant).id, slug, audit=command_audit_context()
-            )
-        )
-    project_id = encode_id(Prefix.PROJECT, created.id)
-    print_result(
-        {"project_id": project_id}, f"Created project {slug}: {project_id}", as_json=as_json
-    )
+project.add_command(project_create)
 
 
 @main.group()
@@ -161,74 +104,11 @@ def agent() -> None:
 
 agent.add_command(list_agents)
 agent.add_command(update_agent)
-
-
-@agent.command(
-    "create",
-    epilog=format_examples(
-        "restante agent create --tenant acme --name packer\n--grant agent:shop:read --grant agent:shop:claim"
-    ),
-)
-@tenant_option
-@click.option(
-    "--name", required=True, metavar="NAME", help="The agent's name, unique in the tenant."
-)
-@click.option("--grant", "grants", multiple=True, metavar="SCOPE", help=GRANT_HELP)
-@click.option(
-    "--capability",
-    "capabilities",
-    multiple=True,
-    metavar="NAME",
-    help="A capability of the agent, such as translate. Assignments can require a capability. "
-    "Repeat the option to add more.",
-)
-@click.option(
-    "--description",
-    metavar="TEXT",
-    help="What the agent does, in at most 1,000 characters. Other agents see it in the directory.",
-)
-@click.option("--a2a", is_flag=True, help=A2A_HELP)
-@json_option
-@handle_errors
-def agent_create(
-    tenant: str,
-    name: str,
-    *,
-    grants: tuple[str, ...],
-    capabilities: tuple[str, ...],
-    description: str | None,
-    a2a: bool,
-    as_json: bool,
-) -> None:
-    """Create an agent and print its credentials.
-
-    The client secret is shown only once.
-    """
-
-    def work(session: Session) -> Any:
-        owner = find_tenant(session, tenant)
-        return create_agent(
-            session,
-            owner.id,
-            name=name,
-            grants=grants,
-            capabilities=capabilities,
-            description=description,
-            a2a=a2a,
-            audit=command_audit_context(),
-        )
-
-    with open_database() as database:
-        created = database.run(work)
-    agent_id = encode_id(Prefix.AGENT, created.id)
-    urls = build_a2a_urls(agent_id) if a2a else {}
-    _print_credentials("agent", agent_id, created.client_secret, as_json=as_json, **urls)
-    if not grants:
-        click.echo(
-            "Warning: the agent has no scopes, so it cannot read or publish events. Grant scopes "
-            "in the console or through the admin API.",
-            err=True,
-        )
+agent.add_command(agent_create)
+agent.add_command(grant)
+agent.add_command(revoke)
+for command in build_access_commands(PrincipalKind.AGENT):
+    agent.add_command(command)
 
 
 @main.group()
@@ -237,48 +117,9 @@ def service() -> None:
 
 
 service.add_command(list_services)
-
-
-@service.command(
-    "create",
-    epilog=format_examples(
-        "restante service create --tenant acme --name checkout\n--scope agent:shop:publish"
-    ),
-)
-@tenant_option
-@click.option(
-    "--name", required=True, metavar="NAME", help="The service's name, unique in the tenant."
-)
-@click.option("--scope", "scopes", multiple=True, required=True, metavar="SCOPE", help=SCOPE_HELP)
-@json_option
-@handle_errors
-def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], as_json: bool) -> None:
-    """Create a service and print its credentials.
-
-    The client secret is shown only once.
-    """
-    with open_database() as database:
-        created = database.run(
-            lambda s: create_service(
-                s,
-                find_tenant(s, tenant).id,
-                name=name,
-                scopes=scopes,
-                audit=command_audit_context(),
-            )
-        )
-    _print_credentials(
-        "service", encode_id(Prefix.SERVICE, created.id), created.client_secret, as_json=as_json
-    )
-
-
-def _print_credentials(
-    kind: str, public_id: str, secret: str, *, as_json: bool, **extra: str
-) -> None:
-    data = {f"{kind}_id": public_id, **extra, "client_id": public_id, "client_secret": secret}
-    lines = [f"{name + ':':<15}{value}" for name, value in data.items()]
-    lines.append("Save the secret now. It will not be shown again.")
-    print_result(data, "\n".join(lines), as_json=as_json)
+service.add_command(service_create)
+for command in build_access_commands(PrincipalKind.SERVICE):
+    service.add_command(command)
 
 
 @main.group()
@@ -297,9 +138,10 @@ def audit_verify(context: click.Context, *, as_json: bool) -> None:
     entry, it prints that entry's number and exits with status 1.
     """
     progress = VerificationProgress()
-    with open_database() as database:
+    with open_database() as database, Progress("Verifying", unit="entries") as display:
         while not progress.finished:
             progress = database.run(functools.partial(verify_batch, progress=progress))
+            display.update(progress.entries)
     result: dict[str, Any] = {"chains": progress.chains, "entries": progress.entries}
     text = (
         f"The audit log is intact. Verified {progress.entries} entries in {progress.chains} chains."
@@ -348,7 +190,8 @@ def leak_test(
     click.echo(f"seed {seed}", err=True)
     engine = open_engine_on(database_url, "--database-url")
     try:
-        report = run_leak_test(engine, MIGRATIONS, seed=seed)
+        with Progress("Running the leak test"):
+            report = run_leak_test(engine, MIGRATIONS, seed=seed)
     finally:
         engine.dispose()
     lines = [f"{'ok  ' if c.ok else 'LEAK'} {c.name}: {c.detail}" for c in report.checks]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 import click
 from sqlalchemy.orm import Session
@@ -19,9 +18,11 @@ from restante.accounts.operators import (
     enable_operator,
     find_operator,
     invite_operator,
+    lookup_operator,
     unbind_operator,
 )
 from restante.accounts.tenants import find_tenant
+from restante.audit.chain import lock_platform_chain
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.inbox.envelope import format_timestamp
 from restante.permissions.roles import Role
@@ -33,6 +34,12 @@ from restante_server.cli.base import (
     json_option,
     open_database,
     print_result,
+)
+from restante_server.cli.if_missing import (
+    describe_creation,
+    find_or_create,
+    if_missing_option,
+    print_creation,
 )
 from restante_server.cli.public_url import find_public_url
 from restante_server.config import DEFAULT_PUBLIC_URL
@@ -75,26 +82,47 @@ operator.add_command(list_operators)
     help="The operator's role. An operator monitors and triages events, a tenant_admin "
     "also manages access, and a platform_admin creates and manages tenants.",
 )
+@if_missing_option
 @json_option
 @handle_errors
-def operator_invite(tenant: str | None, email: str, role: str, *, as_json: bool) -> None:
+def operator_invite(
+    tenant: str | None, email: str, role: str, *, if_missing: bool, as_json: bool
+) -> None:
     """Add an operator and print a sign-in link.
 
     The link works once and is valid for three days. A platform_admin belongs to no tenant, even if
     --tenant is given.
     """
 
-    def work(session: Session) -> tuple[Operator, str]:
+    def find_owner(session: Session) -> bytes | None:
         tenant_id = _find_tenant_id(session, tenant)
-        tenant_id = None if role == Role.PLATFORM_ADMIN else tenant_id
-        account = invite_operator(
-            session, tenant_id, email=email, role=Role(role), audit=command_audit_context()
-        )
-        return account, create_link(
-            session, account, LinkPurpose.INVITE, audit=command_audit_context()
-        )
+        return None if role == Role.PLATFORM_ADMIN else tenant_id
 
-    _print_link(work, as_json=as_json)
+    def find(session: Session) -> Operator | None:
+        tenant_id = find_owner(session)
+        if role == Role.PLATFORM_ADMIN:
+            lock_platform_chain(session)  # The unique index ignores rows without a tenant.
+        elif tenant_id is None:
+            return None  # `invite_operator` reports the missing tenant.
+        return lookup_operator(session, email, tenant_id)
+
+    def invite(session: Session) -> tuple[Operator, str]:
+        audit = command_audit_context()
+        account = invite_operator(
+            session, find_owner(session), email=email, role=Role(role), audit=audit
+        )
+        return account, create_link(session, account, LinkPurpose.INVITE, audit=audit)
+
+    found, _ = find_or_create(find, invite, if_missing=if_missing)
+    if isinstance(found, Operator):
+        print_creation(
+            {"operator_id": found.public_id, "role": found.role},
+            describe_creation("operator", found.email, found.public_id, is_new=False),
+            is_new=False,
+            as_json=as_json,
+        )
+    else:
+        _print_link(*found, as_json=as_json)
 
 
 @operator.command("link", epilog=format_examples("restante operator link --email ada@example.com"))
@@ -114,7 +142,9 @@ def operator_link(tenant: str | None, email: str, *, as_json: bool) -> None:
             session, account, LinkPurpose.SIGN_IN, audit=command_audit_context()
         )
 
-    _print_link(work, as_json=as_json)
+    with open_database() as database:
+        account, secret = database.run(work)
+    _print_link(account, secret, as_json=as_json)
 
 
 @operator.command("unbind")
@@ -244,9 +274,7 @@ def _update_operator(
     )
 
 
-def _print_link(work: Any, *, as_json: bool) -> None:
-    with open_database() as database:
-        account, secret = database.run(work)
+def _print_link(account: Operator, secret: str, *, as_json: bool) -> None:
     public_url = find_public_url()
     url = f"{public_url or DEFAULT_PUBLIC_URL}/sign-in/{secret}"
     if public_url is None:
@@ -255,8 +283,9 @@ def _print_link(work: Any, *, as_json: bool) -> None:
             "your server has a different URL, set the variable or edit the link.",
             err=True,
         )
-    print_result(
+    print_creation(
         {"operator_id": account.public_id, "url": url},
         f"operator_id: {account.public_id}\nurl:         {url}\nThe link can be used only once.",
+        is_new=True,
         as_json=as_json,
     )

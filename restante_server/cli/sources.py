@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, BinaryIO, TypeVar
 
 import click
@@ -45,6 +45,7 @@ from restante_server.cli.base import (
     print_result,
     tenant_option,
 )
+from restante_server.cli.if_missing import describe_creation, find_or_create, if_missing_option
 from restante_server.cli.public_url import load_public_url
 from restante_server.config import load_settings
 
@@ -108,11 +109,7 @@ def source() -> None:
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)
 @pointer_option
 @secret_option
-@click.option(
-    "--if-missing",
-    is_flag=True,
-    help="If a source has this name, leave it unchanged and print it without a secret.",
-)
+@if_missing_option
 @json_option
 @handle_errors
 def create(
@@ -136,12 +133,13 @@ def create(
     if secret is None and provider in CHOSEN_SECRET_SCHEMES:
         secret = generated = generate_secret(provider)
 
-    def work(session: Session, admin: Administrator) -> tuple[SourceDetails, bool]:
-        if if_missing and (existing := find_source_by_name(session, admin, check_name(name))):
-            return existing, False
-        created = create_source(
+    def find(session: Session) -> SourceDetails | None:
+        return find_source_by_name(session, get_administrator(session, tenant), check_name(name))
+
+    def add(session: Session) -> SourceDetails:
+        return create_source(
             session,
-            admin,
+            get_administrator(session, tenant),
             _open_secrets(),
             name=name,
             scheme=provider,
@@ -149,14 +147,10 @@ def create(
             types=types or None,
             **settings,
         )
-        return created, True
 
-    found, is_new = _run(tenant, work)
-    headline = (
-        f"Created source {name}: {found.public_id}"
-        if is_new
-        else f"Source {name} already exists and was not changed: {found.public_id}"
-    )
+    with _explain_refused_recipients():
+        found, is_new = find_or_create(find, add, if_missing=if_missing)
+    headline = describe_creation("source", name, found.public_id, is_new=is_new)
     _print_change(found, headline, generated if is_new else None, as_json=as_json, created=is_new)
     if is_new and types:
         _warn_about_filter(found)
@@ -350,9 +344,14 @@ def delete(tenant: str, reference: str, *, as_json: bool) -> None:
 
 def _run(tenant: str, work: Callable[[Session, Administrator], T]) -> T:
     """Run `work` in one transaction, as an administrator of the tenant."""
+    with _explain_refused_recipients(), open_database() as database:
+        return database.run(lambda session: work(session, get_administrator(session, tenant)))
+
+
+@contextmanager
+def _explain_refused_recipients() -> Iterator[None]:
     try:
-        with open_database() as database:
-            return database.run(lambda session: work(session, get_administrator(session, tenant)))
+        yield
     except RecipientRefused as error:
         raise ValidationFailed.at("/recipients", describe_refused_recipients(error)) from None
 

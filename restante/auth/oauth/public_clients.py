@@ -85,6 +85,13 @@ def find_registered_client(session: Session, client_id: str) -> PublicClient | N
     return None if row is None else _build_client(row)
 
 
+def find_registered_client_by_name(session: Session, name: str) -> PublicClient | None:
+    """Return the oldest registered client with this name, or None."""
+    query = select(oauth_client).where(oauth_client.c.name == check_name(name))
+    row = session.connection().execute(query.order_by(oauth_client.c.client_id).limit(1)).first()
+    return None if row is None else _build_client(row)
+
+
 def list_registered_clients(
     session: Session, *, limit: int, token: str | None = None
 ) -> tuple[list[PublicClient], str | None]:

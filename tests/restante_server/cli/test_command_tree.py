@@ -71,3 +71,10 @@ def test_every_command_has_help_and_a_json_option() -> None:
         options = [option for option in command.params if isinstance(option, click.Option)]
         assert not [option.name for option in options if not option.help], words
         assert "--json" in {name for option in command.params for name in option.opts}, words
+
+
+def test_every_command_that_creates_something_has_if_missing() -> None:
+    for name, group in main.commands.items():
+        for verb in {"create", "invite"} & getattr(group, "commands", {}).keys():
+            options = [option.name for option in find_command(f"{name} {verb}").params]
+            assert "if_missing" in options, f"{name} {verb}"

@@ -1,0 +1,65 @@
+"""The `--if-missing` option, which lets a script repeat a command that creates something."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import click
+from sqlalchemy.orm import Session
+
+from restante.errors import ValidationFailed
+from restante_server.cli.base import open_database, print_result
+
+Existing = TypeVar("Existing")
+New = TypeVar("New")
+
+if_missing_option = click.option(
+    "--if-missing",
+    is_flag=True,
+    help="If it already exists, leave it unchanged, print no secret and exit with status 0.",
+)
+
+
+def find_or_create(
+    find: Callable[[Session], Existing | None],
+    create: Callable[[Session], New],
+    *,
+    if_missing: bool,
+) -> tuple[Existing | New, bool]:
+    """Run `create`, unless `if_missing` is set and `find` returns something.
+
+    Of several commands that run at the same time, exactly one creates the object. This needs a
+    unique index on the name, or a lock that `find` takes.
+
+    Returns:
+        The object, and whether this call created it.
+    """
+
+    def work(session: Session) -> tuple[Existing | New, bool]:
+        if if_missing and (existing := find(session)) is not None:
+            return existing, False
+        return create(session), True
+
+    with open_database() as database:
+        try:
+            return database.run(work)
+        except ValidationFailed:
+            if not if_missing:
+                raise
+        # Another command may have committed between `find` and the uniqueness check of `create`.
+        return database.run(work)
+
+
+def describe_creation(noun: str, name: str, public_id: str, *, is_new: bool) -> str:
+    """Return the line that says whether the object was created or already existed."""
+    if is_new:
+        return f"Created {noun} {name}: {public_id}"
+    return f"{noun.capitalize()} {name} already exists and was not changed: {public_id}"
+
+
+def print_creation(data: dict[str, Any], text: str, *, is_new: bool, as_json: bool) -> None:
+    """Print the result of a command. With `--if-missing`, its JSON has the field `created`."""
+    if click.get_current_context().params.get("if_missing"):
+        data = {**data, "created": is_new}
+    print_result(data, text, as_json=as_json)

@@ -1,0 +1,476 @@
+"""The `restante quarantine` commands, which inspect, redrive and discard failed events."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any, TypeVar
+
+import click
+import orjson
+from sqlalchemy.orm import Session
+
+from restante.accounts.clients import lookup_client
+from restante.accounts.names import display_names
+from restante.accounts.operators import Administrator
+from restante.accounts.projects import load_projects
+from restante.accounts.redaction import MARK
+from restante.errors import NotFound, ValidationFailed
+from restante.inbox.envelope import format_timestamp
+from restante.lifecycle import Status
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Role
+from restante.quarantine import jobs
+from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRequest
+from restante.quarantine.listing import list_quarantined
+from restante.quarantine.runner import BatchConflict, run_batch
+from restante.quarantine.selection import FailureFilter
+from restante.reporting.event_detail import EventContent, inspect_event, read_content
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.transaction import Database
+from restante_server.cli.accounts import Page, get_administrator, pagination_options, print_page
+from restante_server.cli.base import (
+    check_reason,
+    escape_unprintable,
+    format_examples,
+    handle_errors,
+    json_option,
+    open_database,
+    print_result,
+    tenant_option,
+)
+from restante_server.cli.progress import Progress
+
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+QUARANTINE_REASONS = ("attempts_exhausted", "release_loop", "rejected", "loop")
+MAX_STAGGER_SECONDS = 3600
+WAIT_SECONDS = 0.05
+"""The pause before checking again on a job that is staggered or waits for its test event."""
+_LISTED_FIELDS = (
+    "event_id",
+    "type",
+    "project",
+    "attempts",
+    "recipient_id",
+    "quarantined_at",
+    "last_error",
+    "failure_signature",
+)
+_REDACTED_VALUE = re.compile(f"{MARK}([^{MARK}]*){MARK}")
+
+
+def _parse_time(_: click.Context, __: click.Parameter, text: str | None) -> datetime | None:
+    if text is None:
+        return None
+    try:
+        at = datetime.fromisoformat(text)
+        return at.astimezone(UTC).replace(tzinfo=None) if at.tzinfo else at
+    except (ValueError, OverflowError):
+        raise click.BadParameter(
+            f"{text!r} is not a time such as 2026-03-01 or 2026-03-01T14:00:00Z."
+        ) from None
+
+
+def _check_stagger(_: click.Context, __: click.Parameter, seconds: float) -> float:
+    if not 0 <= seconds <= MAX_STAGGER_SECONDS:  # Unlike click.FloatRange, this rejects nan.
+        raise click.BadParameter(f"{seconds} is not between 0 and {MAX_STAGGER_SECONDS}.")
+    return seconds
+
+
+def filter_options(command: Command) -> Command:
+    """Add the options that select events. An event must match all that are given."""
+    options = (
+        click.option("--agent", metavar="AGENT", help="Only events of this agent, by name or ID."),
+        click.option("--project", metavar="SLUG", help="Only events in this project."),
+        click.option("--code", metavar="CODE", help="Only events whose last error has this code."),
+        click.option(
+            "--failure-signature",
+            metavar="HASH",
+            help="Only events that failed in the same way. `show` prints an event's signature.",
+        ),
+        click.option(
+            "--quarantine-reason",
+            type=click.Choice(QUARANTINE_REASONS),
+            help="Only events that were quarantined for this reason.",
+        ),
+        click.option(
+            "--since",
+            metavar="TIME",
+            callback=_parse_time,
+            help="Only events quarantined at this time or later. Without an offset, it is in UTC.",
+        ),
+        click.option(
+            "--until",
+            metavar="TIME",
+            callback=_parse_time,
+            help="Only events quarantined before this time.",
+        ),
+    )
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+def triage_options(command: Command) -> Command:
+    """Add the arguments and options that `redrive` and `discard` share."""
+    options = (
+        tenant_option,
+        click.argument("event_ids", metavar="[EVENT_ID]...", nargs=-1),
+        filter_options,
+        click.option("--all", "select_all", is_flag=True, help="Select every quarantined event."),
+        click.option(
+            "--reason",
+            metavar="TEXT",
+            callback=check_reason,
+            help="An explanation for the audit log and for the timeline of each event.",
+        ),
+        click.option("--dry-run", is_flag=True, help="Count the events, but change nothing."),
+    )
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+@click.group()
+def quarantine() -> None:
+    """Triage failed events (the dead-letter queue)."""
+
+
+@quarantine.command(
+    "list", epilog=format_examples("restante quarantine list --tenant acme --agent packer")
+)
+@tenant_option
+@filter_options
+@pagination_options
+@json_option
+@handle_errors
+def list_events(
+    tenant: str, *, limit: int, token: str | None, as_json: bool, **filters: Any
+) -> None:
+    """List quarantined events, latest first.
+
+    The list has no payloads. To read one, run `restante quarantine show`.
+    """
+
+    def work(session: Session) -> Page:
+        admin = get_administrator(session, tenant)
+        texts, next_token = list_quarantined(
+            session, admin, _build_filter(session, admin, **filters), limit=limit, token=token
+        )
+        rows = [{name: e[name] for name in _LISTED_FIELDS} for e in map(orjson.loads, texts)]
+        names = display_names(session, admin.tenant_id, [row["recipient_id"] for row in rows])
+        for row in rows:
+            row["agent"] = names.get(row["recipient_id"])
+            row["code"] = (row["last_error"] or {}).get("code")
+        return rows, next_token
+
+    columns = ("event_id", "agent", "project", "type", "quarantined_at", "code")
+    print_page("events", work, columns, as_json=as_json)
+
+
+@quarantine.command(
+    epilog=format_examples(
+        "restante quarantine show --tenant acme\nevt_0198c5a1f3da7b28a0b2c4d6e8f01234"
+    )
+)
+@tenant_option
+@click.argument("event_id")
+@click.option(
+    "--unredacted", is_flag=True, help="Also show the payload fields that the tenant redacts."
+)
+@json_option
+@handle_errors
+def show(tenant: str, event_id: str, *, unredacted: bool, as_json: bool) -> None:
+    """Show an event's error, history and payload.
+
+    The audit log records that you read the payload.
+    """
+
+    def work(session: Session) -> tuple[dict[str, Any], EventContent]:
+        admin, raw_id = get_administrator(session, tenant), decode_id(Prefix.EVENT, event_id)
+        try:
+            event = inspect_event(session, admin, raw_id)
+        except NotFound:
+            raise NotFound(f"No event in this tenant has the ID {event_id!r}.") from None
+        if event.status is not Status.QUARANTINED:
+            raise NotFound(f"The event {event_id} is {event.status}, so it is not in quarantine.")
+        names = display_names(session, admin.tenant_id, [event.recipient_id])
+        facts = {
+            "event_id": event.event_id,
+            "status": event.status,
+            "type": event.type,
+            "project": event.envelope["project"],
+            "agent": names.get(event.recipient_id),
+            "recipient_id": event.recipient_id,
+            "created_at": format_timestamp(event.created_at),
+            "attempts": event.attempts,
+            "failure_signature": event.failure_signature,
+            "superseded_by": event.superseded_by,
+            "last_error": event.last_error,
+            "timeline": event.timeline,
+        }
+        reader = admin if unredacted else replace(admin, role=Role.OPERATOR)
+        return facts, read_content(session, reader, raw_id)
+
+    with open_database() as database:
+        facts, content = database.run(work)
+    payload = _format_payload(content)
+    # The payload is spliced in as text, because parsing it would round its numbers.
+    click.echo(
+        f'{json.dumps(facts)[:-1]}, "payload": {payload}}}'
+        if as_json
+        else _describe_event(facts, payload)
+    )
+
+
+def _format_payload(content: EventContent) -> str:
+    """Return the payload as one line of JSON that is safe to print, with redacted values named."""
+    text = "null" if content.payload is None else content.payload.decode(errors="replace")
+    text = _REDACTED_VALUE.sub(lambda match: json.dumps(f"[redacted: {match[1]}]"), text)
+    text = re.sub(r"[\t\n\r]+", " ", text)  # In JSON, these occur only between tokens.
+    return "".join(c if c.isprintable() else json.dumps(c)[1:-1] for c in text)
+
+
+def _describe_event(facts: dict[str, Any], payload: str) -> str:
+    def format_fields(fields: dict[str, Any], indent: str = "") -> list[str]:
+        return [
+            f"{indent + name + ':':<21}{escape_unprintable(str(value))}"
+            for name, value in fields.items()
+            if value is not None and name not in ("last_error", "timeline")
+        ]
+
+    history = (
+        " ".join(f"{name}={value}" for name, value in entry.items() if value is not None)
+        for entry in facts["timeline"]
+    )
+    return "\n".join(
+        [
+            *format_fields(facts),
+            "last_error:",
+            *format_fields(facts["last_error"] or {}, "  "),
+            "timeline:",
+            *(f"  {escape_unprintable(line)}" for line in history),
+            "payload:",
+            f"  {payload}",
+        ]
+    )
+
+
+@quarantine.command(
+    epilog=format_examples(
+        "restante quarantine redrive --tenant acme --code E_SCHEMA --dry-run",
+        'restante quarantine redrive --tenant acme --code E_SCHEMA\n--reason "Fixed the parser"',
+    )
+)
+@triage_options
+@click.option(
+    "--force", is_flag=True, help="Also redrive events that might run twice or in the wrong order."
+)
+@click.option(
+    "--canary",
+    is_flag=True,
+    help="Redrive one test event first, and the rest only if it completes within 10 minutes.",
+)
+@click.option(
+    "--stagger",
+    "stagger_seconds",
+    type=float,
+    default=0.0,
+    metavar="SECONDS",
+    callback=_check_stagger,
+    help="The pause between events.",
+)
+@json_option
+@handle_errors
+def redrive(*, force: bool, canary: bool, stagger_seconds: float, **options: Any) -> None:
+    """Return quarantined events to their inboxes.
+
+    Select the events by ID, with filters or with --all. The command does the work itself, so it
+    needs no running server. It exits with status 1 if a selected event was not redriven.
+    """
+    request = partial(
+        TriageRequest,
+        action=TriageAction.REDRIVE,
+        force=force,
+        canary=canary,
+        stagger_seconds=stagger_seconds,
+    )
+    _triage(request, **options)
+
+
+@quarantine.command(
+    epilog=format_examples(
+        'restante quarantine discard --tenant acme --until 2026-03-01\n--reason "Obsolete"'
+    )
+)
+@triage_options
+@json_option
+@handle_errors
+def discard(**options: Any) -> None:
+    """Cancel quarantined events permanently.
+
+    Select the events by ID, with filters or with --all. The command does the work itself, so it
+    needs no running server. It exits with status 1 if a selected event was not discarded.
+    """
+    _triage(partial(TriageRequest, action=TriageAction.DISCARD), **options)
+
+
+def _build_filter(
+    session: Session, admin: Administrator, *, agent: str | None, project: str | None, **fields: Any
+) -> FailureFilter:
+    """Convert the options to a filter. A misspelt name is an error instead of an empty result."""
+    if agent is not None:
+        recipient = lookup_client(session, admin.tenant_id, PrincipalKind.AGENT, agent)
+        if recipient is None:
+            raise NotFound(f"No agent in this tenant has the ID or name {agent!r}.")
+        fields["recipient_id"] = recipient.id
+    if project is not None:
+        found = load_projects(session, admin.tenant_id).get(project)
+        if found is None:
+            raise NotFound(f"No project in this tenant has the slug {project!r}.")
+        fields["project_id"] = found.id
+    return FailureFilter(**fields)
+
+
+def _triage(
+    build_request: Callable[..., TriageRequest],
+    *,
+    tenant: str,
+    event_ids: Sequence[str],
+    select_all: bool,
+    reason: str | None,
+    dry_run: bool,
+    as_json: bool,
+    **filters: Any,
+) -> None:
+    if bool(event_ids) + select_all + any(value is not None for value in filters.values()) != 1:
+        raise click.UsageError("Select the events in exactly one way: by ID, by filters or --all.")
+
+    def prepare(session: Session) -> tuple[Administrator, TriageRequest, TriageJob]:
+        admin = get_administrator(session, tenant)
+        chosen: FailureFilter | list[bytes | None] = [decode_id(Prefix.EVENT, e) for e in event_ids]
+        if not event_ids:
+            # An event that fails again while the command runs must not be selected a second time.
+            now = database_now(session)
+            bounded = filters | {"until": min(filters["until"] or now, now)}
+            chosen = _build_filter(session, admin, **bounded)
+        request = build_request(chosen=chosen, reason=reason or "Requested on the command line.")
+        return admin, request, jobs.preview_job(session, admin, request)
+
+    finished: list[TriageJob] = []
+    with open_database() as database, Progress("Selecting events") as progress:
+        try:
+            admin, request, preview = database.run(prepare)
+            while not dry_run and preview.total and _has_more(finished):
+                finished.append(_run_job(database, admin, request, progress))
+        except ValidationFailed as error:
+            raise _name_event(error, event_ids) from None
+    _print_outcome(request, preview, finished, dry_run=dry_run, as_json=as_json)
+
+
+def _has_more(finished: Sequence[TriageJob]) -> bool:
+    """Return whether to start a job. A selection that is too large for one job needs several."""
+    if not finished:
+        return True
+    last = finished[-1]
+    return last.capped and last.done > 0 and last.state is JobState.COMPLETED
+
+
+def _name_event(error: ValidationFailed, event_ids: Sequence[str]) -> ValidationFailed:
+    """Replace the pointer to the first unusable event with the ID that the user typed."""
+    for problem in error.members.get("errors", ()):
+        if match := re.fullmatch(r"/event_ids/(\d+)", problem["pointer"]):
+            event_id = event_ids[int(match[1])]
+            return ValidationFailed(f"Nothing was changed. {event_id!r} {problem['detail']}")
+    return error
+
+
+def _run_job(
+    database: Database, admin: Administrator, request: TriageRequest, progress: Progress
+) -> TriageJob:
+    """Start a job and process it until it ends. A running server may process some of its batches."""
+    job_id = database.run(lambda session: jobs.start_job(session, admin, request))
+    label = "Redriving" if request.action is TriageAction.REDRIVE else "Discarding"
+    progress.start_step(label, unit="events")
+    read_job = partial(jobs.read_job, administrator=admin, job_id=job_id)
+    try:
+        while (job := database.run(read_job)).state is JobState.RUNNING:
+            progress.update(job.done + job.skipped, total=job.total)
+            started_at, processed = time.monotonic(), 0
+            with suppress(BatchConflict):
+                processed = database.run(partial(run_batch, job_id=job_id))
+            if not processed:
+                time.sleep(WAIT_SECONDS)
+            elif database.engine.dialect.name == "sqlite":
+                time.sleep(time.monotonic() - started_at)  # Share the write lock with a server.
+    except KeyboardInterrupt:
+        # A server would otherwise finish the job.
+        job = database.run(partial(jobs.cancel_job, administrator=admin, job_id=job_id))
+    return job
+
+
+def _print_outcome(
+    request: TriageRequest,
+    preview: TriageJob,
+    finished: Sequence[TriageJob],
+    *,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
+    last = finished[-1] if finished else preview
+    done, skipped = sum(job.done for job in finished), sum(job.skipped for job in finished)
+    data = {
+        "job_id": last.public_id,
+        "action": request.action,
+        "state": "dry_run" if dry_run else last.state or JobState.COMPLETED,
+        "matched": last.matched + done - last.done,
+        "later_settled": last.later_settled,
+        "beyond_dedup_horizon": last.beyond_dedup_horizon,
+        "removed": preview.removed,
+        "capped": last.capped,
+        "total": sum(job.total for job in finished or [preview]),
+        "done": done,
+        "skipped": skipped,
+        "stopped_because": last.stop_reason,
+    }
+    headline = (
+        f"Events that would be {_PAST[request.action]}: {preview.total} of {preview.matched}. "
+        "Nothing was changed."
+        if dry_run
+        else f"Events {_PAST[request.action]}: {done} of {data['matched']}."
+    )
+    needs_force = request.action is TriageAction.REDRIVE and not request.force
+    problems = [
+        text.format(count)
+        for count, text in (
+            (needs_force and last.later_settled, _OUT_OF_ORDER),
+            (needs_force and last.beyond_dedup_horizon, _TOO_OLD),
+            (preview.removed, "Events of removed agents, which you can only discard: {}."),
+            (skipped, "Events that were skipped, because they changed in the meantime: {}."),
+            (last.capped, "More events match than are counted here."),
+            (last.stop_reason, "The test event did not complete, so the rest stay in quarantine."),
+            (last.state is JobState.CANCELLED and not last.stop_reason, _CANCELLED),
+        )
+        if count
+    ]
+    print_result(data, headline, as_json=as_json)
+    for problem in problems:
+        click.echo(problem, err=True)
+    if problems and not dry_run:
+        raise click.exceptions.Exit(1)
+
+
+_PAST = {TriageAction.REDRIVE: "redriven", TriageAction.DISCARD: "discarded"}
+_OUT_OF_ORDER = (
+    "Events that need --force, because later events with their ordering key are settled: {}."
+)
+_TOO_OLD = "Events that need --force, because their agent may not recognize a duplicate: {}."
+_CANCELLED = "The job was cancelled, so the remaining events stay in quarantine."

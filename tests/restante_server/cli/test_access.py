@@ -1,0 +1,64 @@
+"""Test the commands that change the scopes, status and secrets of agents and services."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.blueprints.support.world import verbs
+from tests.restante_server.cli.conftest import Cli
+
+
+def accepts_secret(cli: Cli, client_id: str, secret: str) -> bool:
+    form = {"grant_type": "client_credentials", "scope": "agent:main:publish"}
+    response = cli.world.client.post("/oauth/token", data=form, auth=(client_id, secret))
+    return response.status_code == 200
+
+
+def test_grant_and_revoke_apply_only_the_differences(cli: Cli) -> None:
+    alice = cli.world.agent("acme", "alice", verbs("main", "read", "claim"))
+    grant = "agent grant --tenant acme alice agent:main:read agent:other:read"
+    assert cli.json(grant)["added"] == ["agent:other:read"]
+    assert not cli.json(grant)["changed"]
+    revoke = f"agent revoke --tenant acme {alice.id} agent:main:claim"
+    assert cli.json(revoke)["grants"] == ["agent:main:read", "agent:other:read"]
+    assert not cli.json(revoke)["changed"]
+    assert alice.post("A/inbox/claim", {}).status_code == 403
+    assert cli.list_audited() == ["grant.assign"] * 2
+
+    assert "'mian' does not exist" in cli.error("agent revoke --tenant acme alice agent:mian:read")
+    cli.json("agent grant --tenant acme alice agent:*:read")
+    assert "would still allow" in cli.error("agent revoke --tenant acme alice agent:main:read")
+
+
+@pytest.mark.parametrize("kind", ["agent", "service"])
+def test_status_and_secrets_decide_who_gets_a_token(cli: Cli, kind: str) -> None:
+    client = getattr(cli.world, kind)("acme", "bob", verbs("main", "publish"))
+    target = "--tenant acme bob"
+    assert [cli.json(f"{kind} disable {target}")["changed"] for _ in range(2)] == [True, False]
+    assert not accepts_secret(cli, client.id, client.secret)
+    cli.json(f"{kind} enable {target}")
+
+    second = cli.json(f"{kind} rotate-secret {target} --keep-old")["client_secret"]
+    assert client.get("agents").status_code == 200
+    assert "revoke-old-secrets" in cli.error(f"{kind} rotate-secret {target} --keep-old")
+    assert len(cli.json(f"{kind} revoke-old-secrets {target}")["revoked"]) == 1
+    assert client.get("agents").status_code == 401
+    assert accepts_secret(cli, client.id, second)
+
+    third = cli.json(f"{kind} rotate-secret {target} --keep-old")["client_secret"]
+    fourth = cli.json(f"{kind} rotate-secret {target}")["client_secret"]
+    accepted = [accepts_secret(cli, client.id, secret) for secret in (second, third, fourth)]
+    assert accepted == [False, False, True]
+
+    assert [cli.json(f"{kind} remove {target}")["changed"] for _ in range(2)] == [True, False]
+    assert not accepts_secret(cli, client.id, fourth)
+    assert "permanently removed" in cli.error(f"{kind} rotate-secret {target}")
+    assert cli.list_audited().count(f"{kind}.remove") == 1
+
+
+def test_unknown_names_and_other_tenants_are_refused(cli: Cli) -> None:
+    cli.world.tenant("globex", "main")
+    other = cli.world.agent("globex", "carol", verbs("main"))
+    for reference in (other.id, "carol", "\udcff", "\x1b[2J"):
+        assert "No agent in this tenant" in cli.error("agent disable --tenant acme", reference)
+    cli.error("agent disable carol --tenant", "\udcff")

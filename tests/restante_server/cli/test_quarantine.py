@@ -1,0 +1,107 @@
+"""Test the `restante quarantine` commands. No background jobs run, as if the server were stopped."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from sqlalchemy import update
+
+from restante.quarantine import selection
+from restante.storage.tables.accounts import tenant
+from restante_server.cli import quarantine
+from restante_server.cli.base import open_database
+from tests.blueprints.support.world import Caller, verbs
+from tests.restante_server.cli.conftest import Cli
+
+HOSTILE = "\N{RIGHT-TO-LEFT OVERRIDE}\nevt_forged"
+
+
+@pytest.fixture
+def alice(cli: Cli) -> Caller:
+    return cli.world.agent("acme", "alice", verbs("main"))
+
+
+def settle(agent: Caller, verb: str, body: dict[str, Any], **message: Any) -> str:
+    """Publish an event to the agent, claim it, settle it and return its ID."""
+    agent.publish(agent, **message)
+    (event,) = agent.claim(limit=1)
+    body = {"claim_generation": event["claim_generation"], **body}
+    response = agent.post(f"A/inbox/{event['event_id']}/{verb}", body)
+    assert response.status_code == 200, response.text
+    return str(event["event_id"])
+
+
+def reject(agent: Caller, reason: str = "broken", **message: Any) -> str:
+    return settle(agent, "reject", {"reason": reason}, **message)
+
+
+def list_ids(cli: Cli, *filters: str) -> list[str]:
+    return [e["event_id"] for e in cli.json("quarantine list --tenant acme", *filters)["events"]]
+
+
+def test_show_redacts_audits_and_escapes(cli: Cli, alice: Caller) -> None:
+    payload = {"iban": "DE02", "note": "\x1b[2J\x9b", "n": 2**63 - 1}
+    event_id = reject(alice, HOSTILE, payload=payload)
+    rule = update(tenant).values(redacted_paths='["/iban"]')
+    cli.world.house.database.run(lambda session: session.connection().execute(rule))
+    assert "DE02" not in cli.run("quarantine list --tenant acme --json").output
+    assert cli.list_audited() == []
+
+    show = f"quarantine show --tenant acme {event_id}"
+    assert cli.json(show)["payload"] == payload | {"iban": "[redacted: /iban]"}
+    assert cli.json(show, "--unredacted")["payload"] == payload
+    lines = cli.run(show).output.split("\n")
+    assert all(line.isprintable() and not line.startswith("evt_forged") for line in lines)
+    assert cli.list_audited() == ["payload.read"] * 3
+
+    cli.world.tenant("globex")
+    assert "No event" in cli.error(f"quarantine show --tenant globex {event_id}")
+    assert event_id in cli.error(f"quarantine discard --tenant globex {event_id}")
+
+
+def test_redrive_and_discard_finish_without_a_server(
+    cli: Cli, alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, *rest = (reject(alice) for _ in range(4))
+    assert list_ids(cli, "--agent", "alice", "--since", "2020-01-01T00:00+02:00")[-1] == first
+    assert list_ids(cli, "--project", "other") == []
+    assert "'alcie'" in cli.error("quarantine discard --tenant acme --agent alcie")
+    assert cli.run("quarantine discard --tenant acme").exit_code == 2
+    assert cli.json("quarantine discard --tenant acme --all --dry-run")["total"] == 4
+
+    assert cli.json(f"quarantine discard --tenant acme {first}")["done"] == 1
+    assert first in cli.error("quarantine redrive --tenant acme", rest[0], first)
+    monkeypatch.setattr(selection, "MAX_JOB_EVENTS", 2)
+    result = cli.json("quarantine redrive --tenant acme --agent alice")
+    assert (result["state"], result["matched"], result["done"]) == ("completed", 3, 3)
+    assert [event["event_id"] for event in alice.claim(limit=10)] == rest
+    assert cli.json("quarantine redrive --tenant acme --all")["done"] == 0
+    assert cli.list_audited() == ["event.discard", "event.redrive", "event.redrive"]
+
+
+def test_redrive_fails_if_an_event_needs_force(cli: Cli, alice: Caller) -> None:
+    event_id = reject(alice, ordering_key="k")
+    settle(alice, "ack", {}, ordering_key="k")
+    redrive = f"quarantine redrive --tenant acme {event_id}"
+    assert cli.json(redrive, status=1)["later_settled"] == 1
+    assert cli.json(redrive, "--force")["done"] == 1
+
+
+def test_interrupt_cancels_the_job(
+    cli: Cli, alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*_: object, **__: object) -> None:
+        raise KeyboardInterrupt
+
+    event_id = reject(alice)
+    monkeypatch.setattr(quarantine, "run_batch", interrupt)
+    assert cli.json("quarantine discard --tenant acme --all", status=1)["state"] == "cancelled"
+    assert list_ids(cli) == [event_id]
+
+
+def test_commands_have_the_limits_and_listeners_of_the_server(cli: Cli) -> None:
+    server = cli.world.house.database.context
+    with open_database() as database:
+        for name in ("limits", "on_finished", "on_task_events"):
+            assert getattr(database.context, name) == getattr(server, name) is not None
