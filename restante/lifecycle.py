@@ -91,7 +91,7 @@ TRANSITIONS: dict[tuple[Status, Trigger], frozenset[Status]] = {
         {Status.PENDING, Status.QUARANTINED, Status.CANCELLED, Status.EXPIRED}
     ),
     (Status.CLAIMED, Trigger.REJECT): frozenset({Status.QUARANTINED, Status.CANCELLED}),
-    # Only after the lease has expired.
+    # Only after the lease has expired, or when the event is erased.
     (Status.CLAIMED, Trigger.CANCEL): frozenset({Status.CANCELLED}),
     (Status.QUARANTINED, Trigger.REDRIVE): frozenset({Status.PENDING}),
     (Status.QUARANTINED, Trigger.CANCEL): frozenset({Status.CANCELLED}),

@@ -1,19 +1,34 @@
-"""The endpoint that republishes an expired event."""
+"""Endpoints that republish an expired event, and that cancel events in bulk."""
 
 from __future__ import annotations
 
 from dataclasses import asdict
+from typing import Annotated
 
-from pydantic import Field
+from pydantic import Field, model_validator
 
 from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.admin.jobs import (
+    DRY_RUN_DESCRIPTION,
+    DRY_RUN_EXAMPLE,
+    JOB_EXAMPLE,
+    Job,
+    start_or_preview_job,
+)
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, idempotent
-from blueprints.api.fields import Reason, RequestModel, ResponseModel
-from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, RepublishRefused
+from blueprints.api.fields import AgentAddress, Reason, RequestModel, ResponseModel, Slug
+from restante.errors import (
+    IdempotencyInFlight,
+    IdempotencyKeyReused,
+    RepublishRefused,
+    ValidationFailed,
+)
 from restante.permissions.roles import Permission
+from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.republish import republish
+from restante.quarantine.waiting_events import WaitingFilter
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
@@ -64,3 +79,75 @@ def republish_event(session: Session, call: ApiRequest) -> ApiResponse:
         lambda: asdict(republish(session, current_admin(call), event_id, reason=call.body.reason)),
         render=lambda content: content,
     )
+
+
+class CancelFilter(RequestModel):
+    """The events to cancel. Give at least one field. An event must match all that are given."""
+
+    recipient: AgentAddress | None = Field(None, description="The name or ID of an agent.")
+    producer: AgentAddress | None = Field(
+        None, description="The name or ID of the agent, service or source that published them."
+    )
+    project: Slug | None = Field(None, description="A project slug.")
+    type: Annotated[str, Field(min_length=1, max_length=128)] | None = Field(
+        None, description="An exact event type."
+    )
+
+
+class BulkCancelRequest(RequestModel):
+    """The events to cancel, and the reason. A dry run needs no reason."""
+
+    filter: CancelFilter = Field(description="Selects the events. It must not be empty.")
+    reason: Reason | None = Field(
+        None,
+        description="The reason, which producers see in their receipts. Required unless `dry_run` "
+        "is true.",
+    )
+    dry_run: bool = Field(False, description="Count the events without changing anything.")
+
+    @model_validator(mode="after")
+    def _require_reason(self) -> BulkCancelRequest:
+        if self.reason is None and not self.dry_run:
+            raise ValidationFailed.at("/reason", "is required unless dry_run is true")
+        return self
+
+
+_CANCEL_REASON = "A faulty release published these."
+_CANCEL_FIELDS = {
+    "action": "cancel",
+    "reason": _CANCEL_REASON,
+    "removed": None,
+    "later_settled": 0,
+    "total": JOB_EXAMPLE["matched"],
+}
+
+
+@Endpoint(
+    method="POST",
+    access=any_permission(Permission.EVENTS_CANCEL),
+    tag="Publishing",
+    summary="Cancel events in bulk",
+    description="Starts a job that cancels the pending and scheduled events that match the filter "
+    "now. Claimed and quarantined events are not affected, and neither are events that are "
+    "published later. Set `dry_run` to count the events first.",
+    body=BulkCancelRequest,
+    examples={
+        "by producer": {"filter": {"producer": "build-server"}, "reason": _CANCEL_REASON},
+        "dry_run": {"filter": {"project": "main", "type": "build.finished"}, "dry_run": True},
+    },
+    response=Job,
+    response_examples={
+        "started": {**JOB_EXAMPLE, **_CANCEL_FIELDS},
+        "dry_run": {**DRY_RUN_EXAMPLE, **_CANCEL_FIELDS},
+    },
+    status=202,
+    other_statuses={200: (DRY_RUN_DESCRIPTION, "dry_run")},
+    problems=(IdempotencyKeyReused, IdempotencyInFlight),
+    idempotent=True,
+).route(admin, "/events/cancel", changes=Affects.QUARANTINE)
+def cancel_events(session: Session, call: ApiRequest) -> ApiResponse:
+    """Start a job that cancels pending and scheduled events."""
+    body: BulkCancelRequest = call.body
+    chosen = WaitingFilter(**body.filter.model_dump())
+    request = TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=body.reason or "")
+    return start_or_preview_job(session, call, request)

@@ -1,6 +1,6 @@
-"""Endpoints to read and cancel bulk jobs on quarantined events.
+"""Endpoints to read and cancel bulk jobs.
 
-The endpoints that start these jobs are in `blueprints.admin.quarantine`.
+The endpoints that start these jobs are in `quarantine`, `events` and `erasure`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pydantic import Field
 from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint
+from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import EmptyRequest, ResponseModel
 from blueprints.api.schemas import TimestampText
 from restante.inbox.envelope import format_timestamp
@@ -24,6 +24,7 @@ from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
 TAG = "Jobs"
+DRY_RUN_DESCRIPTION = "The counts from a dry run. Nothing was changed."
 
 
 class JobActor(ResponseModel):
@@ -47,10 +48,11 @@ class MergePatchPreview(ResponseModel):
 
 
 class Job(ResponseModel):
-    """A bulk action on quarantined events, or the result of a dry run."""
+    """A bulk action on events, or the result of a dry run."""
 
     job_id: str | None = Field(description="The job's ID. Null for a dry run.")
-    action: Literal["redrive", "discard", "amend"]
+    action: Literal["redrive", "discard", "amend", "cancel", "erase"]
+    agent_id: str | None = Field(description="The agent that an `erase` job erases.")
     state: Literal["dry_run", "running", "completed", "cancelled"]
     reason: str | None
     matched: int = Field(
@@ -80,12 +82,15 @@ class Job(ResponseModel):
         description="Whether more events match than one job can process. Start another job for "
         "the rest."
     )
-    total: int = Field(description="The number of events that the job will process.")
+    total: int = Field(
+        description="The number of events that the job will process. For `erase`, it grows as the "
+        "job finds events that the agent published."
+    )
     done: int = Field(description="The number of events processed so far.")
     skipped: int = Field(
         description="The number of events that the job skipped. An event is skipped if it has "
         "left quarantine, was superseded, requires `force`, belongs to a removed agent or could "
-        "not be patched."
+        "not be patched. A `cancel` job skips events that are no longer pending or scheduled."
     )
     unpatched: int = Field(
         description="The number of events that were skipped because the merge patch could not be "
@@ -110,6 +115,7 @@ class Job(ResponseModel):
 JOB_EXAMPLE: dict[str, Any] = {
     "job_id": "job_0198c5b27c3d7e408f1a2b3c4d5e6f71",
     "action": "redrive",
+    "agent_id": None,
     "state": "running",
     "reason": "The consumer now handles a missing currency.",
     "matched": 4783,
@@ -159,6 +165,7 @@ def serialize_job(job: jobs.TriageJob) -> dict[str, Any]:
     return {
         "job_id": None if job.job_id is None else encode_id(Prefix.JOB, job.job_id),
         "action": job.action,
+        "agent_id": job.agent_public_id,
         "state": job.state or "dry_run",
         "reason": job.reason or None,
         "matched": job.matched,
@@ -181,6 +188,22 @@ def serialize_job(job: jobs.TriageJob) -> dict[str, Any]:
     }
 
 
+def start_or_preview_job(
+    session: Session, call: ApiRequest, job_request: jobs.TriageRequest
+) -> ApiResponse:
+    """Start the job, or only count for a dry run. A retry with the same key returns the same job."""
+    caller = current_admin(call)
+    if call.body.dry_run:
+        return ApiResponse(serialize_job(jobs.preview_job(session, caller, job_request)))
+    return idempotent(
+        session,
+        call,
+        lambda: jobs.start_job(session, caller, job_request).hex(),
+        render=lambda job_id: serialize_job(jobs.read_job(session, caller, bytes.fromhex(job_id))),
+        status=202,
+    )
+
+
 def _serialize_patch_fit(fit: PatchPreview) -> dict[str, Any]:
     fields = asdict(fit)
     first_event_id = fields.pop("first")
@@ -190,13 +213,11 @@ def _serialize_patch_fit(fit: PatchPreview) -> dict[str, Any]:
 
 @Endpoint(
     method="GET",
-    access=any_permission(
-        Permission.QUARANTINE_READ, Permission.EVENTS_REDRIVE, Permission.EVENTS_DISCARD
-    ),
+    access=any_permission(Permission.QUARANTINE_READ, *jobs.REQUIRED_PERMISSIONS.values()),
     tag=TAG,
     summary="Get a job",
-    description="Returns the progress of a redrive or discard job. Jobs are kept for 30 days "
-    "after they finish.",
+    description="Returns the progress of a job. You need `tenant:quarantine:read`, or the scope "
+    "that starts such a job. Jobs are kept for 30 days after they finish.",
     response=Job,
     response_examples={"running": JOB_EXAMPLE},
 ).route(admin, "/jobs/<job_id>")
@@ -209,11 +230,12 @@ def get_job(session: Session, call: ApiRequest) -> ApiResponse:
 
 @Endpoint(
     method="POST",
-    access=any_permission(Permission.EVENTS_REDRIVE, Permission.EVENTS_DISCARD),
+    access=any_permission(*jobs.REQUIRED_PERMISSIONS.values()),
     tag=TAG,
     summary="Cancel a job",
     description="Stops a running job. Processed events are not rolled back, and the remaining "
-    "events stay in quarantine. The request has no effect on a finished job.",
+    "events stay as they are. You need the scope that starts such a job. The request has no effect "
+    "on a finished job.",
     body=EmptyRequest,
     body_optional=True,
     examples={"basic": {}},

@@ -21,6 +21,7 @@ from blueprints.api.fields import (
 from blueprints.api.schemas import TimestampText
 from restante.accounts.projects import (
     MAX_HOPS,
+    MAX_KEEP_PAYLOAD_SECONDS,
     MAX_UNREAD_SECONDS,
     OPERATORS,
     ProjectSettings,
@@ -46,6 +47,10 @@ TAG = "Projects"
 _OnQuarantine = Literal["skip", "hold"]
 _MAX_HOPS_DESCRIPTION = (
     "The loop limit. An event with more `hops` is stored in quarantine with the reason `loop`."
+)
+_KEEP_PAYLOAD_DESCRIPTION = (
+    "For how many seconds operators can read the payload of a completed event in the console. With "
+    "0, the payload is deleted on completion. A change applies to events that complete after it."
 )
 
 
@@ -82,6 +87,9 @@ class UpdateProjectRequest(RequestModel):
     max_hops: Annotated[int, Field(ge=1, le=MAX_HOPS), BeforeValidator(coerce_whole_float)] = Field(
         default=DEFAULT_MAX_HOPS, description=_MAX_HOPS_DESCRIPTION
     )
+    keep_payload_seconds: Annotated[
+        int, Field(ge=0, le=MAX_KEEP_PAYLOAD_SECONDS), BeforeValidator(coerce_whole_float)
+    ] = Field(default=0, description=_KEEP_PAYLOAD_DESCRIPTION)
 
 
 class Project(ResponseModel):
@@ -101,6 +109,7 @@ class Project(ResponseModel):
         description="The recipient of escalations: an agent ID, or `operators`."
     )
     max_hops: int = Field(description=_MAX_HOPS_DESCRIPTION)
+    keep_payload_seconds: int = Field(description=_KEEP_PAYLOAD_DESCRIPTION)
     created_at: TimestampText
 
 
@@ -118,6 +127,7 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     "unread_after_seconds": None,
     "unread_escalate_to": OPERATORS,
     "max_hops": DEFAULT_MAX_HOPS,
+    "keep_payload_seconds": 0,
     "created_at": "2031-05-01T09:30:00.125000Z",
 }
 
@@ -213,5 +223,6 @@ def _serialize_project(project: ProjectSettings) -> dict[str, Any]:
         "unread_after_seconds": project.unread_after_seconds,
         "unread_escalate_to": project.unread_escalate_to,
         "max_hops": project.max_hops,
+        "keep_payload_seconds": project.keep_payload_seconds,
         "created_at": format_timestamp(project.created_at),
     }

@@ -14,16 +14,17 @@ from pydantic_core import PydanticCustomError
 
 from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.admin.jobs import (
+    DRY_RUN_DESCRIPTION,
     DRY_RUN_EXAMPLE,
     JOB_EXAMPLE,
     PATCH_DRY_RUN_EXAMPLE,
     Job,
-    serialize_job,
+    start_or_preview_job,
 )
 from blueprints.api import schemas
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.endpoint import Endpoint
 from blueprints.api.fields import (
     AgentAddress,
     IdText,
@@ -50,7 +51,6 @@ from restante.errors import (
 from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
-from restante.quarantine import jobs
 from restante.quarantine.amend import find_duplicate_key
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.jobs import TriageAction, TriageRequest
@@ -343,7 +343,6 @@ DISCARD_JOB_EXAMPLES = {
     "started": {**JOB_EXAMPLE, **_DISCARD_FIELDS},
     "dry_run": {**DRY_RUN_EXAMPLE, **_DISCARD_FIELDS},
 }
-DRY_RUN_DESCRIPTION = "The counts from a dry run. Nothing was changed."
 TRIAGE_PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
 
 
@@ -392,7 +391,7 @@ def redrive_events(session: Session, call: ApiRequest) -> ApiResponse:
                 "/merge_patch",
                 f"has the field {name[:64]!r} twice in one object. Send each field once.",
             )
-    return _start_or_preview_job(
+    return start_or_preview_job(
         session, call, body.to_job_request(session, action, call.principal, **options)
     )
 
@@ -419,7 +418,7 @@ def redrive_events(session: Session, call: ApiRequest) -> ApiResponse:
 ).route(admin, "/quarantine/discard", changes=Affects.QUARANTINE)
 def discard_events(session: Session, call: ApiRequest) -> ApiResponse:
     """Start a job that cancels quarantined events."""
-    return _start_or_preview_job(
+    return start_or_preview_job(
         session, call, call.body.to_job_request(session, TriageAction.DISCARD, call.principal)
     )
 
@@ -430,19 +429,3 @@ def _check_payload_size(text: bytes, pointer: str) -> bytes:
     if len(text) > limit:
         raise PayloadTooLarge.for_payload(len(text), limit, pointer)
     return text
-
-
-def _start_or_preview_job(
-    session: Session, call: ApiRequest, job_request: TriageRequest
-) -> ApiResponse:
-    """Start the job, or only count for a dry run. A retry with the same key returns the same job."""
-    caller = current_admin(call)
-    if call.body.dry_run:
-        return ApiResponse(serialize_job(jobs.preview_job(session, caller, job_request)))
-    return idempotent(
-        session,
-        call,
-        lambda: jobs.start_job(session, caller, job_request).hex(),
-        render=lambda job_id: serialize_job(jobs.read_job(session, caller, bytes.fromhex(job_id))),
-        status=202,
-    )

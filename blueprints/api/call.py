@@ -166,6 +166,7 @@ class Affects:
     AGENTS = (Topic.AGENTS,)
     ASSIGNMENTS = (Topic.ASSIGNMENTS, Topic.EVENTS)
     CALLBACKS = (Topic.CALLBACKS,)
+    ERASURE = (Topic.EVENTS, Topic.QUARANTINE, Topic.ASSIGNMENTS)
     EVENTS = (Topic.EVENTS,)
     MEMORY = (Topic.MEMORY, Topic.EVENTS)
     QUARANTINE = (Topic.EVENTS, Topic.QUARANTINE)

@@ -166,7 +166,7 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
     "republish-refused": ProblemText(
         "The event cannot be republished. You can republish only an event that expired at the end "
         "of the retention period, and only once. `reason` is `not_expired_by_retention`, "
-        "`already_republished`, `assignment` or `recipient_gone`.",
+        "`already_republished`, `assignment`, `recipient_gone` or `erased`.",
         "For `already_republished`, use the event in `republished_as`. For `assignment`, create a "
         "new assignment. For `recipient_gone`, restore the recipient's access to the project, or "
         "publish to another agent. If the event is quarantined, redrive it instead.",

@@ -217,6 +217,7 @@ _TENANT_SCOPE_DESCRIPTIONS = {
     TenantScope.EVENTS_PUBLISH: "Publish events in any project.",
     TenantScope.EVENTS_CANCEL: "Cancel any event in the tenant.",
     TenantScope.MEMORY_WRITE: "Write the memory of any agent.",
+    TenantScope.DATA_ERASE: "Permanently erase events and the data of removed agents.",
     TenantScope.AUDIT_READ: "Read the audit log.",
 }
 

@@ -188,7 +188,11 @@ def change_agent(
     _update_agent(session, before, row)
     if before.throttle.blocked_until(database_now(session)) is not None:
         notify_agent(session, admin.tenant_id, before.id)  # Does nothing if it is still throttled.
-    reason = ", ".join(f"{name} {text}" for name, text in encoded.items())
+    # The audit log cannot be erased, so it does not get the agent's own text.
+    reason = ", ".join(
+        f"{name} changed" if name in ("description", "capabilities") else f"{name} {text}"
+        for name, text in encoded.items()
+    )
     entry = AuditEntry(
         admin.tenant_id, admin.audit, Action.AGENT_UPDATE, before.public_id, reason=reason
     )

@@ -1,7 +1,8 @@
 """Create, list and configure projects: the labels on events that scopes refer to.
 
 A project's settings say what happens to an ordering key after a quarantine, where events that stay
-unread for too long are escalated, and after how many hops a chain of events is stopped.
+unread for too long are escalated, after how many hops a chain of events is stopped, and for how long
+the payloads of completed events are kept.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ class TenantProjectRow(NamedTuple):
     slug: str
     on_quarantine: str
     max_hops: int
+    keep_payload_seconds: int
 
 
 class ProjectSettingsRow(Protocol):
@@ -50,6 +52,7 @@ class ProjectSettingsRow(Protocol):
     unread_after_seconds: int | None
     unread_escalate_to: bytes | None
     max_hops: int
+    keep_payload_seconds: int
     created_at: datetime
 
 
@@ -84,7 +87,13 @@ def load_projects(session: Session, tenant_id: bytes) -> dict[str, Project]:
     """Return all of the tenant's projects, by slug."""
     rows = _SELECT_TENANT_PROJECTS.rows(session, {"tenant": tenant_id})
     return {
-        row.slug: Project(row.project_id, row.slug, row.on_quarantine == "hold", row.max_hops)
+        row.slug: Project(
+            row.project_id,
+            row.slug,
+            row.on_quarantine == "hold",
+            row.max_hops,
+            row.keep_payload_seconds,
+        )
         for row in rows
     }
 
@@ -98,9 +107,13 @@ def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
 
 
 _SELECT_TENANT_PROJECTS = CompiledStatement(
-    select(project.c.project_id, project.c.slug, project.c.on_quarantine, project.c.max_hops).where(
-        project.c.tenant_id == bindparam("tenant")
-    ),
+    select(
+        project.c.project_id,
+        project.c.slug,
+        project.c.on_quarantine,
+        project.c.max_hops,
+        project.c.keep_payload_seconds,
+    ).where(project.c.tenant_id == bindparam("tenant")),
     TenantProjectRow,
 )
 
@@ -165,6 +178,7 @@ class OnQuarantine(StrEnum):
 OPERATORS = "operators"
 MAX_UNREAD_SECONDS = 30 * 86_400
 MAX_HOPS = 1_000_000
+MAX_KEEP_PAYLOAD_SECONDS = 365 * 86_400
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +189,7 @@ class ProjectSettings:
         unread_after_seconds: How long an event may stay unread before it is escalated, or None.
         unread_escalate_to: The target of escalations: an agent's public id, or `operators`.
         max_hops: An event with more hops than this starts in quarantine.
+        keep_payload_seconds: How long operators can read the payload of a completed event.
         created_at: The creation time in UTC.
     """
 
@@ -184,6 +199,7 @@ class ProjectSettings:
     unread_after_seconds: int | None
     unread_escalate_to: str
     max_hops: int
+    keep_payload_seconds: int
     created_at: datetime
 
     @property
@@ -241,8 +257,8 @@ def change_project(
     If no value changes, nothing is audited.
 
     Args:
-        changes: Any of `on_quarantine`, `unread_after_seconds`, `unread_escalate_to` and
-            `max_hops`.
+        changes: Any of `on_quarantine`, `unread_after_seconds`, `unread_escalate_to`,
+            `max_hops` and `keep_payload_seconds`.
 
     Raises:
         NotFound: The project does not exist.
@@ -306,12 +322,24 @@ def _column_value(name: str, value: Any) -> Any:
         if not 1 <= value <= MAX_HOPS:
             raise ValidationFailed.at(f"/{name}", f"must be between 1 and {MAX_HOPS}")
         return value
+    if name == "keep_payload_seconds":
+        if not 0 <= value <= MAX_KEEP_PAYLOAD_SECONDS:
+            raise ValidationFailed.at(
+                f"/{name}", f"must be between 0 and {MAX_KEEP_PAYLOAD_SECONDS} (365 days)"
+            )
+        return value
     if name != "unread_escalate_to":
         return OnQuarantine(value).value
     return None if value == OPERATORS else decode_id(Prefix.AGENT, value)
 
 
-_SETTING_NAMES = ("on_quarantine", "unread_after_seconds", "unread_escalate_to", "max_hops")
+_SETTING_NAMES = (
+    "on_quarantine",
+    "unread_after_seconds",
+    "unread_escalate_to",
+    "max_hops",
+    "keep_payload_seconds",
+)
 _SELECT_SETTINGS = select(
     project.c.project_id,
     project.c.slug,
@@ -319,6 +347,7 @@ _SELECT_SETTINGS = select(
     project.c.unread_after_seconds,
     project.c.unread_escalate_to,
     project.c.max_hops,
+    project.c.keep_payload_seconds,
     project.c.created_at,
 )
 
@@ -344,5 +373,6 @@ def _settings_from_row(row: ProjectSettingsRow) -> ProjectSettings:
         row.unread_after_seconds,
         OPERATORS if agent_id is None else encode_id(Prefix.AGENT, agent_id),
         row.max_hops,
+        row.keep_payload_seconds,
         row.created_at,
     )

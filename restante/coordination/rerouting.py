@@ -76,15 +76,15 @@ def handle_finished_events(session: Session, finished_events: Sequence[FinishedE
                 AssignmentState.ASSIGNED,
                 AssignmentState.UNROUTABLE,
             ):
-                _end_assignment(session, row, AssignmentState.COMPLETED, result=finished.result)
+                end_assignment(session, row, AssignmentState.COMPLETED, result=finished.result)
             case State.QUARANTINED if row.state == AssignmentState.ASSIGNED:
                 _handle_quarantined(session, row, finished.reason)
             case State.CANCELLED if row.state == AssignmentState.ASSIGNED:
-                _end_assignment(
+                end_assignment(
                     session, row, AssignmentState.CANCELLED, reason=row.reason or finished.reason
                 )
             case State.EXPIRED if row.state == AssignmentState.ASSIGNED:
-                _end_assignment(session, row, AssignmentState.EXPIRED, reason=finished.reason)
+                end_assignment(session, row, AssignmentState.EXPIRED, reason=finished.reason)
 
 
 def due_assignments(session: Session, *, limit: int) -> list[bytes]:
@@ -136,12 +136,12 @@ def _handle_quarantined(session: Session, row: AssignmentRow, cause: str | None)
     _update_assignment(session, row, failed=failed)
     if cause == LOOP_REASON:  # Every other candidate would run into the same limit.
         record_decision(session, row.assignment_id, (), None, LOOP_REASON)
-        _end_assignment(session, row, AssignmentState.UNROUTABLE, reason=LOOP_REASON)
+        end_assignment(session, row, AssignmentState.UNROUTABLE, reason=LOOP_REASON)
         return
     if failed >= row.max_candidates:
         reason = f"{failed} candidate{'s' if failed != 1 else ''} failed (max_candidates reached)"
         record_decision(session, row.assignment_id, (), None, reason)
-        _end_assignment(session, row, AssignmentState.UNROUTABLE, reason=reason)
+        end_assignment(session, row, AssignmentState.UNROUTABLE, reason=reason)
         return
     event_id = _reroute(session, row, "quarantined")
     if event_id is not None:
@@ -151,12 +151,12 @@ def _handle_quarantined(session: Session, row: AssignmentRow, cause: str | None)
 def _reroute(session: Session, row: AssignmentRow, cause: str) -> bytes | None:
     """Send the work to the next candidate. Return the event id, or None if the assignment ends."""
     if row.deadline_at is not None and row.deadline_at <= database_now(session):
-        _end_assignment(session, row, AssignmentState.EXPIRED, reason=cause)
+        end_assignment(session, row, AssignmentState.EXPIRED, reason=cause)
         return None
     candidates, chosen, reason = choose_next_candidate(session, row)
     record_decision(session, row.assignment_id, candidates, chosen, f"{cause}: {reason}")
     if chosen is None:
-        _end_assignment(session, row, AssignmentState.UNROUTABLE, reason=f"{cause}: {reason}")
+        end_assignment(session, row, AssignmentState.UNROUTABLE, reason=f"{cause}: {reason}")
         return None
     return send_to_candidate(session, row, chosen, envelope=row.envelope, payload=row.payload)
 
@@ -255,9 +255,10 @@ def lock_assignment(session: Session, assignment_id: bytes | None) -> Assignment
     )
 
 
-def _end_assignment(
+def end_assignment(
     session: Session, row: AssignmentRow, state: AssignmentState, **values: Any
 ) -> None:
+    """End a locked assignment, and tell its creator. `values` are its `reason` or `result`."""
     _update_assignment(session, row, **build_end_values(session, state), **values)
     send_end_report(session, row, state, **values)
     if row.awaited:

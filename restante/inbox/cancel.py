@@ -20,8 +20,9 @@ from restante.audit.entries import Action, AuditEntry
 from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.inbox import failures, ordering, reports, rows, transitions
 from restante.inbox.failures import TimelineKind
+from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.rows import select_by_pk
-from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, State, Status
+from restante.lifecycle import FINAL_STATES, PENDING_STATES, STATUS_BY_STATE, State, Status
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
@@ -77,6 +78,30 @@ def withdraw(
     if event.table != "agent_inbox":
         raise EventFinal.with_status(STATUS_BY_STATE[event.state])
     return _cancel_in_inbox(session, actor, event, reason, only_unclaimed=only_unclaimed)
+
+
+def cancel_at_once(
+    session: Session, event_id: bytes, *, actor: str, reason: str, only_waiting: bool = False
+) -> bool:
+    """Cancel an event even under a lease, without checking permissions. Return whether it was.
+
+    An event in a final state is left as it is. With `only_waiting`, so is every event that is
+    neither pending nor scheduled.
+    """
+    event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
+    if event.table == "scheduled_event":
+        if _cancel_scheduled(session, actor, event_id, reason):
+            return True
+        event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)  # It may be due now.
+    if event.table != "agent_inbox":
+        return False
+    row, keys = _lock_event(session, event)
+    if row is None or row.state in FINAL_STATES:
+        return False
+    if only_waiting and row.state not in PENDING_STATES:
+        return False
+    _cancel_locked(session, actor, row, keys, database_now(session), reason)
+    return True
 
 
 def check_visible(
@@ -154,21 +179,7 @@ def _cancel_in_inbox(
     only_unclaimed: bool = False,
 ) -> str | None:
     """Lock the ordering key, then the event, then read the clock and cancel the event."""
-    key_id = (event.recipient_id, event.project_id, event.row.key_hash)
-    keys = ordering.lock_keys(session, [key_id]) if event.row.key_hash is not None else {}
-    row = cast(
-        "rows.LockedEventRow | None",
-        session.connection()
-        .execute(
-            select_by_pk(*transitions.TRANSITION_COLUMNS)
-            .where(
-                agent_inbox.c.recipient_id == event.recipient_id,
-                agent_inbox.c.sequence_number == event.sequence_number,
-            )
-            .with_for_update()
-        )
-        .first(),
-    )
+    row, keys = _lock_event(session, event)
     if row is None:
         raise EventFinal.with_status(STATUS_BY_STATE[event.state])
     now = database_now(session)
@@ -184,13 +195,46 @@ def _cancel_in_inbox(
             session, actor, row.event_id, TimelineKind.CANCEL_REQUESTED, now, reason, generation
         )
         return CANCEL_REQUESTED
-    if state is State.QUARANTINED:
+    _cancel_locked(session, actor, row, keys, now, reason)
+    return Status.CANCELLED
+
+
+def _lock_event(
+    session: Session, event: rows.LocatedEvent
+) -> tuple[rows.LockedEventRow | None, transitions.LockedKeys]:
+    """Lock an event's ordering key and then its row. The row is None if it was just archived."""
+    key_id = (event.recipient_id, event.project_id, event.row.key_hash)
+    keys = ordering.lock_keys(session, [key_id]) if event.row.key_hash is not None else {}
+    row = cast(
+        "rows.LockedEventRow | None",
+        session.connection()
+        .execute(
+            select_by_pk(*transitions.TRANSITION_COLUMNS)
+            .where(
+                agent_inbox.c.recipient_id == event.recipient_id,
+                agent_inbox.c.sequence_number == event.sequence_number,
+            )
+            .with_for_update()
+        )
+        .first(),
+    )
+    return row, keys
+
+
+def _cancel_locked(
+    session: Session,
+    actor: str,
+    row: rows.LockedEventRow,
+    keys: transitions.LockedKeys,
+    now: datetime,
+    reason: str,
+) -> None:
+    if row.state == State.QUARANTINED:
         failures.leave_quarantine(session, row.event_id)
     _add_timeline_entry(
-        session, actor, row.event_id, TimelineKind.CANCELLED, now, reason, generation
+        session, actor, row.event_id, TimelineKind.CANCELLED, now, reason, row.claim_generation
     )
     transitions.cancel_or_expire(session, row, State.CANCELLED, now, keys, reason=reason)
-    return Status.CANCELLED
 
 
 def _add_timeline_entry(

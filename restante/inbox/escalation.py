@@ -214,6 +214,7 @@ def _build_events(
             envelope=orjson.dumps(server_envelope(envelope, row.event_id, now, type=EVENT_TYPE)),
             options=None,
             payload=_build_payload(row, envelope, now),
+            original_id=row.event_id,
         )
         for row, event_id in zip(unread, ids, strict=True)
         for envelope in [envelopes[row.sequence_number]]

@@ -224,6 +224,7 @@ class TimelineKind(StrEnum):
     EXPIRED = "expired"
     REPUBLISHED = "republished"
     DELIVERY_FAILED = "delivery_failed"
+    ERASED = "erased"
 
 
 def add_timeline_entry(
@@ -307,6 +308,12 @@ def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
         }
         for row in reversed(rows.all())
     ]
+
+
+def is_erased(session: Session, event_id: bytes) -> bool:
+    """Return whether an event was erased. Nothing is added to its timeline after that."""
+    query = select(event_history.c.entry_id).filter_by(event_id=event_id, kind=TimelineKind.ERASED)
+    return session.connection().execute(query).first() is not None
 
 
 def load_cancel_reason(session: Session, event_id: bytes) -> str | None:

@@ -174,8 +174,17 @@ def queue_report(
         envelope=orjson.dumps(server_envelope(envelope, row.event_id, now, type=EVENT_TYPE)),
         options=None,
         payload=payload,
+        original_id=row.event_id,
     )
     append_before_commit(session, event)
+
+
+def without_outcome(payload: bytes, *, reason: str) -> bytes:
+    """Return a report's payload with a null result and another reason."""
+    # The result is the last field. It is not parsed, because it can be any JSON text.
+    head, has_result, _ = payload.partition(b',"result":')
+    fields = orjson.loads(head + b',"result":null}' if has_result else payload)
+    return orjson.dumps(fields | {"reason": reason})
 
 
 def server_envelope(

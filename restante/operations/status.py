@@ -77,7 +77,7 @@ def load_system_status(session: Session, operator: Operator) -> SystemStatus:
         ],
         [
             ("Leases, delays, expiries and scheduled events", oldest_due(session)),
-            ("Redrives, amendments and discards", _oldest_due_at(session, triage_job, now)),
+            ("Bulk jobs, such as redrives", _oldest_due_at(session, triage_job, now)),
             ("Unread assignments", _oldest_due_at(session, assignment, now)),
             ("Schedules", _oldest_due_at(session, schedule, now)),
             ("Webhooks", _oldest_due_at(session, callback, now)),

@@ -45,6 +45,7 @@ class Permission(StrEnum):
     CREDENTIALS_WRITE = "credentials.write"
     CALLBACKS_WRITE = "callbacks.write"
     SOURCES_WRITE = "sources.write"
+    DATA_ERASE = "data.erase"
     OPERATORS_READ = "operators.read"
     OPERATORS_WRITE = "operators.write"
     SETTINGS_WRITE = "settings.write"
@@ -160,6 +161,12 @@ RULES: Mapping[Permission, PermissionRule] = {
         _ADMIN,
         requires_sudo=True,
         scope=TenantScope.SOURCES_WRITE,
+    ),
+    Permission.DATA_ERASE: PermissionRule(
+        "erase events and the data of removed agents",
+        _ADMIN,
+        requires_sudo=True,
+        scope=TenantScope.DATA_ERASE,
     ),
     Permission.OPERATORS_READ: PermissionRule("view operators and their sessions", _ADMIN),
     Permission.OPERATORS_WRITE: PermissionRule(

@@ -37,6 +37,7 @@ class TenantScope(StrEnum):
     EVENTS_PUBLISH = "tenant:events:publish"
     EVENTS_CANCEL = "tenant:events:cancel"
     MEMORY_WRITE = "tenant:memory:write"
+    DATA_ERASE = "tenant:data:erase"
     AUDIT_READ = "tenant:audit:read"
 
 

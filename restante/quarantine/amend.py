@@ -150,6 +150,7 @@ def publish_correction(
             awaited=False,
         ).dump(),
         payload=payload,
+        original_id=found.event_id,
     )
     if envelope["correlation_id"] is not None:
         session.connection().execute(

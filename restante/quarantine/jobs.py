@@ -1,6 +1,7 @@
-"""Create, preview, list and cancel triage jobs, which act on many quarantined events.
+"""Create, preview, list and cancel triage jobs, which act on many events.
 
-A job covers only the failures that were in quarantine when it was created. `runner` executes it.
+A job covers only the events that it selected when it was created, and `runner` executes it. The
+exception is the job that erases an agent (see `restante.erasure`), which searches as it goes.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from restante.quarantine.selection import (
     select_by_filter,
     select_by_ids,
 )
+from restante.quarantine.waiting_events import WaitingFilter, select_waiting
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -50,6 +52,8 @@ class TriageAction(StrEnum):
     DISCARD = "discard"
     AMEND = "amend"
     PATCH = "patch"
+    CANCEL = "cancel"
+    ERASE = "erase"
 
 
 class JobState(StrEnum):
@@ -65,12 +69,17 @@ REQUIRED_PERMISSIONS = {
     TriageAction.AMEND: Permission.EVENTS_REDRIVE,
     TriageAction.PATCH: Permission.EVENTS_REDRIVE,
     TriageAction.DISCARD: Permission.EVENTS_DISCARD,
+    TriageAction.CANCEL: Permission.EVENTS_CANCEL,
+    TriageAction.ERASE: Permission.DATA_ERASE,
 }
+QUARANTINE_ACTIONS = frozenset(TriageAction) - {TriageAction.CANCEL, TriageAction.ERASE}
+"""The actions that work on quarantined events."""
 _AMENDING_ACTIONS = frozenset({TriageAction.AMEND, TriageAction.PATCH})
 _AUDIT_ACTIONS = {
     TriageAction.REDRIVE: Action.EVENT_REDRIVE,
     TriageAction.AMEND: Action.EVENT_AMEND,
     TriageAction.DISCARD: Action.EVENT_DISCARD,
+    TriageAction.CANCEL: Action.EVENT_CANCEL,
 }
 
 
@@ -88,7 +97,7 @@ class TriageRequest:
     """
 
     action: TriageAction
-    chosen: FailureFilter | Sequence[bytes | None]
+    chosen: FailureFilter | WaitingFilter | Sequence[bytes | None]
     reason: str
     force: bool = False
     stagger_seconds: float = 0
@@ -109,6 +118,7 @@ class TriageJob:
         removed: In a dry run, the events that cannot run because their agent was removed.
         canary_id: The event that was processed first.
         canary_until: The deadline for the canary, or None if the job is not waiting for one.
+        agent_id: The agent that the job erases.
         inboxes: In a dry run, pairs of agent id and event count, largest count first.
         first_event_id: In a dry run, the event that would be processed first.
         fit: In a dry run, the result of trying the patch on the first events.
@@ -137,6 +147,7 @@ class TriageJob:
     canary_id: bytes | None = None
     canary_until: datetime | None = None
     stop_reason: str | None = None
+    agent_id: bytes | None = None
     inboxes: tuple[tuple[str, int], ...] = ()
     first_event_id: str | None = None
     fit: PatchPreview | None = None
@@ -145,6 +156,11 @@ class TriageJob:
     def public_id(self) -> str | None:
         """The `job_…` id, or None for a dry run."""
         return None if self.job_id is None else encode_id(Prefix.JOB, self.job_id)
+
+    @property
+    def agent_public_id(self) -> str | None:
+        """The `agt_…` id of the agent that the job erases, if any."""
+        return None if self.agent_id is None else encode_id(Prefix.AGENT, self.agent_id)
 
     @property
     def canary_event_id(self) -> str | None:
@@ -193,34 +209,21 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
             f"is {request.expected}, but the selection now has {summary.total} events. Repeat the "
             "dry run and use its count.",
         )
-    job_id, now = new_id(), database_now(session)
     canary = request.canary and request.action is not TriageAction.DISCARD
-    actor = administrator.audit.actor
-    has_events = summary.total > 0
-    connection = session.connection()
-    connection.execute(
-        insert(triage_job),
-        {
-            "job_id": job_id,
-            "tenant_id": administrator.tenant_id,
-            "action": request.action,
-            "state": JobState.RUNNING if has_events else JobState.COMPLETED,
-            "reason": request.reason,
-            "actor_kind": actor.kind,
-            "actor_id": actor.id,
-            "forced": request.force,
-            "stagger_ms": round(request.stagger_seconds * 1000),
-            "amended_payload": request.amended_payload,
-            "merge_patch": request.merge_patch,
-            **{name: getattr(summary, name) for name in _COUNT_COLUMNS},
-            "done": 0,
-            "skipped": 0,
-            "created_at": now,
-            "finished_at": None if has_events else now,
-            "due_at": now if has_events else None,
-            "canary": canary,
-        },
+    job_id = insert_job(
+        session,
+        administrator,
+        request.action,
+        request.reason,
+        has_work=summary.total > 0,
+        forced=request.force,
+        stagger_ms=round(request.stagger_seconds * 1000),
+        amended_payload=request.amended_payload,
+        merge_patch=request.merge_patch,
+        canary=canary,
+        **{name: getattr(summary, name) for name in _COUNT_COLUMNS},
     )
+    connection = session.connection()
     items = [
         {"job_id": job_id, "ordinal": n, "event_id": event_id}
         for n, event_id in enumerate(_eligible_ids(request, selection))
@@ -240,10 +243,43 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
     return job_id
 
 
+def insert_job(
+    session: Session,
+    administrator: Administrator,
+    action: TriageAction,
+    reason: str,
+    *,
+    has_work: bool = True,
+    **columns: Any,
+) -> bytes:
+    """Insert a job that is due immediately, or already completed if it has no work. Return its id."""
+    job_id, now, actor = new_id(), database_now(session), administrator.audit.actor
+    session.connection().execute(
+        insert(triage_job),
+        {
+            "job_id": job_id,
+            "tenant_id": administrator.tenant_id,
+            "action": action,
+            "state": JobState.RUNNING if has_work else JobState.COMPLETED,
+            "reason": reason,
+            "actor_kind": actor.kind,
+            "actor_id": actor.id,
+            "created_at": now,
+            "finished_at": None if has_work else now,
+            "due_at": now if has_work else None,
+            **dict.fromkeys((*_COUNT_COLUMNS, "forced", "stagger_ms", "done", "skipped"), 0),
+            **columns,
+        },
+    )
+    return job_id
+
+
 def read_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
     """Return one of the tenant's jobs, or raise NotFound."""
     administrator.require(Permission.QUARANTINE_READ, *REQUIRED_PERMISSIONS.values())
-    return job_from_row(_find_job_row(session, administrator.tenant_id, job_id))
+    job = job_from_row(_find_job_row(session, administrator.tenant_id, job_id))
+    administrator.require(Permission.QUARANTINE_READ, REQUIRED_PERMISSIONS[job.action])
+    return job
 
 
 def cancel_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
@@ -282,6 +318,8 @@ def _select_events(
     administrator.require(REQUIRED_PERMISSIONS[request.action])
     if request.action is TriageAction.AMEND or request.merge_patch is not None:
         check_may_write(session, administrator, request.merge_patch)
+    if isinstance(request.chosen, WaitingFilter):
+        return select_waiting(session, tenant_id, request.chosen)
     if isinstance(request.chosen, FailureFilter):
         return select_by_filter(session, tenant_id, request.chosen, to_run=to_run)
     found = select_by_ids(session, tenant_id, request.chosen, to_run=to_run)
@@ -307,7 +345,9 @@ def _summarize(request: TriageRequest, selection: TriageSelection) -> TriageJob:
         capped=selection.capped,
         total=len(_eligible_ids(request, selection)),
         assigned=len(selection.assigned) if request.action in _AMENDING_ACTIONS else None,
-        removed=None if request.action is TriageAction.DISCARD else len(selection.removed),
+        removed=None
+        if request.action in (TriageAction.DISCARD, TriageAction.CANCEL)
+        else len(selection.removed),
     )
 
 

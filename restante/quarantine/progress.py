@@ -12,7 +12,7 @@ from restante.accounts.operators import Administrator
 from restante.inbox.page_size import without_columns
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import CLEARED_PAYLOADS
-from restante.quarantine.jobs import TriageJob, job_from_row
+from restante.quarantine.jobs import QUARANTINE_ACTIONS, TriageJob, job_from_row
 from restante.quarantine.selection import FailureFilter
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 
@@ -78,6 +78,7 @@ def list_job_progress(
     )
     if job_id is not None:
         query = query.where(triage_job.c.job_id == job_id)
+    query = query.where(triage_job.c.action.in_(sorted(QUARANTINE_ACTIONS)))
     rows = session.connection().execute(query.order_by(triage_job.c.job_id.desc()).limit(MAX_JOBS))
     return [_load_progress(session, job_from_row(row), target) for row in rows.all()]
 

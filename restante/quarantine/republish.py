@@ -107,6 +107,8 @@ def republish(
 
 def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent) -> None:
     row = found.row
+    if failures.is_erased(session, found.event_id):
+        raise RepublishRefused(f"The event was erased. {_ASK_PRODUCER}", reason="erased")
     if getattr(row, "reason", None) != retention.REASON:
         status = STATUS_BY_STATE[effective_row_state(row, found.state, database_now(session))]
         raise RepublishRefused(

@@ -1,7 +1,8 @@
 """Run triage jobs in small batches, so that locks are brief and a crash loses no work.
 
 A worker leases one job at a time. An event is skipped and counted if it has left the quarantine,
-has failed again since the job was created, or now needs `force`.
+has failed again since the job was created, or now needs `force`. A job that cancels events skips those
+that are no longer pending or scheduled.
 
 A job with a canary processes one event first, and the rest once that event is completed. The rest
 stay in quarantine if the canary fails again, ends in another way, or times out.
@@ -9,11 +10,11 @@ stay in quarantine if the canary fails again, ends in another way, or times out.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from enum import StrEnum
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
@@ -22,6 +23,7 @@ from restante.audit.entries import Actor, ActorKind
 from restante.context import context
 from restante.errors import NotFound, RestanteError
 from restante.inbox import rows
+from restante.inbox.cancel import cancel_at_once
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import FINAL_STATES, State
 from restante.quarantine import redrive
@@ -34,6 +36,7 @@ from restante.quarantine.amend import (
 )
 from restante.quarantine.jobs import JobState, TriageAction
 from restante.storage.clock import database_now
+from restante.storage.mysql.statements import not_null
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 
@@ -106,7 +109,13 @@ JOB_LEASE = timedelta(seconds=30)
 JOB_BATCH_SIZE = 20
 """The number of events per transaction, unless the job pauses between events."""
 
+
+class NotWaiting(Exception):
+    """The event is no longer pending or scheduled."""
+
+
 SKIPPED_ERRORS = (
+    NotWaiting,
     NotFound,
     redrive.NotQuarantined,
     redrive.Superseded,
@@ -134,8 +143,30 @@ def lease_job(session: Session) -> bytes | None:
     return job_id
 
 
-def run_batch(session: Session, job_id: bytes, *, limit: int = JOB_BATCH_SIZE) -> int:
+class ScanProgress(NamedTuple):
+    """The result of one batch of a job that searches for its work.
+
+    Attributes:
+        position: Where the next batch starts, or None if the job is complete.
+        done: The number of events that the batch processed.
+        found: How many of them were not in the job's total yet.
+    """
+
+    position: str | None
+    done: int
+    found: int
+
+
+Scan = Callable[[Session, Any, int], ScanProgress]
+"""A function that takes a job's row and a batch size, and continues from the row's `position`."""
+
+
+def run_batch(
+    session: Session, job_id: bytes, *, limit: int = JOB_BATCH_SIZE, erase: Scan | None = None
+) -> int:
     """Process the job's next events if they are due.
+
+    `erase` runs a job that erases an agent. The caller supplies it, because it is in a higher layer.
 
     Returns:
         The number of events processed or skipped. Zero means that the job has ended or must wait.
@@ -147,6 +178,8 @@ def run_batch(session: Session, job_id: bytes, *, limit: int = JOB_BATCH_SIZE) -
     job = connection.execute(select(triage_job).where(triage_job.c.job_id == job_id)).first()
     if job is None or job.state != JobState.RUNNING:
         return 0
+    if job.action == TriageAction.ERASE:
+        return _run_scan(session, job, not_null(erase), limit)
     if job.canary_until is not None:
         changes = check_canary(session, job)
         _update_job(session, job_id, **changes)
@@ -188,6 +221,24 @@ def run_batch(session: Session, job_id: bytes, *, limit: int = JOB_BATCH_SIZE) -
     return len(items)
 
 
+def _run_scan(session: Session, job: Any, scan: Scan, limit: int) -> int:
+    """Run one batch and save its position. A batch counts as full, because searching is work too."""
+    position, done, found = scan(session, job, limit)
+    done += job.done
+    total = done if position is None else max(job.total + found, done)
+    values = {"position": position, "done": done, "total": total, "matched": total}
+    if position is None:
+        values |= {
+            "state": JobState.COMPLETED,
+            "finished_at": database_now(session),
+            "due_at": None,
+        }
+    is_unchanged = triage_job.c.position.is_not_distinct_from(job.position)
+    if not _update_job(session, job.job_id, is_unchanged, **values):
+        raise BatchConflict
+    return 0 if position is None else limit
+
+
 def release_job(session: Session, job_id: bytes) -> None:
     """Release an unfinished job, so that any worker can resume it immediately."""
     _update_job(session, job_id, due_at=database_now(session))
@@ -198,7 +249,7 @@ class BatchConflict(RestanteError):
 
 
 def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> list[bytes]:
-    """Lock the inboxes, and return the events that were quarantined before the job was created."""
+    """Lock the inboxes, and return the events that are still candidates for the job's action."""
     connection = session.connection()
     recipient_query = select(agent_inbox.c.recipient_id).where(
         agent_inbox.c.event_id.in_(event_ids)
@@ -207,6 +258,8 @@ def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> li
     # redrive.
     if recipients := set(connection.execute(recipient_query).scalars()):
         lock_inboxes(session, recipients)
+    if job.action == TriageAction.CANCEL:
+        return list(event_ids)
     query = select(event_failure.c.event_id).where(
         event_failure.c.event_id.in_(event_ids), event_failure.c.quarantined_at <= job.created_at
     )
@@ -246,6 +299,11 @@ def _apply_action(session: Session, job: Any, event_id: bytes) -> bytes:
             )
         case TriageAction.DISCARD:
             redrive.discard(session, job.tenant_id, event_id, actor=actor, reason=job.reason)
+        case TriageAction.CANCEL:
+            if not cancel_at_once(
+                session, event_id, actor=actor, reason=job.reason, only_waiting=True
+            ):
+                raise NotWaiting
         case TriageAction.AMEND | TriageAction.PATCH:
             max_bytes = context(session).limits.max_payload_bytes
             return amend(
@@ -262,11 +320,11 @@ def _apply_action(session: Session, job: Any, event_id: bytes) -> bytes:
     return event_id
 
 
-def _update_job(session: Session, job_id: bytes, **values: Any) -> bool:
+def _update_job(session: Session, job_id: bytes, *conditions: Any, **values: Any) -> bool:
     """Update the job if it is still running, and return whether it was."""
     changed = session.connection().execute(
         update(triage_job)
-        .where(triage_job.c.job_id == job_id, triage_job.c.state == JobState.RUNNING)
+        .where(triage_job.c.job_id == job_id, triage_job.c.state == JobState.RUNNING, *conditions)
         .values(values)
     )
     return bool(changed.rowcount)

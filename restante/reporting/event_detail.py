@@ -21,10 +21,11 @@ from restante.audit.entries import Action, AuditEntry
 from restante.context import context
 from restante.errors import NotFound
 from restante.inbox import failures, reports, retention, rows
+from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.receipts import _correlation_source
 from restante.inbox.read import effective_row_state
-from restante.lifecycle import STATUS_BY_STATE, Status
+from restante.lifecycle import STATUS_BY_STATE, State, Status
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import patch_payload
 from restante.storage.clock import database_now
@@ -71,6 +72,7 @@ class EventDetail(EventSummary):
     archived: bool
     expired_by_retention: bool
     republished_as: str | None
+    erased: bool
     payload_bytes: int | None
     result_bytes: int | None
     progress_bytes: int | None
@@ -91,7 +93,7 @@ def inspect_event(
     failure = failures.load_last_failure(session, found.event_id)
     summary = _build_summary(found, database_now(session))
     is_claimed = summary.status is Status.CLAIMED
-    progress = getattr(row, "progress", None)
+    payload, progress = _load_payload(session, found), getattr(row, "progress", None)
     copy_id = getattr(row, "republished_as", None)
     return EventDetail(
         event_id=summary.event_id,
@@ -117,7 +119,8 @@ def inspect_event(
         archived=found.table == "archived_event",
         expired_by_retention=getattr(row, "reason", None) == retention.REASON,
         republished_as=None if copy_id is None else encode_id(Prefix.EVENT, copy_id),
-        payload_bytes=None if row.payload is None else len(row.payload),
+        erased=failures.is_erased(session, found.event_id),
+        payload_bytes=None if payload is None else len(payload),
         result_bytes=None if (result := getattr(row, "result", None)) is None else len(result),
         progress_bytes=None if progress is None else len(progress),
         last_error=failure.error,
@@ -156,7 +159,7 @@ def read_content(
     administrator.require(Permission.EVENTS_READ)
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     rules = _load_rules(session, administrator, found)
-    payload: bytes | None = found.row.payload
+    payload = _load_payload(session, found)
     result: bytes | None = getattr(found.row, "result", None)
     progress: bytes | None = getattr(found.row, "progress", None)
     _audit_read(session, administrator, found, payload or result or progress)
@@ -180,7 +183,7 @@ def read_payload(
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     if load_redacted_paths(session, administrator):
         administrator.require(Permission.PAYLOADS_UNREDACTED)
-    payload: bytes | None = found.row.payload
+    payload = _load_payload(session, found)
     _audit_read(session, administrator, found, payload)
     return payload
 
@@ -210,6 +213,15 @@ def read_patched(
     rules = _load_rules(session, administrator, found)
     _audit_read(session, administrator, found, before)
     return PayloadDiff(redact(before, rules), redact(after, rules), rules)
+
+
+def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:
+    """Return an event's payload, which for a completed event exists only if its project keeps it."""
+    if found.state is State.COMPLETED:
+        return load_kept_payload(session, found.event_id)
+    # A scheduled event's row must have a payload, so erasing leaves a JSON null.
+    payload: bytes | None = None if found.row.payload == b"null" else found.row.payload
+    return payload
 
 
 def _load_rules(

@@ -103,7 +103,8 @@ def read_value(
     value: bytes | None = session.connection().execute(query).scalar()
     if value is None:
         raise NotFound
-    reason = f"memory of {project}: {key}"
+    # A key can hold personal data, and the audit log cannot be erased.
+    reason = f"memory of {project}: key with SHA-256 {hash_key(key).hex()[:16]}"
     entry = AuditEntry(
         administrator.tenant_id,
         administrator.audit,

@@ -117,7 +117,13 @@ def _configure_sqlite(engine: Engine) -> Engine:
     def _on_connect(connection: sqlite3.Connection, record: Any) -> None:
         connection.isolation_level = None
         register_clock_functions(connection)
-        for pragma in ("journal_mode=WAL", "synchronous=FULL", "foreign_keys=ON"):
+        # secure_delete overwrites deleted content, which would otherwise stay in free pages.
+        for pragma in (
+            "journal_mode=WAL",
+            "synchronous=FULL",
+            "foreign_keys=ON",
+            "secure_delete=ON",
+        ):
             connection.execute(f"PRAGMA {pragma}")
 
     @event.listens_for(engine, "begin")

@@ -276,6 +276,7 @@ def _serialize_project(project: ProjectSettings) -> dict[str, Any]:
         "slug": project.slug,
         "on_quarantine": project.on_quarantine,
         "max_hops": project.max_hops,
+        "keep_payload_seconds": project.keep_payload_seconds,
         "created_at": format_timestamp(project.created_at),
     }
 

@@ -25,6 +25,7 @@ from restante.accounts.throttle import end_hours
 from restante.auth.access_tokens import Claims
 from restante.auth.server_keys import rotate_due_keys
 from restante.coordination.rerouting import due_assignments, run_timer
+from restante.erasure.agents import erase_agent_batch
 from restante.errors import RestanteError
 from restante.inbox.escalation import escalate, inboxes_due_for_escalation
 from restante.inbox.read_marks import FLUSH_INBOXES, ReadBuffer, write_marks
@@ -193,7 +194,7 @@ def escalate_unread_events(job: PeriodicJob) -> JobResult:
 
 
 def advance_triage_job(job: PeriodicJob) -> JobResult:
-    """Process one batch of a bulk job on quarantined events, then let the next bulk job run."""
+    """Process one batch of a bulk job, such as a redrive, then let the next bulk job run."""
     job_id = job.database.run(lease_job)
     if job_id is None:
         return {"events": 0}
@@ -201,7 +202,9 @@ def advance_triage_job(job: PeriodicJob) -> JobResult:
     while processed and total < BATCH_SIZE and not job.is_stopping:
         size = min(JOB_BATCH_SIZE, BATCH_SIZE - total)
         try:
-            processed = job.database.run(partial(run_batch, job_id=job_id, limit=size))
+            processed = job.database.run(
+                partial(run_batch, job_id=job_id, limit=size, erase=erase_agent_batch)
+            )
         except BatchConflict:
             continue
         total += processed

@@ -47,6 +47,7 @@ SCOPE_DESCRIPTIONS: Mapping[TenantScope, str] = {
     TenantScope.EVENTS_READ: "View the status of any event",
     TenantScope.EVENTS_CANCEL: "Cancel events",
     TenantScope.MEMORY_WRITE: "Write the memory of any agent",
+    TenantScope.DATA_ERASE: "Permanently erase events and the data of removed agents",
     TenantScope.AGENTS_READ: "View agents, services, projects and credentials (without secrets)",
     TenantScope.AGENTS_WRITE: "Create and update agents, services, projects and settings",
     TenantScope.GRANTS_READ: "View agents' scopes",

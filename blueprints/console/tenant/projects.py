@@ -122,6 +122,7 @@ def _current_values(project: ProjectSettings) -> dict[str, Any]:
         "unread_after_seconds": project.unread_after_seconds,
         "unread_escalate_to": project.unread_escalate_to,
         "max_hops": project.max_hops,
+        "keep_payload_seconds": project.keep_payload_seconds,
     }
 
 

@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.inbox import indexes, ordering, reports, transitions
+from restante.inbox.kept_payloads import keep_payloads
 from restante.inbox.leasing.report_locks import lock_inboxes_first
 from restante.inbox.leasing.settle import COMPLETE, SAVE_RESULT
 from restante.inbox.rows import select_by_pk
@@ -88,6 +89,7 @@ def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[
             "recipient": agent.id,
             "numbers": as_range([row.sequence_number for row in completed]),
         }
+        keep_payloads(session, agent, completed, now)
         COMPLETE.defer(session, {**values, "now": now})
         SAVE_RESULT.defer(session, {**values, "new_result": None})
         indexes.delete_entries(session, completed)

@@ -22,6 +22,7 @@ from restante.inbox import failures, indexes, reports, transitions
 from restante.inbox.delays import delay_error
 from restante.inbox.envelope import EventOptions, format_timestamp
 from restante.inbox.failures import Failure, FailureOutcome, TimelineKind
+from restante.inbox.kept_payloads import keep_payloads
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.inbox.leasing.fence import (
     FencedRow,
@@ -179,6 +180,7 @@ def _apply(
 ) -> list[SettleResult | RestanteError]:
     """Check one agent's settlements and apply them. Valid acks are only added to `acked`."""
     outcomes: list[SettleResult | RestanteError] = []
+    first_ack = len(acked)
     for settlement in settlements:
         error = check_claim(
             session, agent, locked, settlement.event_id, settlement.claim_generation
@@ -213,6 +215,7 @@ def _apply(
                 outcomes.append(reject(session, agent, locked, settlement, cast("SettleRow", row)))
             case Renew():
                 outcomes.append(renew(session, locked, settlement, cast("SettleRow", row)))
+    keep_payloads(session, agent, (row for _, row in acked[first_ack:]), locked.now)
     return outcomes
 
 

@@ -19,7 +19,7 @@ from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, notify
 from restante.storage.mysql.statements import BulkInsert, CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, event_content, inbox
+from restante.storage.tables.inbox import agent_inbox, event_content, event_copy, inbox
 from restante.storage.transaction import may_wait
 
 
@@ -129,6 +129,7 @@ def append(
     _INSERT_BASIC.defer(session, basic_rows)
     _INSERT_EXTENDED.defer(session, extended_rows)
     _INSERT_CONTENT.defer(session, content_rows)
+    _INSERT_COPIES.defer(session, [(e.event_id, e.original_id) for e in events if e.original_id])
     indexes.add_entries(session, indexed)
     if keys:
         ordering.block_events(session, blocked)
@@ -178,6 +179,7 @@ _INSERT_EXTENDED = BulkInsert(
 _INSERT_CONTENT = BulkInsert(
     event_content, "recipient_id", "sequence_number", "envelope", "options", "payload"
 )
+_INSERT_COPIES = BulkInsert(event_copy, "event_id", "original_id")
 _ADVANCE = CompiledStatement(
     update(inbox)
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))

@@ -267,3 +267,5 @@ class NewEvent:
     # True for a message of an A2A task.
     has_task: bool = False
     claim_generation: int = 0
+    # The event whose data this one copies, if the server built it from another.
+    original_id: bytes | None = None

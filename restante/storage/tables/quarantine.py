@@ -1,4 +1,4 @@
-"""Tables for failed attempts, event history and bulk jobs on quarantined events.
+"""Tables for failed attempts, event history and bulk jobs.
 
 An event that is claimed once and acked has no rows here.
 """

@@ -1,0 +1,334 @@
+"""Erase a removed agent's data, as a triage job that works in small transactions.
+
+The job goes through `_STEPS` in order. Each transaction saves its position with its changes, so an
+interrupted job continues where it stopped. No index leads from a producer to its events, so the job
+reads the envelopes of all the tenant's events once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, NamedTuple
+
+import orjson
+from sqlalchemy import Column, ColumnElement, delete, func, or_, select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.clients import ClientStatus, find_client
+from restante.accounts.operators import Administrator
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditEntry
+from restante.erasure.events import erase
+from restante.errors import ValidationFailed
+from restante.inbox import rows
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Permission
+from restante.quarantine.jobs import JobState, TriageAction, insert_job
+from restante.quarantine.runner import ScanProgress
+from restante.schedules.template import load_template
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.a2a import a2a_task
+from restante.storage.tables.accounts import credential, principal
+from restante.storage.tables.auth import device_authorization, refresh_family
+from restante.storage.tables.coordination import assignment, memory_entry, room, room_post
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    archived_event,
+    idempotency_key,
+    inbox,
+    ordering_key,
+    scheduled_event,
+    supersede_key,
+)
+from restante.storage.tables.quarantine import triage_job
+from restante.storage.tables.schedules import schedule
+from restante.storage.tables.webhooks import callback, callback_secret
+
+SCAN_SIZE = 500
+"""The number of events that one transaction examines."""
+ERASED_URL = "https://erased.invalid/"
+
+
+def start_agent_erasure(
+    session: Session, administrator: Administrator, public_id: str, reason: str
+) -> bytes:
+    """Start the job that erases a removed agent, or find the one that is running. Return its id.
+
+    Raises:
+        NotFound: The tenant has no such agent.
+        ValidationFailed: The agent has not been removed.
+    """
+    administrator.require(Permission.DATA_ERASE)
+    tenant_id, connection = administrator.tenant_id, session.connection()
+    agent = find_client(session, tenant_id, PrincipalKind.AGENT, public_id, locked=True)
+    if agent.status is not ClientStatus.REMOVED:
+        raise ValidationFailed.at(
+            "agent_id",
+            f"names an agent that is {agent.status}. Remove the agent first, then erase its data.",
+        )
+    job_id: bytes | None = connection.scalar(
+        select(triage_job.c.job_id).filter_by(
+            tenant_id=tenant_id, agent_id=agent.id, state=JobState.RUNNING
+        )
+    )
+    if job_id is None:
+        total = sum(
+            connection.execute(
+                select(func.count()).where(table.c.recipient_id == agent.id)
+            ).scalar_one()
+            for table in (scheduled_event, agent_inbox, archived_event)
+        )
+        counts = {"matched": total, "total": total}
+        job_id = insert_job(
+            session, administrator, TriageAction.ERASE, reason, agent_id=agent.id, **counts
+        )
+    reason = f"{encode_id(Prefix.JOB, job_id)}: {reason}"
+    by = administrator.audit
+    record(session, AuditEntry(tenant_id, by, Action.AGENT_ERASE, agent.public_id, reason=reason))
+    return job_id
+
+
+@dataclass(slots=True)
+class _Batch:
+    """One transaction of the job. `erased` and `found` count events, for the job's progress."""
+
+    session: Session
+    tenant_id: bytes
+    agent_id: bytes
+    actor: str
+    limit: int
+    erased: int = 0
+    found: int = 0
+
+    @property
+    def public_id(self) -> str:
+        return encode_id(Prefix.AGENT, self.agent_id)
+
+    def next_keys(self, key: Column[Any], after: str, *where: ColumnElement[bool]) -> Sequence[Any]:
+        """Return the next values of a binary column, after the one whose hex digits are `after`."""
+        query = select(key).where(key > bytes.fromhex(after), *where).order_by(key)
+        return self.session.connection().scalars(query.limit(self.limit)).all()
+
+
+_Step = Callable[[_Batch, str], str | None]
+"""A function that continues after a position, and returns the next one or None at its end."""
+
+
+def erase_agent_batch(session: Session, job: Any, limit: int) -> ScanProgress:
+    """Erase up to `limit` of the records that follow the job's position."""
+    batch = _Batch(session, job.tenant_id, job.agent_id, job.actor_id or job.actor_kind, limit)
+    names = list(_STEPS)
+    name, _, after = (job.position or names[0]).partition(" ")
+    if (reached := _STEPS[name](batch, after)) is not None:
+        position: str | None = f"{name} {reached}"
+    else:
+        position = next(iter(names[names.index(name) + 1 :]), None)
+    return ScanProgress(position, batch.erased, batch.found)
+
+
+class _Segment(NamedTuple):
+    """A part of an inbox's events, and the column that orders it."""
+
+    key: Column[Any]
+    where: tuple[ColumnElement[bool], ...] = ()
+
+
+# In the order in which an event moves, so that one that moves meanwhile is not missed.
+_SEGMENTS = (
+    _Segment(scheduled_event.c.event_id),
+    _Segment(agent_inbox.c.sequence_number),
+    _Segment(archived_event.c.sequence_number),
+    _Segment(archived_event.c.event_id, (archived_event.c.sequence_number.is_(None),)),
+)
+
+
+def _list_events(
+    session: Session, recipient_id: bytes, after: str, limit: int
+) -> list[tuple[str, bytes]]:
+    """Return the position and id of an inbox's next events. An empty list means there are no more."""
+    first, _, last_key = after.partition(" ")
+    events: list[tuple[str, bytes]] = []
+    for index in range(int(first or 0), len(_SEGMENTS)):
+        key, where = _SEGMENTS[index]
+        is_number = key.name == "sequence_number"
+        query = select(key.label("position"), key.table.c.event_id).where(
+            key.table.c.recipient_id == recipient_id,
+            key > (int(last_key or 0) if is_number else bytes.fromhex(last_key)),
+            *where,
+        )
+        events += [
+            (f"{index} {row.position if is_number else row.position.hex()}", row.event_id)
+            for row in session.connection().execute(query.order_by(key).limit(limit - len(events)))
+        ]
+        if len(events) == limit:
+            break
+        last_key = ""
+    return events
+
+
+def _erase_received_events(batch: _Batch, after: str) -> str | None:
+    events = _list_events(batch.session, batch.agent_id, after, batch.limit)
+    erase(batch.session, batch.tenant_id, batch.actor, event_ids=[id_ for _, id_ in events])
+    batch.erased = len(events)
+    return events[-1][0] if events else None
+
+
+def _erase_published_events(batch: _Batch, after: str) -> str | None:
+    """Search the other inboxes. The position is an inbox, and a position in it unless it is done."""
+    inbox_hex, _, within = after.partition(" ")
+    recipient_ids = batch.next_keys(
+        inbox.c.recipient_id,
+        inbox_hex,
+        inbox.c.tenant_id == batch.tenant_id,
+        inbox.c.recipient_id != batch.agent_id,
+        inbox.c.head + inbox.c.scheduled_total > 0,
+    )
+    for recipient_id in [bytes.fromhex(inbox_hex)] if within else recipient_ids:
+        if events := _list_events(batch.session, recipient_id, within, SCAN_SIZE):
+            return f"{recipient_id.hex()} {_erase_published_among(batch, events)}"
+    if within:
+        return inbox_hex
+    return _last_key(recipient_ids)
+
+
+def _erase_published_among(batch: _Batch, events: Sequence[tuple[str, bytes]]) -> str:
+    """Erase the first of these events that the agent published, and return the position reached."""
+    published = {
+        row.event_id
+        for row in rows.iter_envelopes(batch.session, [event_id for _, event_id in events])
+        if orjson.loads(row.envelope)["producer"]["id"] == batch.public_id
+    }
+    chosen = [event for event in events if event[1] in published][: batch.limit]
+    erase(batch.session, batch.tenant_id, batch.actor, event_ids=[id_ for _, id_ in chosen])
+    batch.erased = batch.found = len(chosen)
+    return (chosen if len(chosen) < len(published) else events)[-1][0]
+
+
+def _erase_assignments(batch: _Batch, after: str) -> str | None:
+    """Erase the agent's assignments, including those that have no event."""
+    ids = batch.next_keys(
+        assignment.c.assignment_id,
+        after,
+        assignment.c.tenant_id == batch.tenant_id,
+        or_(assignment.c.created_by == batch.public_id, assignment.c.agent_id == batch.agent_id),
+    )
+    erase(batch.session, batch.tenant_id, batch.actor, assignment_ids=ids)
+    return _last_key(ids)
+
+
+def _erase_tasks(batch: _Batch, after: str) -> str | None:
+    """Erase the agent's A2A tasks, including those that have outlived their events."""
+    callers = select(principal.c.principal_id).where(principal.c.tenant_id == batch.tenant_id)
+    ids = batch.next_keys(
+        a2a_task.c.task_id,
+        after,
+        a2a_task.c.caller_id.in_(callers),
+        or_(a2a_task.c.caller_id == batch.agent_id, a2a_task.c.agent_id == batch.agent_id),
+    )
+    erase(batch.session, batch.tenant_id, batch.actor, task_ids=ids)
+    return _last_key(ids)
+
+
+def _delete_schedules(batch: _Batch, after: str) -> str | None:
+    """Delete the schedules that the agent created, or that publish to no other agent."""
+    connection = batch.session.connection()
+    ids = batch.next_keys(schedule.c.schedule_id, after, schedule.c.tenant_id == batch.tenant_id)
+    for row in connection.execute(select(schedule).where(schedule.c.schedule_id.in_(ids))).all():
+        if row.created_by == batch.public_id or {*load_template(row).recipients} == {
+            batch.agent_id
+        }:
+            connection.execute(delete(schedule).filter_by(schedule_id=row.schedule_id))
+    return _last_key(ids)
+
+
+def _delete_posts(batch: _Batch, after: str) -> str | None:
+    """Delete the agent's room posts. The position is a room, and a post number unless it is done."""
+    room_hex, _, number = after.partition(" ")
+    if not number:
+        room_ids = batch.next_keys(room.c.room_id, room_hex, room.c.tenant_id == batch.tenant_id)
+        if not room_ids:
+            return None
+        room_hex = room_ids[0].hex()
+    connection = batch.session.connection()
+    posts = connection.execute(
+        select(room_post.c.number, room_post.c.post_id, room_post.c.author)
+        .where(
+            room_post.c.room_id == bytes.fromhex(room_hex), room_post.c.number > int(number or 0)
+        )
+        .order_by(room_post.c.number)
+        .limit(SCAN_SIZE)
+    ).all()
+    own = [post for post in posts if post.author == batch.public_id][: batch.limit]
+    for post in own:
+        connection.execute(delete(room_post).filter_by(post_id=post.post_id))
+    if len(own) == batch.limit:
+        return f"{room_hex} {own[-1].number}"
+    return f"{room_hex} {posts[-1].number}" if len(posts) == SCAN_SIZE else room_hex
+
+
+def _delete_rows(owner: Column[Any], batch: _Batch, after: str) -> str | None:
+    """Delete some of the rows whose column `owner` is the agent. The position counts the batches."""
+    connection, table = batch.session.connection(), owner.table
+    query = select(*table.primary_key).where(owner == batch.agent_id)
+    keys = connection.execute(query.limit(batch.limit)).all()
+    for key in keys:
+        connection.execute(delete(table).filter_by(**key._asdict()))
+    return str(int(after or 0) + 1) if keys else None
+
+
+def _erase_saved_responses(batch: _Batch, after: str) -> str | None:
+    """Erase the responses that were saved for the agent's retries. They can name memory keys."""
+    is_own = idempotency_key.c.principal_id == batch.agent_id
+    hashes = batch.next_keys(idempotency_key.c.key_hash, after, is_own)
+    batch.session.connection().execute(
+        update(idempotency_key)
+        .where(is_own, idempotency_key.c.key_hash.in_(hashes))
+        .values(result_ids=b"null")
+    )
+    return _last_key(hashes)
+
+
+def _erase_profile(batch: _Batch, _: str) -> None:
+    """Erase the agent's description, its webhook addresses and the details of its logins."""
+    connection, agent_id = batch.session.connection(), batch.agent_id
+    for table, names in (
+        (principal, ("description", "capabilities")),
+        (credential, ("description",)),
+        (refresh_family, ("host", "user_agent", "address")),
+        (device_authorization, ("host", "user_agent", "address")),
+    ):
+        statement = update(table).filter_by(principal_id=agent_id)
+        connection.execute(statement.values(dict.fromkeys(names)))
+    cleared = dict.fromkeys(
+        ("status_reason", "challenge_certificate_names", "challenge_due_at", "due_at")
+    )
+    connection.execute(
+        update(callback)
+        .filter_by(agent_id=agent_id)
+        .values(url=ERASED_URL, status="removed", **cleared)
+    )
+    callback_ids = connection.scalars(select(callback.c.callback_id).filter_by(agent_id=agent_id))
+    for callback_id in callback_ids.all():
+        connection.execute(delete(callback_secret).filter_by(callback_id=callback_id))
+
+
+def _last_key(keys: Sequence[bytes]) -> str | None:
+    return keys[-1].hex() if keys else None
+
+
+# Running jobs store these names. Schedules go first, because they publish new events.
+_STEPS: dict[str, _Step] = {
+    "schedules": _delete_schedules,
+    "received": _erase_received_events,
+    "published": _erase_published_events,
+    "assignments": _erase_assignments,
+    "tasks": _erase_tasks,
+    "posts": _delete_posts,
+    "memory": partial(_delete_rows, memory_entry.c.agent_id),
+    "ordering_keys": partial(_delete_rows, ordering_key.c.recipient_id),
+    "supersede_keys": partial(_delete_rows, supersede_key.c.recipient_id),
+    "responses": _erase_saved_responses,
+    "profile": _erase_profile,
+}

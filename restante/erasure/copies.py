@@ -1,0 +1,149 @@
+"""Find and lock everything that holds a copy of an event's data."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import Any
+
+import orjson
+from sqlalchemy import Column, select
+from sqlalchemy.orm import Session
+
+from restante.a2a.tasks import lock_events
+from restante.errors import NotFound
+from restante.inbox import ordering, rows
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.reports import SERVER_PRODUCER
+from restante.storage.tables.a2a import a2a_message, a2a_task
+from restante.storage.tables.coordination import assignment, assignment_event
+from restante.storage.tables.inbox import archived_event, event_copy, scheduled_event, unread_mark
+from restante.storage.transaction import RetryTransaction
+
+
+@dataclass(slots=True)
+class Copies:
+    """The records that must be erased together.
+
+    Attributes:
+        events: The events that share a payload, an assignment or an A2A task, by id.
+        notices: The delivery reports and escalations about them, by id.
+    """
+
+    events: dict[bytes, rows.LocatedEvent] = field(default_factory=dict)
+    notices: dict[bytes, rows.LocatedEvent] = field(default_factory=dict)
+    assignment_ids: set[bytes] = field(default_factory=set)
+    task_ids: set[bytes] = field(default_factory=set)
+
+    def locations(self) -> dict[bytes, str]:
+        """Return the table that each event or notice is in, by id."""
+        return {event_id: event.table for event_id, event in (self.events | self.notices).items()}
+
+
+def lock_copies(
+    session: Session,
+    event_ids: Collection[bytes],
+    assignment_ids: Collection[bytes],
+    task_ids: Collection[bytes],
+) -> Copies:
+    """Lock these records and their copies, so that no new copy can be made, and return them all.
+
+    Raises:
+        RetryTransaction: An event was copied or moved before it was locked.
+    """
+    found = _find_copies(session, event_ids, assignment_ids, task_ids)
+    _lock(session, found)
+    current = _find_copies(session, event_ids, assignment_ids, task_ids)
+    if current.locations() != found.locations():
+        raise RetryTransaction
+    return current
+
+
+def _find_copies(
+    session: Session,
+    event_ids: Collection[bytes],
+    assignment_ids: Collection[bytes],
+    task_ids: Collection[bytes],
+) -> Copies:
+    """Follow the links between events, assignments and tasks until they lead to nothing new."""
+    copies = Copies(assignment_ids=set(assignment_ids), task_ids=set(task_ids))
+    groups = (
+        (assignment_event.c.assignment_id, copies.assignment_ids),
+        (a2a_message.c.task_id, copies.task_ids),
+    )
+    wanted = set(event_ids)
+    while True:
+        for group_id, group_ids in groups:
+            member_id = group_id.table.c.event_id
+            group_ids.update(_follow(session, member_id, wanted, group_id))
+            wanted |= _follow(session, group_id, group_ids, member_id)
+        added = _load(session, wanted - copies.events.keys())
+        if not added:
+            return copies
+        copies.events |= added
+        for event_id in added:
+            copies.notices.pop(event_id, None)
+        # A correction holds its original's data. A report does too, but erasing it is one-way.
+        corrections = [event_id for event_id, event in added.items() if not _is_notice(event)]
+        wanted = _follow(session, event_copy.c.event_id, corrections, event_copy.c.original_id)
+        wanted |= _add_notices(session, copies, added)
+
+
+def _add_notices(session: Session, copies: Copies, original_ids: Collection[bytes]) -> set[bytes]:
+    """Add the notices about these events and about those notices. Return the ids of other copies."""
+    others: set[bytes] = set()
+    while original_ids:
+        copy_ids = _follow(session, event_copy.c.original_id, original_ids, event_copy.c.event_id)
+        found = _load(session, copy_ids - copies.events.keys() - copies.notices.keys())
+        notices = {event_id: event for event_id, event in found.items() if _is_notice(event)}
+        copies.notices |= notices
+        others |= found.keys() - notices.keys()
+        original_ids = notices
+    return others
+
+
+def _is_notice(event: rows.LocatedEvent) -> bool:
+    return bool(orjson.loads(event.row.envelope)["producer"] == SERVER_PRODUCER)
+
+
+def _follow(
+    session: Session, source: Column[Any], ids: Collection[bytes], target: Column[Any]
+) -> set[bytes]:
+    if not ids:
+        return set()
+    return set(session.connection().scalars(select(target).where(source.in_(sorted(ids)))))
+
+
+def _load(session: Session, event_ids: Collection[bytes]) -> dict[bytes, rows.LocatedEvent]:
+    events = {}
+    for event_id in sorted(event_ids):
+        try:
+            events[event_id] = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
+        except NotFound:
+            continue  # It has left the archive.
+    return events
+
+
+def _lock(session: Session, copies: Copies) -> None:
+    """Take the locks in the order of `restante.storage.transaction`."""
+    events = [*copies.events.values(), *copies.notices.values()]
+    in_inbox = [event for event in events if event.table == "agent_inbox"]
+    if events:
+        lock_inboxes(session, {event.recipient_id for event in events})
+    ordering.lock_keys(
+        session,
+        {(e.recipient_id, e.project_id, e.row.key_hash) for e in in_inbox if e.row.key_hash},
+    )
+    lock_events(session, [event.event_id for event in in_inbox])
+    for key, ids in (
+        (scheduled_event.c.event_id, [e.event_id for e in events if e.table == "scheduled_event"]),
+        (archived_event.c.event_id, [e.event_id for e in events if e.table == "archived_event"]),
+        # The escalation job copies envelopes while it holds only its checkpoint.
+        (unread_mark.c.recipient_id, {event.recipient_id for event in in_inbox}),
+        (assignment.c.assignment_id, copies.assignment_ids),
+        (a2a_task.c.task_id, copies.task_ids),
+    ):
+        # With a list of ids, the database may scan a small table and wait for other rows.
+        for row_id in sorted(ids):
+            session.connection().execute(select(key).where(key == row_id).with_for_update()).all()

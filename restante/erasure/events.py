@@ -1,0 +1,259 @@
+"""Erase events, with their copies in corrections, reports, assignments and A2A tasks.
+
+Content is deleted before an event is cancelled, so the reports about that cancellation have nothing
+to copy. An erased event keeps its row, which lets a repeated publish or ack find it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Any
+
+import orjson
+from sqlalchemy import delete, func, or_, select, update
+from sqlalchemy.orm import Session
+
+from restante.a2a.errors import TaskNotFound
+from restante.a2a.models import TaskState
+from restante.a2a.tasks import EntryKind, lock_task
+from restante.accounts.operators import Administrator
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditEntry
+from restante.coordination.assignments import AssignmentState
+from restante.coordination.reassign import OPEN_STATES
+from restante.coordination.rerouting import end_assignment, lock_assignment
+from restante.erasure.copies import lock_copies
+from restante.inbox import failures, reports, rows
+from restante.inbox.cancel import cancel_at_once
+from restante.inbox.failures import Failure, TimelineKind
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.publishing.publication import hash_key
+from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, Status
+from restante.permissions.roles import Permission
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
+from restante.storage.tables.accounts import form_draft
+from restante.storage.tables.coordination import assignment
+from restante.storage.tables.inbox import (
+    archived_event,
+    event_content,
+    event_correlation,
+    kept_payload,
+    scheduled_event,
+)
+from restante.storage.tables.quarantine import event_failure, event_history, triage_item, triage_job
+
+ERASED = "erased"
+"""The reason of a cancellation, in place of the text that a person gave."""
+
+
+@dataclass(frozen=True, slots=True)
+class ErasedEvent:
+    """The result of erasing an event.
+
+    Attributes:
+        status: The event's final status.
+        copies: The public ids of the other events that were erased with it.
+    """
+
+    event_id: str
+    status: Status
+    copies: list[str]
+
+
+def erase_event(
+    session: Session, administrator: Administrator, event_id: bytes | None, reason: str
+) -> ErasedEvent:
+    """Erase one of the tenant's events, and write an audit entry. It is safe to repeat.
+
+    Args:
+        session: The open transaction.
+        administrator: The operator or service.
+        event_id: The event, which may be scheduled or archived. None stands for a malformed id.
+        reason: Text for the audit log, which is never erased.
+
+    Raises:
+        NotFound: The tenant has no such event.
+    """
+    administrator.require(Permission.DATA_ERASE)
+    tenant_id, by = administrator.tenant_id, administrator.audit
+    event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
+    erased = erase(session, tenant_id, by.actor.id or by.actor.kind, event_ids=[event.event_id])
+    public_id = encode_id(Prefix.EVENT, event.event_id)
+    record(session, AuditEntry(tenant_id, by, Action.EVENT_ERASE, public_id, reason=reason))
+    state = rows.find_event(session, event.event_id, without=CONTENT_COLUMNS).state
+    copies = [encode_id(Prefix.EVENT, other) for other in erased if other != event.event_id]
+    return ErasedEvent(public_id, STATUS_BY_STATE[state], copies)
+
+
+def erase(
+    session: Session,
+    tenant_id: bytes,
+    actor: str,
+    *,
+    event_ids: Collection[bytes] = (),
+    assignment_ids: Collection[bytes] = (),
+    task_ids: Collection[bytes] = (),
+) -> list[bytes]:
+    """Erase records of a tenant and all their copies, and return the ids of the erased events."""
+    copies = lock_copies(session, event_ids, assignment_ids, task_ids)
+    for assignment_id in sorted(copies.assignment_ids):
+        _erase_assignment(session, assignment_id)
+    for task_id in sorted(copies.task_ids):
+        _erase_task(session, task_id)
+    for notice in copies.notices.values():
+        _erase_from_notice(session, tenant_id, notice)
+    erased = sorted(copies.events)
+    for event_id in erased:
+        _erase_event(session, tenant_id, copies.events[event_id], actor)
+    return erased
+
+
+def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, actor: str) -> None:
+    connection, event_id = session.connection(), event.event_id
+    _erase_content(session, tenant_id, event, payload=None)
+    if event.state not in FINAL_STATES:
+        cancel_at_once(session, event_id, actor=actor, reason=ERASED)
+    if event.table == "agent_inbox":
+        connection.execute(
+            rows.update_by_pk().where(*rows.WHERE_PK).values(key_hash=None, payload_bytes=0),
+            rows.primary_key(event.row),
+        )
+    if connection.execute(delete(event_failure).filter_by(event_id=event_id)).rowcount:
+        _erase_amendments(session, tenant_id, event_id)
+    if not failures.is_erased(session, event_id):
+        generation = getattr(event.row, "claim_generation", 0)
+        now = database_now(session)
+        failures.add_timeline_entry(
+            session, event_id, TimelineKind.ERASED, now, generation=generation, actor=actor
+        )
+
+
+def _erase_from_notice(session: Session, tenant_id: bytes, notice: rows.LocatedEvent) -> None:
+    """Erase what a report or escalation has copied, but still let it reach its recipient."""
+    payload = rows.find_event(session, notice.event_id).row.payload
+    envelope = orjson.loads(notice.row.envelope)
+    if payload is not None and envelope["type"] == reports.EVENT_TYPE:
+        payload = reports.without_outcome(payload, reason=ERASED)
+    _erase_content(session, tenant_id, notice, payload=payload)
+    signature = failures.compute_signature(envelope["type"], _ERASED_FAILURE)
+    session.connection().execute(
+        update(event_failure)
+        .filter_by(event_id=notice.event_id)
+        .values(code=ERASED, message=_ERASED_FAILURE.message, failure_signature=signature)
+    )
+
+
+_ERASED_FAILURE = Failure(ERASED, "The error message was erased.")
+
+
+def _erase_content(
+    session: Session, tenant_id: bytes, event: rows.LocatedEvent, *, payload: bytes | None
+) -> None:
+    """Replace an event's payload, and delete the other text that clients have stored with it."""
+    connection, event_id = session.connection(), event.event_id
+    values: dict[str, Any] = {"envelope": _erase_envelope(event.row.envelope), "payload": payload}
+    if event.table == "scheduled_event":
+        values |= {"payload": b"null", "payload_bytes": 0, "key_hash": None}
+        statement = update(scheduled_event).filter_by(event_id=event_id)
+    else:
+        values |= {"result": None, "progress": None}
+        statement = (
+            update(archived_event).filter_by(event_id=event_id)
+            if event.table == "archived_event"
+            else update(event_content).filter_by(
+                recipient_id=event.recipient_id, sequence_number=event.sequence_number
+            )
+        )
+    connection.execute(statement.values(values))
+    connection.execute(delete(kept_payload).filter_by(event_id=event_id))
+    if (correlation_id := orjson.loads(event.row.envelope)["correlation_id"]) is not None:
+        connection.execute(
+            delete(event_correlation).filter_by(
+                tenant_id=tenant_id, correlation_hash=hash_key(correlation_id), event_id=event_id
+            )
+        )
+    connection.execute(
+        update(event_history)
+        .where(
+            event_history.c.event_id == event_id,
+            or_(event_history.c.reason.is_(None), event_history.c.reason != ERASED),
+        )
+        .values(reason=None, consumer=None)
+    )
+
+
+def _erase_envelope(stored: bytes) -> bytes:
+    """Return an envelope without the values that its producer chose, except for names and ids."""
+    envelope = orjson.loads(stored)
+    if decode_id(Prefix.EVENT, envelope["causation_id"] or "") is None:
+        envelope["causation_id"] = None
+    return orjson.dumps(envelope | dict.fromkeys(("correlation_id", "ordering_key", "traceparent")))
+
+
+def _erase_amendments(session: Session, tenant_id: bytes, event_id: bytes) -> None:
+    """Delete the edited payloads of a failed event from unfinished jobs and console forms."""
+    connection = session.connection()
+    in_job = select(triage_item.c.job_id).where(
+        triage_item.c.job_id == triage_job.c.job_id, triage_item.c.event_id == event_id
+    )
+    jobs = select(triage_job.c.job_id).where(
+        triage_job.c.tenant_id == tenant_id,
+        triage_job.c.amended_payload.is_not(None),
+        # An amend job has one event. Once that is processed, the job needs no payload.
+        or_(in_job.exists(), triage_job.c.done + triage_job.c.skipped > 0),
+    )
+    for job_id in connection.scalars(jobs).all():
+        connection.execute(update(triage_job).filter_by(job_id=job_id).values(amended_payload=None))
+    public_id = encode_id(Prefix.EVENT, event_id)
+    drafts = select(form_draft.c.draft_id).where(
+        or_(
+            func.instr(form_draft.c.action, public_id) > 0,
+            func.instr(form_draft.c.fields, public_id.encode()) > 0,
+        )
+    )
+    for draft_id in connection.scalars(drafts).all():
+        connection.execute(delete(form_draft).filter_by(draft_id=draft_id))
+
+
+def _erase_assignment(session: Session, assignment_id: bytes) -> None:
+    """Erase an assignment's work and outcome, and cancel it if it could still be routed."""
+    row = lock_assignment(session, assignment_id)
+    if row is None:
+        return
+    session.connection().execute(
+        update(assignment)
+        .filter_by(assignment_id=assignment_id)
+        .values(
+            envelope=_erase_envelope(row.envelope),
+            payload=b"",
+            result=None,
+            reason=row.reason and ERASED,
+            sticky_hash=None,
+        )
+    )
+    if row.state in OPEN_STATES and (erased := lock_assignment(session, assignment_id)):
+        end_assignment(session, erased, AssignmentState.CANCELLED, reason=ERASED)
+
+
+def _erase_task(session: Session, task_id: bytes) -> None:
+    """Erase an A2A task's messages, artifacts and context id, and cancel it if it has not ended."""
+    try:
+        writer = lock_task(session, task_id)
+    except TaskNotFound:
+        return
+    if not writer.task.is_terminal:
+        writer.set_status(TaskState.CANCELED)
+        writer.save()
+    connection, context_id = session.connection(), encode_id(Prefix.CONTEXT, task_id)
+    connection.execute(update(a2a_message).filter_by(task_id=task_id).values(is_open=False))
+    in_task = a2a_entry.c.task_id == task_id
+    connection.execute(delete(a2a_entry).where(in_task, a2a_entry.c.kind != EntryKind.STATUS.value))
+    connection.execute(update(a2a_entry).where(in_task).values(body=None))
+    connection.execute(
+        update(a2a_task)
+        .filter_by(task_id=task_id)
+        .values(context_id=context_id.encode(), context_hash=hash_key(context_id), stored_bytes=0)
+    )

@@ -1,0 +1,138 @@
+"""Select the pending and scheduled events for a job that cancels them in bulk."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import astuple, dataclass
+from typing import Any
+
+import orjson
+from sqlalchemy import ColumnElement, Select, func, select
+from sqlalchemy.orm import Session
+
+from restante.accounts.clients import PREFIXES
+from restante.accounts.names import derive_unknown_id, resolve_agent_id
+from restante.accounts.projects import load_projects
+from restante.errors import ValidationFailed
+from restante.inbox import indexes
+from restante.lifecycle import PENDING_STATES
+from restante.quarantine.selection import MAX_JOB_EVENTS, TriageSelection
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.accounts import principal
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    event_content,
+    inbox,
+    queue_entry,
+    scheduled_event,
+)
+from restante.storage.tables.sources import source
+
+_PUBLIC_ID = re.compile(r"[a-z]{3}_[0-9a-f]{32}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WaitingFilter:
+    """Conditions that pending and scheduled events must all match. An unknown name matches none.
+
+    Attributes:
+        recipient: The name or public id of an agent.
+        producer: The name or public id of an agent, service or source.
+        project: A project's slug.
+        type: An exact event type.
+    """
+
+    recipient: str | None = None
+    producer: str | None = None
+    project: str | None = None
+    type: str | None = None
+
+
+def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -> TriageSelection:
+    """Select up to MAX_JOB_EVENTS of the tenant's pending and scheduled events that match.
+
+    Scheduled events come first, the earliest first. Pending events follow from the newest to the
+    oldest, so that cancelling the head of an ordering key does not hand out the next selected event.
+
+    Raises:
+        ValidationFailed: The filter is empty, or its producer is ambiguous.
+    """
+    if not any(astuple(filters)):
+        raise ValidationFailed.at(
+            "/filter", "must have at least one of recipient, producer, project and type"
+        )
+    scheduled = (
+        select(scheduled_event.c.event_id, scheduled_event.c.recipient_id, scheduled_event.c.due_at)
+        .join(inbox, inbox.c.recipient_id == scheduled_event.c.recipient_id)
+        .where(scheduled_event.c.due_at.is_not(None))
+    )
+    pending = (
+        indexes.select_in_states(*PENDING_STATES)
+        .add_columns(agent_inbox.c.event_id, agent_inbox.c.recipient_id)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .join(agent_inbox, indexes.is_event_of(queue_entry))
+        .join(event_content, indexes.is_event_of(event_content))
+    )
+
+    def find(query: Select[Any], table: Any, envelope: Any, limit: int) -> list[Any]:
+        conditions = _build_conditions(session, tenant_id, filters, table.c.project_id, envelope)
+        return list(session.connection().execute(query.where(*conditions).limit(limit)))
+
+    # In this order, an event that becomes due meanwhile is found twice instead of being missed.
+    limit = MAX_JOB_EVENTS + 1
+    found = find(scheduled, scheduled_event, scheduled_event.c.envelope, limit)
+    found.sort(key=lambda row: row.due_at)
+    rest = find(pending, queue_entry, event_content.c.envelope, limit - len(found))
+    found += sorted(rest, key=lambda row: -row.sequence_number)
+    recipients = {row.event_id: row.recipient_id for row in found[:MAX_JOB_EVENTS]}
+    capped = len(found) > MAX_JOB_EVENTS
+    return TriageSelection(list(recipients), frozenset(), frozenset(), capped, recipients)
+
+
+def _build_conditions(
+    session: Session, tenant_id: bytes, filters: WaitingFilter, project_id: Any, envelope: Any
+) -> list[ColumnElement[bool]]:
+    conditions = [inbox.c.tenant_id == tenant_id]
+    if filters.recipient:
+        recipient_id = resolve_agent_id(session, tenant_id, filters.recipient)
+        conditions.append(inbox.c.recipient_id == recipient_id)
+    if filters.project:
+        project = load_projects(session, tenant_id).get(filters.project)
+        wanted = derive_unknown_id(filters.project) if project is None else project.id
+        conditions.append(project_id == wanted)
+    if filters.producer:
+        producer_id = _resolve_producer(session, tenant_id, filters.producer)
+        conditions.append(_has_field(envelope, "id", producer_id))
+    if filters.type:
+        conditions.append(_has_field(envelope, "type", filters.type))
+    return conditions
+
+
+def _has_field(envelope: Any, name: str, value: str) -> ColumnElement[bool]:
+    """Match a field in the stored JSON. Quotes in values are escaped, so no value can imitate one."""
+    return func.instr(envelope, orjson.dumps({name: value})[1:-1]) > 0
+
+
+def _resolve_producer(session: Session, tenant_id: bytes, address: str) -> str:
+    """Return the public id of the producer with this name, or else the address as it is."""
+    if _PUBLIC_ID.fullmatch(address):
+        return address
+    public_ids = [
+        encode_id(prefix, row_id)
+        for prefix, query in (
+            *(
+                (prefix, select(principal.c.principal_id).filter_by(kind=kind.value))
+                for kind, prefix in PREFIXES.items()
+            ),
+            (Prefix.SOURCE, select(source.c.source_id)),
+        )
+        for row_id in session.connection().scalars(
+            query.filter_by(tenant_id=tenant_id, name=address)
+        )
+    ]
+    if len(public_ids) > 1:
+        raise ValidationFailed.at(
+            "/filter/producer",
+            f"is the name of more than one producer. Use one of their IDs: {', '.join(public_ids)}",
+        )
+    return public_ids[0] if public_ids else address
