@@ -11,7 +11,17 @@ from flask import Blueprint, Flask
 from blueprints.console import errors, filters, layout, live, overview, search
 from blueprints.console.access import callbacks, members, scopes, services, templates
 from blueprints.console.access.callback_status import callback_status_label
-from blueprints.console.inboxes import a2a, agent, assignments, credentials, events, rooms, throttle
+from blueprints.console.inboxes import (
+    a2a,
+    agent,
+    assignments,
+    bulk_cancel,
+    credentials,
+    erasure,
+    events,
+    rooms,
+    throttle,
+)
 from blueprints.console.inboxes import listing as inboxes
 from blueprints.console.login import account, consent, device, oidc, sign_in, sudo
 from blueprints.console.publishing import schedules, source_secrets, sources
@@ -28,6 +38,7 @@ for _module in (
     *(overview, search, live, layout),
     *(sign_in, oidc, sudo, account, device, consent),
     *(inboxes, agent, credentials, a2a, throttle, events, assignments, rooms),
+    *(bulk_cancel, erasure),
     *(sources, source_secrets, schedules),
     *(quarantine, redrive, amend, jobs),
     *(scopes, templates, members, services, callbacks),

@@ -91,6 +91,9 @@ def render_agent_page(
         tabs=[item for item in TABS if current_user.can(item.permission)],
         count_cap=INBOX_COUNT_CAP,
         polling_window=POLLING_WINDOW,
+        may_cancel=current_user.can(Permission.EVENTS_CANCEL),
+        may_erase=current_user.can(Permission.DATA_ERASE)
+        and inbox.agent.status is ClientStatus.REMOVED,
         may_change=current_user.can(Permission.AGENTS_WRITE)
         and inbox.agent.status is not ClientStatus.REMOVED,
         **context,

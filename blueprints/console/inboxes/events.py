@@ -301,6 +301,7 @@ def _render_event(
         names=display_names(session, admin.tenant_id, ids),
         unredacted=unredacted,
         may_redrive=current_user.can(Permission.EVENTS_REDRIVE),
+        may_erase=current_user.can(Permission.DATA_ERASE) and not event.erased,
         may_discard=current_user.can(Permission.EVENTS_DISCARD),
         may_cancel=current_user.can(Permission.EVENTS_CANCEL)
         and not quarantined

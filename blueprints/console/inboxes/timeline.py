@@ -27,6 +27,7 @@ _ICON_AND_TITLE = {
     "expired": ("expired", "Expired"),
     "republished": ("back", "Republished"),
     "delivery_failed": ("failed", "Delivery failed"),
+    "erased": ("cancelled", "Erased"),
 }
 QUARANTINE_REASONS = {
     "attempts_exhausted": "max attempts reached",

@@ -76,6 +76,8 @@ def _render_job(
         progress=running[0] if running else None,
         is_fragment=is_fragment,
         stopped_by=stopper_id,
-        names=display_names(session, admin.tenant_id, [job.actor_id, stopper_id]),
+        names=display_names(
+            session, admin.tenant_id, [job.actor_id, stopper_id, job.agent_public_id]
+        ),
         may_cancel=current_user.can(jobs.REQUIRED_PERMISSIONS[job.action]),
     )

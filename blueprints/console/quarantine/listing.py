@@ -17,7 +17,7 @@ from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import MAX_GROUPS, SCAN_LIMIT, list_groups, load_trends
-from restante.quarantine.jobs import list_jobs
+from restante.quarantine.jobs import QUARANTINE_ACTIONS, list_jobs
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
 from restante.quarantine.progress import list_job_progress
 from restante.storage.transaction import Session
@@ -36,6 +36,7 @@ def index(session: Session) -> Response:
     admin = current_user.admin
     selection = parse_filter(session, admin, request.args)
     jobs, _ = list_jobs(session, admin, limit=1)
+    jobs = [job for job in jobs if job.action in QUARANTINE_ACTIONS]
     running = list_job_progress(session, admin, selection.filter)
     groups = list_groups(session, admin, selection.filter, cap=CAUSE_COUNT_CAP)
     actor_ids = [progress.job.actor_id for progress in running] + [job.actor_id for job in jobs]

@@ -136,9 +136,7 @@ def _parse_form(session: Session, tenant_id: bytes, project: ProjectSettings) ->
         raise ValidationFailed.at(
             "/unread_after_seconds", "Enter a whole number, or leave this empty"
         )
-    hops = form.get("max_hops", str(project.max_hops)).replace(",", "").strip()
-    if not (hops.isascii() and hops.isdigit() and len(hops) < 10):
-        raise ValidationFailed.at("/max_hops", "Enter a whole number")
+    numbers = {name: _parse_number(name, project) for name in ("max_hops", "keep_payload_seconds")}
     agent_name = form.get("unread_escalate_to", "").strip()
     escalate_to = OPERATORS
     if agent_name:
@@ -151,8 +149,15 @@ def _parse_form(session: Session, tenant_id: bytes, project: ProjectSettings) ->
         "on_quarantine": OnQuarantine(policy),
         "unread_after_seconds": seconds,
         "unread_escalate_to": escalate_to,
-        "max_hops": int(hops),
+        **numbers,
     }
+
+
+def _parse_number(name: str, project: ProjectSettings) -> int:
+    text = request.form.get(name, str(getattr(project, name))).replace(",", "").strip()
+    if not (text.isascii() and text.isdigit() and len(text) < 10):
+        raise ValidationFailed.at(f"/{name}", "Enter a whole number")
+    return int(text)
 
 
 def _render_list(
@@ -223,6 +228,7 @@ def _form_values(
         "unit": unit,
         "unread_escalate_to": names.get(project.unread_escalate_to, ""),
         "max_hops": str(project.max_hops),
+        "keep_payload_seconds": str(project.keep_payload_seconds),
     }
 
 

@@ -86,7 +86,10 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
         for kind, whose in (("agents", one), ("services", worker))
     ]
     source = boss.post("admin/sources", {**SOURCE, "name": name, "recipients": [one.id]})
+    removed = boss.post("admin/agents", {"name": f"{name}-removed"}).json["agent_id"]
+    assert boss.post(f"admin/agents/{removed}/remove").status_code == 200
     ids = Ids(
+        removed=removed,
         agent_id=one.id,
         other=other.id,
         event_id=waiting,

@@ -42,6 +42,7 @@ class Ids:
 
     agent_id: str = field(default_factory=lambda: unknown_id("agt"))
     other: str = field(default_factory=lambda: unknown_id("agt"))
+    removed: str = field(default_factory=lambda: unknown_id("agt"))
     event_id: str = field(default_factory=lambda: unknown_id("evt"))
     claimed: str = field(default_factory=lambda: unknown_id("evt"))
     rejected: str = field(default_factory=lambda: unknown_id("evt"))
@@ -233,6 +234,11 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     },
     ("POST", f"{ADMIN}/events/<event_id>/republish"): ValidRequest(
         lambda _: {"reason": "again"}, named={"event_id": "expired"}
+    ),
+    ("POST", f"{ADMIN}/events/<event_id>/erase"): with_body(reason="asked"),
+    ("POST", f"{ADMIN}/events/cancel"): with_body(filter={"type": "note"}, reason="obsolete"),
+    ("POST", f"{AGENT}/erase"): ValidRequest(
+        lambda _: {"reason": "asked"}, named={"agent_id": "removed"}
     ),
     ("GET", f"{ADMIN}/jobs/<job_id>"): NO_BODY,
     ("POST", f"{ADMIN}/jobs/<job_id>/cancel"): NO_BODY,

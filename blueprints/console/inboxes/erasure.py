@@ -1,0 +1,104 @@
+"""Erase an event's content or a removed agent's data."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flask import Blueprint, Response, request, url_for
+
+from blueprints.api.call import Affects
+from blueprints.console.guard import permission_required
+from blueprints.console.layout import render_page
+from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from restante.accounts.clients import Client, ClientStatus, read_client
+from restante.erasure import agents, events
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Permission
+from restante.reporting.event_detail import inspect_event
+from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.transaction import Session
+
+blueprint = Blueprint("erasure", __name__)
+
+MAX_REASON_LENGTH = 400
+"""Short enough for the audit log to hold the whole reason."""
+
+
+@blueprint.get("/events/<event_id>/erase")
+@permission_required(Permission.DATA_ERASE)
+def confirm_event(session: Session, event_id: str) -> Response:
+    """Show what erasing an event deletes."""
+    return _render_event_form(session, event_id, {})
+
+
+@blueprint.post("/events/<event_id>/erase")
+@permission_required(Permission.DATA_ERASE, sudo_label="Erase event", changes=Affects.ERASURE)
+def erase_event(session: Session, event_id: str) -> Response:
+    """Erase an event and its copies."""
+    if errors := _check_reason():
+        return _render_event_form(session, event_id, errors, status=422)
+    events.erase_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id), _reason())
+    return redirect(url_for("console.events.show", event_id=event_id))
+
+
+@blueprint.get("/inboxes/<agent_id>/erase")
+@permission_required(Permission.DATA_ERASE)
+def confirm_agent(session: Session, agent_id: str) -> Response:
+    """Show what erasing an agent deletes."""
+    agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)
+    return _render_agent_form(session, agent, {})
+
+
+@blueprint.post("/inboxes/<agent_id>/erase")
+@permission_required(Permission.DATA_ERASE, sudo_label="Erase data", changes=Affects.ERASURE)
+def erase_agent(session: Session, agent_id: str) -> Response:
+    """Start the job that erases a removed agent, after checking the reason and the typed name."""
+    agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)
+    if agent.status is not ClientStatus.REMOVED:
+        return _render_agent_form(session, agent, {}, status=409)
+    errors = _check_reason()
+    if request.form.get("typed", "").split() != agent.name.split():  # HTML shows spaces as one.
+        errors["typed"] = "The name does not match. Type the agent's name exactly as shown."
+    if errors:
+        return _render_agent_form(session, agent, errors, status=422)
+    job_id = agents.start_agent_erasure(session, current_user.admin, agent_id, _reason())
+    return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
+
+
+def _reason() -> str:
+    return request.form.get("why", "").strip()
+
+
+def _check_reason() -> dict[str, str]:
+    if 0 < len(_reason()) <= MAX_REASON_LENGTH:
+        return {}
+    return {"why": f"Enter a reason of 1 to {MAX_REASON_LENGTH} characters."}
+
+
+def _render_event_form(
+    session: Session, event_id: str, errors: dict[str, str], *, status: int = 200
+) -> Response:
+    event = inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
+    return _render_form(session, "inboxes/event_erase.html", errors, status, event=event)
+
+
+def _render_agent_form(
+    session: Session, agent: Client, errors: dict[str, str], *, status: int = 200
+) -> Response:
+    return _render_form(session, "inboxes/agent_erase.html", errors, status, agent=agent)
+
+
+def _render_form(
+    session: Session, template: str, errors: dict[str, str], status: int, **context: Any
+) -> Response:
+    return render_page(
+        template,
+        session,
+        section="inboxes",
+        status=status,
+        errors=errors,
+        reason=_reason()[:MAX_REASON_LENGTH],
+        max_reason_length=MAX_REASON_LENGTH,
+        **context,
+    )

@@ -1,0 +1,367 @@
+"""Erasing an event or an agent leaves no copy of its data in any table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+import pytest
+from sqlalchemy import Engine, LargeBinary, String
+
+from restante.audit.verify import verify
+from restante.erasure import agents
+from restante.quarantine.runner import BatchConflict, run_batch
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables import metadata
+from restante.storage.types import TABLE_PREFIX
+from restante_server.jobs.schedule import ESCALATIONS_JOB
+from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.support.a2a import A2AClient, get_state, settle, turn_on_a2a
+from tests.blueprints.support.administration import audited, change, faults, step
+from tests.blueprints.support.assignments import assign, read
+from tests.blueprints.support.callbacks import call_out_to, registered
+from tests.blueprints.support.resources import expire_by_retention
+from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, LEAP_DAY
+from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
+from tests.support.databases import empty_tables
+from tests.support.markers import dump_tables, find_marker
+
+MARKER = "m4rker"
+WHY = {"reason": "Erasure request 4711."}
+EVERY_REPORT = ["completed", "cancelled", "expired", "quarantined"]
+
+ERASED_COLUMNS = {
+    "a2a_entry": "body",
+    "a2a_task": "context_id",
+    "archived_event": "envelope payload result progress",
+    "assignment": "envelope payload result reason",
+    "callback": "url",
+    "event_content": "envelope payload result progress",
+    "event_failure": "code message",
+    "event_history": "consumer reason",
+    "agent_inbox": "consumer",
+    "idempotency_key": "result_ids",
+    "kept_payload": "payload",
+    "memory_entry": "entry_key value",
+    "principal": "capabilities description",
+    "room_post": "content",
+    "schedule": "event_fields payload",
+    "scheduled_event": "envelope payload",
+    "triage_job": "amended_payload",
+}
+"""The columns that can hold an agent's data. `fill_every_column` puts a marker into each."""
+
+OTHER_TEXT_TABLES = {
+    "names, settings and ids": "assignment_routing granted_scope project room scope_template "
+    "source source_count tenant oauth_client",
+    "operators and their sessions": "oidc_transaction operator operator_session",
+    "keys and tokens": "authorization_code callback_secret server_key signing_key source_secret "
+    "subscribe_ticket",
+    "the audit log, which is permanent and gets no content": "audit_entry",
+    "erased, but not filled here": "credential device_authorization form_draft refresh_family",
+}
+"""The other tables with long text or binary columns, by the reason why the marker is not in them."""
+
+OTHER_COLUMNS = {
+    "assignment": "candidates capability",
+    "callback": "challenge_certificate_names projects status_reason",
+    "event_content": "options",
+    "principal": "name",
+    "schedule": "cron delayed_reason event_type name paused_reason",
+    "scheduled_event": "options",
+    "triage_job": "actor_id merge_patch position reason",
+}
+"""Columns of the erased tables that hold names, settings or an operator's own input."""
+
+
+def qualify(columns: dict[str, str]) -> set[str]:
+    return {f"{table}.{name}" for table, names in columns.items() for name in names.split()}
+
+
+@pytest.fixture
+def world(tables_on: Callable[[str], tuple[str, Engine]], backend: str) -> Iterator[World]:
+    url, engine = tables_on(backend)
+    empty_tables(engine)
+    with open_world(url, {}) as one:
+        yield one
+
+
+@pytest.fixture
+def admin(world: World) -> Caller:
+    return world.service("acme", "admin", ALL_TENANT)
+
+
+def marked(marker: str = MARKER, **fields: Any) -> dict[str, Any]:
+    """Return the fields of a publication that has the marker wherever it can."""
+    return {"payload": {"text": marker}, "correlation_id": marker, "report": EVERY_REPORT, **fields}
+
+
+def erase(admin: Caller, event: dict[str, Any]) -> dict[str, Any]:
+    response = admin.post(f"admin/events/{event['event_id']}/erase", WHY)
+    assert response.status_code == 200, response.text
+    return dict(response.json)
+
+
+def claim_one(agent: Caller, marker: str = MARKER) -> dict[str, Any]:
+    (event,) = agent.claim(limit=1, consumer=marker)
+    settle(agent, event, "renew", progress={"at": marker})
+    return event
+
+
+def change_project(admin: Caller, **settings: Any) -> None:
+    assert admin.call("PATCH", "admin/projects/main", json=settings).status_code == 200
+
+
+def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, Caller, Caller]:
+    """Create an agent with data of every kind. Return it, its peer and an administrator."""
+    admin = world.service(tenant, "admin", ALL_TENANT)
+    change_project(admin, keep_payload_seconds=600)
+    agent, peer, lead = (
+        world.agent(tenant, name, verbs("main", *ALL_VERBS)) for name in ("agent", "peer", "lead")
+    )
+    assert change(admin, agent, description=marker, capabilities=[marker]).status_code == 200
+    for _ in range(2):  # The first round ends up in the archive.
+        expire_by_retention(world, agent)
+        peer.publish(agent, **marked(marker, ordering_key=marker))
+        settle(agent, claim_one(agent, marker), result=marker)
+        peer.publish(agent, **marked(marker))
+        settle(agent, claim_one(agent, marker), "reject", reason=marker)
+        failed = peer.publish(agent, **marked(marker))[0]
+        error = {"code": marker, "message": marker}
+        settle(agent, claim_one(agent, marker), "release", error=error, delay_seconds=3600)
+    rejected = admin.get("admin/quarantine").json["events"][0]["event_id"]
+    assign(peer, agent, payload={"text": marker}, report=["completed"], causation_id=marker)
+    settle(agent, claim_one(agent, marker), result=marker)
+    cancelled = assign(peer, agent, payload={"text": marker})["assignment_id"]
+    assert peer.post(f"assignments/{cancelled}/cancel", {"reason": marker}).status_code == 200
+    assign(agent, capability="nobody", payload={"text": marker})
+    turn_on_a2a(world, agent)
+    A2AClient(peer, agent.id).send(marker, contextId=marker)
+    settle(agent, claim_one(agent, marker), result=marker)
+    A2AClient(peer, agent.id).send(marker, contextId=marker)
+    claim_one(agent, marker)
+    for producer, recipient in ((peer, agent), (agent, peer)):
+        producer.publish(recipient, **marked(marker, ordering_key=marker, supersedes_key=marker))
+        producer.publish(recipient, **marked(marker, delay_seconds=3600))
+        event = {"project": "main", "type": "t", "recipients": [recipient.id], **marked(marker)}
+        schedule = {"name": "daily", "cron": LEAP_DAY, "event": event}
+        assert producer.post("schedules", schedule).status_code == 201
+    room = agent.post("rooms", {"project": "main", "name": "r", "members": [agent.id, peer.id]})
+    for author, text in ((agent, marker), (peer, "stays"), (agent, marker)):
+        assert (
+            author.post(f"rooms/{room.json['room_id']}/posts", {"content": text}).status_code == 201
+        )
+    turn = {"memory": [{"project": "main", "key": marker, "value": {"text": marker}}]}
+    assert agent.post("A/inbox/turn", turn, headers={"Idempotency-Key": "k"}).status_code == 200
+    call_out_to(world)
+    registered(agent, mode="notify", url=f"https://{tenant}.example.com/{marker}")
+    amend = {"event_ids": [rejected], "amend": {"payload": {"text": marker}}, "force": True}
+    assert admin.post("admin/quarantine/redrive", amend | WHY).status_code == 202
+    change_project(admin, unread_after_seconds=1, unread_escalate_to=lead.id)
+    world.pass_time(30)
+    assert ESCALATIONS_JOB.bind(world.house.database).run_once()["escalated"]
+    assert peer.get(f"events/{failed['event_id']}").json["last_error"]["message"] == marker
+    return agent, peer, admin
+
+
+def start_erasure(admin: Caller, agent: Caller) -> dict[str, Any]:
+    step(admin, agent, "remove")
+    response = admin.post(f"admin/agents/{agent.id}/erase", WHY)
+    assert response.status_code == 202, response.text
+    return dict(response.json)
+
+
+def test_every_text_column_is_erased_or_has_a_reason() -> None:
+    """A new column fails here. Erase it in `restante.erasure`, or say above why it can stay."""
+    exempt_tables = " ".join(OTHER_TEXT_TABLES.values()).split()
+    long_columns = {
+        f"{name}.{column.name}"
+        for table in metadata.tables.values()
+        if (name := table.name.removeprefix(TABLE_PREFIX)) not in exempt_tables
+        for column in table.columns
+        if isinstance(column.type, LargeBinary)
+        or (isinstance(column.type, String) and (column.type.length or 1000) > 64)
+    }
+    assert long_columns == qualify(ERASED_COLUMNS) | qualify(OTHER_COLUMNS)
+
+
+def test_interrupted_agent_erasure_leaves_no_marker_and_spares_other_tenants(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(agents, "SCAN_SIZE", 3)
+    database = world.house.database
+    world.tenant("rival", "main")
+    fill_every_column(world, "rival", "other")
+    rival_rows = dump_tables(database)
+    agent, peer, admin = fill_every_column(world, "acme", MARKER)
+    assert find_marker(database, MARKER) == qualify(ERASED_COLUMNS)
+    unrelated = admin.publish(peer, payload={"text": "unrelated"})[0]["event_id"]
+    job = start_erasure(admin, agent)
+    assert admin.post(f"admin/agents/{agent.id}/erase", WHY).json["job_id"] == job["job_id"]
+    before = dump_tables(database)
+
+    job_id = decode_id(Prefix.JOB, job["job_id"]) or b""
+    run = partial(run_batch, job_id=job_id, limit=2, erase=agents.erase_agent_batch)
+
+    def crash(session: Any) -> None:
+        run(session)
+        raise InterruptedError
+
+    for _ in range(1000):  # Each batch is lost once before it commits.
+        with pytest.raises(InterruptedError):
+            database.run(crash)
+        if not database.run(run):
+            break
+
+    assert find_marker(database, MARKER) == set()
+    after = dump_tables(database)
+    for table, rows in rival_rows.items():
+        assert {*rows} & {*before[table]} <= {*after[table]}, table
+    assert database.run(verify) is None
+    ended = admin.get(f"admin/jobs/{job['job_id']}").json
+    assert (ended["state"], ended["action"], ended["agent_id"]) == ("completed", "erase", agent.id)
+    assert ended["done"] == ended["total"] > job["total"] > 0
+    assert sum(b"stays" in post.content for post in after["room_post"]) == 2
+    delivered = {event["event_id"]: event["payload"] for event in peer.claim(limit=100)}
+    assert delivered[unrelated] == {"text": "unrelated"}
+    for row in after["agent_inbox"] + after["archived_event"] + after["scheduled_event"]:
+        assert admin.get(f"events/evt_{row.event_id.hex()}").status_code in (200, 404)
+
+    start_erasure(admin, agent)
+    assert database.run(lambda s: run_batch(s, job_id)) == 0
+
+
+def test_batch_that_another_worker_has_done_is_rolled_back(
+    world: World, admin: Caller, alice: Caller
+) -> None:
+    job_id = decode_id(Prefix.JOB, start_erasure(admin, alice)["job_id"]) or b""
+
+    def race(session: Any, job: Any, limit: int) -> Any:
+        run_batch(session, job_id, erase=agents.erase_agent_batch)
+        return agents.erase_agent_batch(session, job, limit)
+
+    with pytest.raises(BatchConflict):
+        world.house.database.run(lambda session: run_batch(session, job_id, erase=race))
+    run_triage_jobs(world)
+    assert admin.get(f"admin/jobs/job_{job_id.hex()}").json["state"] == "completed"
+
+
+def test_erasing_a_claimed_event_fences_its_holder_and_promotes_the_next(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    fields = marked(ordering_key="k", idempotency_key="once")
+    bob.publish(alice, **fields)
+    following = bob.publish(alice, ordering_key="k")[0]
+    event = claim_one(alice)
+
+    for _ in range(2):
+        assert erase(admin, event) == {
+            "event_id": event["event_id"],
+            "status": "cancelled",
+            "copies": [],
+        }
+    for verb, body in (("ack", {"result": MARKER}), ("reject", {"reason": MARKER})):
+        late = alice.post(f"A/inbox/{event['event_id']}/{verb}", {"claim_generation": 1, **body})
+        assert (late.status_code, late.json["reason"]) == (409, "cancelled")
+    repeat = bob.post(
+        "events", {"recipients": [alice.id], "project": "main", "type": "note", **fields}
+    )
+    assert repeat.json["events"][0]["event_id"] == event["event_id"]
+
+    assert find_marker(world.house.database, MARKER) == set()
+    assert [e["event_id"] for e in alice.claim()] == [following["event_id"]]
+    (report,) = bob.claim()
+    assert (report["payload"]["status"], report["payload"]["reason"]) == ("cancelled", "erased")
+    shown = alice.get(f"A/inbox/{event['event_id']}").json
+    assert (shown["payload"], shown["ordering_key"]) == (None, None)
+    assert [entry["kind"] for entry in shown["timeline"]] == ["cancelled", "erased"]
+    assert alice.get("A/inbox").status_code == 200
+    assert audited(world, by=admin) == [("event.erase", event["event_id"], WHY["reason"])] * 2
+
+
+def test_erasing_a_completed_event_keeps_its_report_its_ack_and_other_recipients(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    carol = world.agent("acme", "carol", verbs("main"))
+    bob.publish(alice, carol, **marked("shared"))
+    event = claim_one(alice)
+    acked = settle(alice, event, result={"n": 10**40, "text": MARKER})
+    assert erase(admin, event)["status"] == "completed"
+    assert find_marker(world.house.database, MARKER) == set()
+    assert settle(alice, event, result=MARKER) == acked
+    (report,) = bob.claim()
+    assert (report["payload"]["result"], report["correlation_id"]) == (None, None)
+    assert carol.claim()[0]["payload"] == {"text": "shared"}
+    assert len(bob.get("events?correlation_id=shared").json["events"]) == 1
+
+
+@pytest.mark.parametrize("erased", [0, 1])
+def test_an_amended_event_and_its_correction_are_erased_together(
+    world: World, admin: Caller, alice: Caller, bob: Caller, erased: int
+) -> None:
+    original = bob.publish(alice, **marked())[0]
+    settle(alice, claim_one(alice), "reject", reason=MARKER)
+    patch = {"event_ids": [original["event_id"]], "merge_patch": {"fixed": True}}
+    assert admin.post("admin/quarantine/redrive", patch | WHY).status_code == 202
+    run_triage_jobs(world)
+    pair = [original, claim_one(alice)]
+    settle(alice, pair[1], "reject", reason=MARKER)
+    assert erase(admin, pair[erased])["copies"] == [pair[1 - erased]["event_id"]]
+    assert find_marker(world.house.database, MARKER) == set()
+    assert admin.get("admin/quarantine").json["events"] == []
+
+
+def test_archived_and_scheduled_events_are_erased_and_cannot_be_republished(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    archived = bob.publish(alice, **marked())[0]
+    expire_by_retention(world, alice)
+    scheduled = bob.publish(alice, **marked(delay_seconds=5))[0]
+    assert [erase(admin, e)["status"] for e in (archived, scheduled)] == ["expired", "cancelled"]
+    assert find_marker(world.house.database, MARKER) == set()
+    refused = admin.post(f"admin/events/{archived['event_id']}/republish", WHY)
+    assert (refused.status_code, refused.json["reason"]) == (409, "erased")
+    world.pass_time(10)
+    assert alice.claim() == []
+    assert alice.get(f"A/inbox/{scheduled['event_id']}").json["payload"] is None
+
+
+def test_erasing_an_event_ends_its_assignment_and_its_task(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    carol = world.agent("acme", "carol", verbs("main"))
+    work = assign(bob, alice, carol, payload={"text": MARKER}, report=["cancelled"])
+    first = claim_one(alice)
+    settle(alice, first, "reject", reason=MARKER)
+    assert len(erase(admin, first)["copies"]) == 1
+    assert (read(bob, work)["state"], carol.claim()) == ("cancelled", [])
+    assert [report["payload"]["status"] for report in bob.claim(limit=5)] == ["cancelled"]
+
+    turn_on_a2a(world, alice)
+    client = A2AClient(bob, alice.id)
+    task = client.send(MARKER, contextId=MARKER)
+    client.send(MARKER, taskId=task["id"])
+    assert len(erase(admin, claim_one(alice))["copies"]) == 1
+    assert (get_state(client.get(task)), alice.claim()) == ("CANCELED", [])
+    assert len(client.call("ListTasks")["tasks"]) == 1
+    assert find_marker(world.house.database, MARKER) == set()
+
+
+def test_erasing_needs_its_own_scope_a_removed_agent_and_the_same_tenant(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    event = bob.publish(alice)[0]["event_id"]
+    others = world.service("acme", "others", [s for s in ALL_TENANT if s != "tenant:data:erase"])
+    world.tenant("rival", "main")
+    rival = world.service("rival", "admin", ALL_TENANT)
+    for path in (f"admin/events/{event}/erase", f"admin/agents/{alice.id}/erase"):
+        assert others.post(path, WHY).status_code == 403
+        assert rival.post(path, WHY).status_code == 404
+        assert faults(admin.post(path, {})) == ["/reason"]
+    assert admin.post(f"admin/events/{unknown_id('evt')}/erase", WHY).status_code == 404
+    assert faults(admin.post(f"admin/agents/{alice.id}/erase", WHY)) == ["agent_id"]
+    job = f"admin/jobs/{start_erasure(admin, alice)['job_id']}"
+    assert others.post(f"{job}/cancel").status_code == 403
+    assert world.service("acme", "c", ["tenant:events:cancel"]).get(job).status_code == 403
+    assert world.service("acme", "e", ["tenant:data:erase"]).get(job).status_code == 200

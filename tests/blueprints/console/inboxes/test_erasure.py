@@ -1,0 +1,117 @@
+"""Erase data, cancel events in bulk and read kept payloads in the console."""
+
+from __future__ import annotations
+
+from restante.permissions.roles import Role
+from restante_server.jobs.cleanup import CleanupJob
+from tests.blueprints.admin.test_erasure import MARKER, fill_every_column
+from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.console.support.browser import actions, signed_in
+from tests.blueprints.support.a2a import settle
+from tests.blueprints.support.administration import administrator, step
+from tests.blueprints.support.resources import expire_by_retention
+from tests.blueprints.support.world import Caller, World
+from tests.support.markers import dump_tables, find_marker
+
+
+def test_erasing_an_event_needs_a_tenant_admin_with_a_recent_sign_in(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    path = f"/events/{bob.publish(alice, payload={'text': MARKER})[0]['event_id']}"
+    operator = signed_in(world)
+    assert "Erase…" not in operator.get(path).text
+    assert operator.post(f"{path}/erase", {"csrf": operator.token(), "why": "x"}).status_code == 403
+    stale = signed_in(world, role=Role.TENANT_ADMIN, email="stale@example.com")
+    world.pass_time(20 * 60)
+    sent = stale.post(f"{path}/erase", {"csrf": stale.token(), "why": "x"})
+    assert sent.headers["Location"].startswith("/sign-in/again")
+    assert find_marker(world.house.database, MARKER)
+
+    admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
+    assert "Erase…" in admin.get(path).text
+    admin.get(f"{path}/erase")
+    assert admin.send(f"{path}/erase", why=" ").status_code == 422
+    assert admin.send(f"{path}/erase", why="Request 4711").headers["Location"] == path
+    assert "This event was erased." in admin.follow().text
+    assert not find_marker(world.house.database, MARKER)
+
+
+def test_erased_agent_leaves_pages_that_render_without_its_data(world: World) -> None:
+    agent, _, service = fill_every_column(world, "acme", MARKER)
+    path, admin = f"/inboxes/{agent.id}", signed_in(world, role=Role.TENANT_ADMIN)
+    form = {"csrf": admin.token(), "why": "Request 4711", "typed": "agent"}
+    reveal = {"csrf": form["csrf"], "of": "main", "shown": MARKER}
+    assert MARKER in admin.post(f"{path}/memory", reveal).text
+    assert admin.post(f"{path}/erase", form).status_code == 409
+    step(service, agent, "remove")
+    assert "Erase data…" in admin.get(path).text
+    assert admin.post(f"{path}/erase", form | {"typed": "other"}).status_code == 422
+    job_path = admin.post(f"{path}/erase", form).headers["Location"]
+    assert "Events erased" in admin.follow().text
+    run_triage_jobs(world)
+    assert "Completed on" in admin.get(job_path).text
+
+    assert not find_marker(world.house.database, MARKER)
+    rows = dump_tables(world.house.database)
+    events = rows["agent_inbox"] + rows["archived_event"] + rows["scheduled_event"]
+    for page in (
+        *(f"/events/evt_{row.event_id.hex()}" for row in events),
+        *(f"/assignments/asg_{row.assignment_id.hex()}" for row in rows["assignment"]),
+        *(f"/rooms/room_{row.room_id.hex()}" for row in rows["room"]),
+        *(f"{path}{tab}" for tab in ("", "/memory", "/callbacks", "/history")),
+        *("/events", "/assignments", "/rooms", "/quarantine", "/quarantine/jobs", "/audit"),
+    ):
+        assert admin.get(page).status_code == 200, page
+
+
+def test_bulk_cancel_shows_a_preview_and_starts_one_job(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    bob.publish(alice, bob)
+    bob.publish(alice, delay_seconds=60)
+    operator = signed_in(world)
+    assert "/events/cancel?recipient=alice" in operator.get(f"/inboxes/{alice.id}").text
+    assert (
+        operator.post("/events/cancel", {"csrf": operator.token(), "why": "x"}).status_code == 422
+    )
+    operator.get("/events/cancel?recipient=alice")
+    assert "Cancel 2 events" in operator.page.buttons()
+    form = operator.page.form("/events/cancel", 1)
+    assert operator.post("/events/cancel", form).status_code == 422
+    clicks = [operator.post("/events/cancel", form | {"why": "Obsolete"}) for _ in range(2)]
+    assert clicks[0].headers["Location"] == clicks[1].headers["Location"]
+    run_triage_jobs(world)
+    assert "2 of 2" in operator.follow().text
+    assert (alice.claim(), len(bob.claim())) == ([], 1)
+
+
+def test_kept_payload_is_shown_only_to_operators_until_it_expires(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
+    admin.get("/projects/main")
+    assert admin.send("/projects/main", keep_payload_seconds="-1").status_code == 422
+    assert admin.send("/projects/main", keep_payload_seconds="60").status_code == 303
+    service = administrator(world)
+    assert service.get("admin/projects").json["projects"][0]["keep_payload_seconds"] == 60
+    redaction = {"redacted_paths": "/card"}
+    admin.get("/settings")
+    assert admin.send("/settings", **redaction).status_code == 303
+    events = [bob.publish(alice, payload={"text": MARKER, "card": "4111x"})[0] for _ in range(2)]
+    settle(alice, alice.claim(limit=1)[0])
+    assert alice.post("A/inbox/commit", {"through_cursor": 2}).status_code == 200
+    assert MARKER not in alice.get("A/inbox").text
+    expire_by_retention(world, alice)
+
+    operator = signed_in(world)
+    form = {"csrf": operator.token()}
+    for event_id in (event["event_id"] for event in events):
+        assert MARKER not in alice.get(f"A/inbox/{event_id}").text
+        assert MARKER not in bob.get(f"events/{event_id}").text
+        shown = operator.post(f"/events/{event_id}/payload", form).text
+        assert (MARKER in shown, "4111x" in shown) == (True, False)
+    assert actions(world).count(("payload.read", "done")) == 2
+    world.pass_time(61)
+    assert MARKER not in operator.post(f"/events/{event_id}/payload", form).text
+    CleanupJob(world.house.database).run_once()
+    assert not find_marker(world.house.database, MARKER)
