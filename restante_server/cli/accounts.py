@@ -13,7 +13,7 @@ from restante.accounts.agents import change_agent
 from restante.accounts.clients import Client, ClientStatus, list_clients
 from restante.accounts.names import resolve_agent_id
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import ProjectSettings, list_projects
+from restante.accounts.projects import OnQuarantine, ProjectSettings, change_project, list_projects
 from restante.accounts.tenants import TenantSummary, find_tenant, load_tenant_page
 from restante.auth.login.members import Member, list_members, list_platform_admins
 from restante.errors import NotFound
@@ -98,6 +98,50 @@ def list_tenant_projects(tenant: str, *, limit: int, token: str | None, as_json:
         return list(map(_serialize_project, page.projects)), page.next_page_token
 
     print_page("projects", work, ("project_id", "slug"), as_json=as_json)
+
+
+@click.command(
+    "update",
+    epilog=format_examples(
+        "restante project update --tenant acme shop\n--keep-payload-seconds 86400"
+    ),
+)
+@tenant_option
+@click.argument("slug")
+@click.option(
+    "--keep-payload-seconds",
+    type=int,
+    metavar="SECONDS",
+    help="How long operators can read the payload of a completed event. With 0, it is deleted on "
+    "completion.",
+)
+@click.option("--max-hops", type=int, metavar="HOPS", help="The loop limit.")
+@click.option(
+    "--on-quarantine",
+    type=click.Choice([policy.value for policy in OnQuarantine]),
+    help="Whether an ordering key continues (skip) or waits (hold) after a quarantine.",
+)
+@json_option
+@handle_errors
+def update_project(tenant: str, slug: str, *, as_json: bool, **options: Any) -> None:
+    """Change a project's settings.
+
+    Settings that you omit stay unchanged.
+    """
+    changes = {name: value for name, value in options.items() if value is not None}
+    if not changes:
+        raise click.UsageError("Pass --keep-payload-seconds, --max-hops or --on-quarantine.")
+
+    def work(session: Session) -> ProjectSettings:
+        admin = get_administrator(session, tenant)
+        try:
+            return change_project(session, admin, slug, changes)
+        except NotFound:
+            raise NotFound(f"No project in this tenant has the slug {slug!r}.") from None
+
+    with open_database() as database:
+        updated = database.run(work)
+    print_result(_serialize_project(updated), f"Updated project {updated.slug}.", as_json=as_json)
 
 
 @click.command("list")

@@ -28,6 +28,7 @@ from restante_server.cli.accounts import (
     list_services,
     list_tenant_projects,
     update_agent,
+    update_project,
 )
 from restante_server.cli.base import (
     format_examples,
@@ -43,6 +44,7 @@ from restante_server.cli.create import agent_create, project_create, service_cre
 from restante_server.cli.db import db
 from restante_server.cli.doctor import Doctor
 from restante_server.cli.egress import egress
+from restante_server.cli.erasure import erase_agent, event
 from restante_server.cli.keys import keys, secrets
 from restante_server.cli.operators import operator
 from restante_server.cli.progress import Progress
@@ -72,6 +74,7 @@ def main() -> None:
 main.add_command(client)
 main.add_command(db)
 main.add_command(egress)
+main.add_command(event)
 main.add_command(operator)
 main.add_command(keys)
 main.add_command(quarantine)
@@ -95,6 +98,7 @@ def project() -> None:
 
 project.add_command(list_tenant_projects)
 project.add_command(project_create)
+project.add_command(update_project)
 
 
 @main.group()
@@ -107,6 +111,7 @@ agent.add_command(update_agent)
 agent.add_command(agent_create)
 agent.add_command(grant)
 agent.add_command(revoke)
+agent.add_command(erase_agent)
 for command in build_access_commands(PrincipalKind.AGENT):
     agent.add_command(command)
 

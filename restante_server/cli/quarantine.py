@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -29,7 +27,6 @@ from restante.permissions.roles import Role
 from restante.quarantine import jobs
 from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRequest
 from restante.quarantine.listing import list_quarantined
-from restante.quarantine.runner import BatchConflict, run_batch
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import EventContent, inspect_event, read_content
 from restante.storage.clock import database_now
@@ -46,14 +43,13 @@ from restante_server.cli.base import (
     print_result,
     tenant_option,
 )
+from restante_server.cli.jobs import finish_job
 from restante_server.cli.progress import Progress
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 QUARANTINE_REASONS = ("attempts_exhausted", "release_loop", "rejected", "loop")
 MAX_STAGGER_SECONDS = 3600
-WAIT_SECONDS = 0.05
-"""The pause before checking again on a job that is staggered or waits for its test event."""
 _LISTED_FIELDS = (
     "event_id",
     "type",
@@ -396,25 +392,11 @@ def _name_event(error: ValidationFailed, event_ids: Sequence[str]) -> Validation
 def _run_job(
     database: Database, admin: Administrator, request: TriageRequest, progress: Progress
 ) -> TriageJob:
-    """Start a job and process it until it ends. A running server may process some of its batches."""
+    """Start a job and process it until it ends."""
     job_id = database.run(lambda session: jobs.start_job(session, admin, request))
     label = "Redriving" if request.action is TriageAction.REDRIVE else "Discarding"
     progress.start_step(label, unit="events")
-    read_job = partial(jobs.read_job, administrator=admin, job_id=job_id)
-    try:
-        while (job := database.run(read_job)).state is JobState.RUNNING:
-            progress.update(job.done + job.skipped, total=job.total)
-            started_at, processed = time.monotonic(), 0
-            with suppress(BatchConflict):
-                processed = database.run(partial(run_batch, job_id=job_id))
-            if not processed:
-                time.sleep(WAIT_SECONDS)
-            elif database.engine.dialect.name == "sqlite":
-                time.sleep(time.monotonic() - started_at)  # Share the write lock with a server.
-    except KeyboardInterrupt:
-        # A server would otherwise finish the job.
-        job = database.run(partial(jobs.cancel_job, administrator=admin, job_id=job_id))
-    return job
+    return finish_job(database, admin, job_id, progress)
 
 
 def _print_outcome(

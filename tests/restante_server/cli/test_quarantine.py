@@ -9,7 +9,7 @@ from sqlalchemy import update
 
 from restante.quarantine import selection
 from restante.storage.tables.accounts import tenant
-from restante_server.cli import quarantine
+from restante_server.cli import jobs
 from restante_server.cli.base import open_database
 from tests.blueprints.support.world import Caller, verbs
 from tests.restante_server.cli.conftest import Cli
@@ -95,7 +95,7 @@ def test_interrupt_cancels_the_job(
         raise KeyboardInterrupt
 
     event_id = reject(alice)
-    monkeypatch.setattr(quarantine, "run_batch", interrupt)
+    monkeypatch.setattr(jobs, "run_batch", interrupt)
     assert cli.json("quarantine discard --tenant acme --all", status=1)["state"] == "cancelled"
     assert list_ids(cli) == [event_id]
 

@@ -1,0 +1,39 @@
+"""Run a bulk job in a command, so that it also finishes when no server is running."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from functools import partial
+
+from restante.accounts.operators import Administrator
+from restante.erasure.agents import erase_agent_batch
+from restante.quarantine import jobs
+from restante.quarantine.jobs import JobState, TriageJob
+from restante.quarantine.runner import BatchConflict, run_batch
+from restante.storage.transaction import Database
+from restante_server.cli.progress import Progress
+
+WAIT_SECONDS = 0.05
+"""The pause before checking again on a job that is staggered or waits for its test event."""
+
+
+def finish_job(
+    database: Database, admin: Administrator, job_id: bytes, progress: Progress
+) -> TriageJob:
+    """Process a job until it ends or Ctrl-C stops it. A server may process some of its batches."""
+    read_job = partial(jobs.read_job, administrator=admin, job_id=job_id)
+    try:
+        while (job := database.run(read_job)).state is JobState.RUNNING:
+            progress.update(job.done + job.skipped, total=job.total)
+            started_at, processed = time.monotonic(), 0
+            with suppress(BatchConflict):
+                processed = database.run(partial(run_batch, job_id=job_id, erase=erase_agent_batch))
+            if not processed:
+                time.sleep(WAIT_SECONDS)
+            elif database.engine.dialect.name == "sqlite":
+                time.sleep(time.monotonic() - started_at)  # Share the write lock with a server.
+    except KeyboardInterrupt:
+        # A server would otherwise finish the job.
+        job = database.run(partial(jobs.cancel_job, administrator=admin, job_id=job_id))
+    return job
