@@ -250,6 +250,10 @@ class Overloaded(RestanteError):
     """The database is busy or unavailable. Nothing was changed. Retry later."""
 
 
+class DatabaseRewound(Overloaded):
+    """The database lost recent changes and is waiting for an administrator. Retry later."""
+
+
 class OutcomeUnknown(RestanteError):
     """The request may or may not have succeeded. Retry with the same idempotency key or claim."""
 

@@ -155,6 +155,12 @@ STREAMS = Gauge(
     registry=_REGISTRY,
     multiprocess_mode="livesum",
 )
+DATABASE_REWOUND = Gauge(
+    "database_rewound",
+    "1 while requests are refused because the database has lost commits, otherwise 0.",
+    registry=_REGISTRY,
+    multiprocess_mode="livemax",
+)
 LEASE_EXPIRY_RATE = Gauge(
     "lease_expiration_rate",
     "Expired leases per second, averaged over the last minute.",

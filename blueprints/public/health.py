@@ -8,7 +8,7 @@ from flask import Blueprint, Response
 from orjson import dumps
 
 from blueprints.api.auth import public, requires
-from restante.errors import RestanteError
+from restante.errors import DatabaseRewound, RestanteError
 from restante.inbox.timers import oldest_due
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
@@ -38,6 +38,8 @@ def ready() -> Response:
         return _json_response({"status": "draining"}, 503)
     try:
         lag = state.database.run(_lag_seconds)
+    except DatabaseRewound:
+        return _json_response({"status": "database_rewound"}, 503)
     except (RestanteError, OSError):
         return _json_response({"status": "no_database"}, 503)
     return _json_response({"status": "ready", "maintenance_lag_seconds": lag})

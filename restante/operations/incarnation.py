@@ -3,7 +3,8 @@
 A restored database would issue sequence numbers and generations a second time. So each history of a
 database, called an incarnation, has an id and a checkpoint that only grows. `serve` saves both in
 `seen-*.json` in the instance folder, and refuses to start on an older database until `restante db
-restored` has begun a new incarnation.
+restored` has begun a new incarnation. Running servers notice lost commits themselves: see
+`storage.mysql.rewind`.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ import hashlib
 import json
 import secrets
 from dataclasses import asdict, dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 
-from sqlalchemy import delete, insert, select, update
+from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
@@ -54,13 +55,27 @@ class Incarnation:
 
 def begin(session: Session) -> Incarnation:
     """Replace the current incarnation with a new one, and return it."""
-    session.connection().execute(delete(incarnation))
-    session.connection().execute(
-        insert(incarnation).values(
-            incarnation_id=secrets.token_hex(16), started_at=database_now(session), checkpoint=0
-        )
-    )
+    connection, now = session.connection(), database_now(session)
+    previous = connection.execute(select(incarnation.c.started_at).with_for_update()).scalar()
+    # Incarnations are ordered by their start, and a new primary's clock may be behind.
+    started_at = now if previous is None else max(now, previous + timedelta(microseconds=1))
+    row = {"incarnation_id": secrets.token_hex(16), "started_at": started_at, "checkpoint": 0}
+    if previous is None:
+        connection.execute(insert(incarnation).values(row))
+    else:
+        connection.execute(update(incarnation).values({**row, "rewound_at": None}))
     return current(session)
+
+
+def mark_rewound(session: Session) -> None:
+    """Make the servers of a MySQL or MariaDB database refuse requests until `begin` is called."""
+    unmarked = update(incarnation).where(incarnation.c.rewound_at.is_(None))
+    session.connection().execute(unmarked.values(rewound_at=database_now(session)))
+
+
+def rewound_at(session: Session) -> datetime | None:
+    """Return when commits were found to be lost, or None if the database can be served."""
+    return session.connection().execute(select(incarnation.c.rewound_at)).scalar()
 
 
 def advance(session: Session) -> Incarnation:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 import sqlite3
 import weakref
+from collections.abc import Callable
 from typing import Any
 
 from pymysql.constants import COMMAND, SERVER_STATUS
@@ -22,15 +23,19 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 from restante.context import EngineContext, context
 from restante.errors import UnsupportedSession
 from restante.storage.clock import register_clock_functions
+from restante.storage.mysql.application_marks import write_mark
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import (
+    TransactionLocal,
     TransactionState,
+    before_commit,
     run_after_commit,
     run_before_commit,
     transaction_state,
 )
 
 _GUARD = "_restante_transaction"
+_ON_COMMITTED: TransactionLocal[Callable[[], None]] = TransactionLocal()
 _SAVEPOINT = re.compile(
     r"(?:\s|/\*.*?\*/|--[^\n]*\n)*+"
     r"(SAVEPOINT|RELEASE|ROLLBACK(?:\s+WORK|\s+TRANSACTION)?\s+TO)(?:\s+SAVEPOINT)?\s+"
@@ -75,7 +80,11 @@ class JoinedTransaction(Session):
             return
         self._writing = True
         try:
+            needs_mark = transaction_state(self).has_writes
             run_before_commit(self)
+            if needs_mark and self.connection().dialect.name != "sqlite":
+                before_commit(self, _mark_commit)
+                run_before_commit(self)
         finally:
             self._writing = False
 
@@ -201,6 +210,11 @@ def join_transaction(session: Any, *, writes: bool = True) -> Session:
     return joined
 
 
+def _mark_commit(session: Session) -> None:
+    _ON_COMMITTED.pop(session)
+    _ON_COMMITTED.setdefault(session, write_mark(session.connection()))
+
+
 def _connection_of(session: Any) -> Connection:
     if not isinstance(session, Session):
         kind = type(session)
@@ -257,9 +271,13 @@ def _intercept_pymysql(driver: Any, joined: JoinedTransaction) -> None:
             notify(statement)
         return execute(command, statement)
 
-    def write_and_commit() -> Any:
+    def write_and_commit() -> None:
         notify("COMMIT")
-        return commit()
+        current = attributes[_GUARD]()
+        on_committed = None if current is None else _ON_COMMITTED.pop(current)
+        commit()
+        if on_committed is not None:
+            on_committed()
 
     attributes.update(_execute_command=execute_command, commit=write_and_commit)
 

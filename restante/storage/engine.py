@@ -13,6 +13,7 @@ from sqlalchemy import Engine, create_engine, event
 
 from restante.storage.clock import register_clock_functions
 from restante.storage.failures import Refusal, classify
+from restante.storage.mysql.commit_marks import track_changes
 from restante.storage.mysql.connector import RECYCLE_SECONDS, Connector
 from restante.storage.mysql.failover import PrimaryLocator, reset_pool_on_failover
 from restante.storage.mysql.pool import LimitAwarePool
@@ -85,6 +86,7 @@ def configure_engine(engine: Engine, url: str) -> Engine:
     def _on_connect(_dialect: Any, record: Any, cargs: Any, cparams: dict[str, Any]) -> Any:
         return connect(connector, record, cargs, cparams)
 
+    track_changes(engine)
     event.listen(engine, "handle_error", reset_pool_on_failover)
     event.listen(engine, "handle_error", _discard_unusable_connection)
     return engine

@@ -9,6 +9,7 @@ from typing import Any
 from sqlalchemy import Connection, Engine
 from sqlalchemy.orm import Session
 
+from restante.storage.mysql.commit_marks import note_change
 from restante.storage.mysql.protocol import Row, StatementFailed, StatementResult, execute_batch
 
 _MAX_LOGGED_CHARACTERS = 500
@@ -44,6 +45,11 @@ class FastSession(Session):
     def connection_without_flush(self) -> Connection:
         """Return the connection without sending the deferred statements."""
         return self._ensure_connection()
+
+    @property
+    def unsent(self) -> Sequence[str]:
+        """The deferred statements that have not been sent yet."""
+        return self._deferred
 
     def defer(self, *statements: str) -> None:
         """Queue statements to be sent with the next one."""
@@ -103,6 +109,15 @@ class FastSession(Session):
         return connection
 
 
+def get_connection(session: Session) -> Connection:
+    """Return the connection of any session, without sending deferred statements."""
+    return (
+        session.connection_without_flush()
+        if isinstance(session, FastSession)
+        else session.connection()
+    )
+
+
 def execute_raw(connection: Connection, statements: Sequence[str]) -> list[StatementResult]:
     """Execute SQL in one round trip, with SQLAlchemy's usual events and error handling."""
     try:
@@ -110,13 +125,17 @@ def execute_raw(connection: Connection, statements: Sequence[str]) -> list[State
         if connection._has_events or connection.engine._has_events:  # noqa: SLF001 - no public API
             for sql in statements:
                 connection.dispatch.before_cursor_execute(connection, None, sql, (), None, False)
-        return execute_batch(connection.connection.dbapi_connection, statements)
+        results = execute_batch(connection.connection.dbapi_connection, statements)
     except StatementFailed as failure:
         sql = redact_sql(failure.sql)
         connection._handle_dbapi_exception(failure.error, sql, None, None, None)  # noqa: SLF001 - no public API
     except Exception as error:  # noqa: BLE001 - re-raised as a SQLAlchemy error
         sql = redact_sql(statements[0])
         connection._handle_dbapi_exception(error, sql, None, None, None)  # noqa: SLF001 - no public API
+    for sql, result in zip(statements, results, strict=True):
+        if result.rowcount:
+            note_change(connection.info, sql)
+    return results
 
 
 def redact_sql(sql: str) -> str:

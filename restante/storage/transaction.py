@@ -24,6 +24,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Generic, TypeVar
 
+from pymysql import MySQLError
 from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
@@ -32,7 +33,9 @@ from sqlalchemy.orm import Session
 from restante.context import EngineContext
 from restante.errors import OutcomeUnknown, Overloaded
 from restante.storage.failures import Refusal, classify, error_code
-from restante.storage.session import FastSession
+from restante.storage.mysql.commit_marks import has_changes, next_mark
+from restante.storage.mysql.rewind import MarkMissing, RewindCheck, RewindDetector
+from restante.storage.session import FastSession, execute_raw, get_connection
 
 # Blueprints may not import SQLAlchemy, so they import the Session type from here.
 __all__ = ["Session"]
@@ -213,6 +216,8 @@ class Database:
         clock_offset: Added to the database's clock, so that tests can advance time.
         sleep: The function that pauses between retries.
         context: Attached to every session.
+        marks_commits: Whether transactions on MySQL and MariaDB leave a mark, from which servers
+            can tell that a commit was lost. See `mysql.rewind`.
     """
 
     def __init__(
@@ -222,15 +227,23 @@ class Database:
         clock_offset: timedelta = timedelta(0),
         sleep: Callable[[float], None] = time.sleep,
         context: EngineContext | None = None,
+        marks_commits: bool = False,
     ) -> None:
         self.engine = engine
         self.context = context or EngineContext()
         self.clock_offset = clock_offset
         self.retries: Counter[str] = Counter()
         self._sleep = sleep
+        self._marks_commits = marks_commits and engine.dialect.name != "sqlite"
+        self._rewind_detector: RewindDetector | None = None
         # SQLite allows one writer. Waiting on this lock yields to other greenlets, whereas waiting
         # inside the SQLite library would block the whole process.
         self._sqlite_lock = threading.Lock() if engine.dialect.name == "sqlite" else None
+
+    def detect_rewinds(self, detector: RewindDetector) -> None:
+        """Make every transaction on MySQL or MariaDB check that no known commit has been lost."""
+        if self.engine.dialect.name != "sqlite":
+            self._marks_commits, self._rewind_detector = True, detector
 
     def run(
         self,
@@ -254,6 +267,7 @@ class Database:
         Raises:
             Overloaded: No connection (on SQLite, the write lock) became free within a second, the
                 retries ran out, or the database refused to work (see `failures`).
+            DatabaseRewound: The database has lost commits. See `detect_rewinds`.
             OutcomeUnknown: The connection broke during COMMIT.
         """
         if self._sqlite_lock is None:
@@ -298,9 +312,7 @@ class Database:
             if open_session is not None:
                 session = open_session(info=session.info)
             try:
-                result = work(session)
-                run_before_commit(session)
-                commit(session)
+                result = self._run_and_commit(session, work)
             except PoolTimeout:
                 raise Overloaded from None
             except RetryTransaction:
@@ -323,6 +335,23 @@ class Database:
                 with suppress(DBAPIError):  # See `_roll_back`.
                     session.close()
             return result, session
+
+    def _run_and_commit(self, session: Session, work: Callable[[Session], T]) -> T:
+        check = self._rewind_detector and self._rewind_detector.start_check()
+        try:
+            if check:
+                _send_check(session, check)
+            result = work(session)
+            run_before_commit(session)
+            mark = _send_mark(session) if self._marks_commits else None
+            commit(session)
+        except MarkMissing:
+            if check:
+                _confirm_rewind(session, check.detector)
+            raise Overloaded from None
+        if check and mark:
+            check.committed(*mark)
+        return result
 
     def _prepare_retry(self, error: DBAPIError, retries: int, started_at: float) -> int:
         """Pause if needed and return the next attempt's number, or raise if a retry cannot help."""
@@ -362,6 +391,39 @@ def _log_refusal(error: DBAPIError, refusal: Refusal) -> None:
             "The database refused a transaction. Run `restante doctor` to find out why.",
             extra={"verb": "refused", "code": error_code(error), "cause": refusal.name.lower()},
         )
+
+
+def _send_check(session: Session, check: RewindCheck) -> None:
+    if isinstance(session, FastSession):
+        session.defer_read(check.sql, check.verify)
+    else:
+        check.verify(execute_raw(session.connection(), [check.sql])[0].rows)
+
+
+def _send_mark(session: Session) -> tuple[str, int] | None:
+    """Add a mark to a transaction that has changed data, and return its id and number."""
+    info = get_connection(session).info
+    if not has_changes(info, session.unsent if isinstance(session, FastSession) else ()):
+        return None
+    connection_id, number, sql = next_mark(info)
+    if isinstance(session, FastSession):
+        session.defer(sql)
+    else:
+        execute_raw(session.connection(), [sql])
+    return connection_id, number
+
+
+def _confirm_rewind(session: Session, detector: RewindDetector) -> None:
+    """Roll back, and raise DatabaseRewound if commits are lost."""
+    connection = get_connection(session)
+    driver: Any = connection.connection.dbapi_connection
+    try:
+        driver.rollback()
+        if detector.confirm(driver):
+            return
+    except MySQLError:
+        pass  # The next transaction tries again.
+    connection.invalidate()  # The address may lead to the real primary by now.
 
 
 def is_lock_conflict(error: DBAPIError) -> bool:

@@ -110,7 +110,7 @@ def open_database() -> Iterator[Database]:
     engine = open_engine(settings)
     try:
         migrate.check(engine, MIGRATIONS)
-        database = Database(engine, context=build_engine_context(settings))
+        database = Database(engine, context=build_engine_context(settings), marks_commits=True)
         database.run(incarnation.current)  # Raises if the database is an unfinished copy.
         yield database
     finally:

@@ -90,10 +90,11 @@ def db_upgrade(*, as_json: bool) -> None:
 @json_option
 @handle_errors
 def db_restored(*, as_json: bool) -> None:
-    """Recover after restoring the database from a backup.
+    """Recover after a restore from a backup, or a failover that lost commits.
 
-    Stop all servers first, then run this command once. It changes the epoch (the ID of the history)
-    of every inbox, so that agents reload their state. It also signs out all devices and operators.
+    Run this command once. It changes the epoch (the ID of the history) of every inbox, so that
+    agents reload their state. It also signs out all devices and operators. On SQLite, stop the
+    server first. Other servers answer 503 until the command has finished.
     """
     settings = load_settings()
     warn_if_default_database(settings)
@@ -101,6 +102,7 @@ def db_restored(*, as_json: bool) -> None:
         if settings.embedded:
             lock_for_serving(settings.database_file)  # Held until the command exits.
         restore_log = RestoreLog(settings.instance, database.run(incarnation.current).id)
+        database.run(incarnation.mark_rewound)
         last: bytes | None = b""
         inboxes = 0
         while last is not None:
@@ -132,8 +134,8 @@ def db_restored(*, as_json: bool) -> None:
         f"Recovered {settings.redacted_database_url}.\nInboxes with a new epoch: {inboxes}. Their "
         f"agents will be told to reload their state.\nDevice logins revoked: {ended.logins}. Those "
         f"devices must sign in again.\nConsole sessions closed: {ended.sessions}. Create new "
-        "sign-in links for operators who need them.\nIf you revoked or disabled anything after the "
-        "backup was taken, revoke or disable it again now.",
+        "sign-in links for operators who need them.\nIf you revoked or disabled anything in the time "
+        "that was lost, revoke or disable it again now.",
         as_json=as_json,
     )
 

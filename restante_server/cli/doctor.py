@@ -34,6 +34,7 @@ from restante.storage import migrate
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import Finding, Severity, check_server
 from restante.storage.engine import make_engine
+from restante.storage.mysql.rewind import REWOUND_ADVICE
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database, Session
 from restante_server.cli.proxy_check import check_proxy
@@ -275,6 +276,9 @@ class Doctor:
             incarnation.check_seen(settings.instance, settings.database_url, current)
         except (incarnation.DatabaseOlderThanSeen, incarnation.HalfCopied) as error:
             self.findings.append(_fatal("incarnation", error.detail))
+        if since := database.run(incarnation.rewound_at):
+            message = f"{REWOUND_ADVICE} The loss was noticed at {since:%Y-%m-%d %H:%M:%S} UTC."
+            self.findings.append(_fatal("lost_commits", message))
         self.findings += check_identity_provider(settings, database)
         # The self-test writes, which is unsafe with a wrong secret key or a restored database.
         if self.ok:

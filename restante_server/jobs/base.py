@@ -16,7 +16,7 @@ from typing import Any
 from sqlalchemy import Column
 from sqlalchemy.exc import SQLAlchemyError
 
-from restante.errors import RestanteError
+from restante.errors import DatabaseRewound, RestanteError
 
 log = logging.getLogger("restante.workers")
 
@@ -93,6 +93,9 @@ class BackgroundJob:
             started_at = time.monotonic()
             try:
                 result = self.run_once()
+            except DatabaseRewound:  # It has been logged once.
+                pause = self.pause_seconds
+                continue
             except Exception as error:
                 self.failures += 1
                 max_pause = max(self.pause_seconds, MAX_BACKOFF_SECONDS)

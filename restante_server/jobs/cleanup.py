@@ -15,6 +15,7 @@ from restante.notifications.registry import prune_nodes
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.self_test import prune_self_tests
 from restante.storage.due import DueQuery
+from restante.storage.mysql.commit_marks import MARK_RETENTION
 from restante.storage.prune import BATCH_SIZE, prune
 from restante.storage.tables.accounts import (
     credential,
@@ -79,7 +80,7 @@ EXPIRY_COLUMNS = (
     (sign_in_link.c.expires_at, timedelta(days=1)),
     (refresh_token.c.expires_at, timedelta(days=1)),
     (sample.c.sampled_at, timedelta(days=3)),
-    (commit_mark.c.marked_at, timedelta(days=7)),
+    (commit_mark.c.marked_at, MARK_RETENTION),
     (tenant_history.c.expires_at, timedelta(0)),
     (inbox_history.c.expires_at, timedelta(0)),
     (triage_job.c.finished_at, timedelta(days=30)),

@@ -22,6 +22,7 @@ from restante.notifications.notify import Notification
 from restante.notifications.peers import LocalPeers
 from restante.stats.tenant_history import CounterBuffer
 from restante.storage.engine import make_engine
+from restante.storage.mysql.rewind import RewindDetector, SharedMark
 from restante.storage.transaction import Database
 from restante.webhooks.relay import Relay
 from restante_server.config import Settings
@@ -33,6 +34,7 @@ from restante_server.jobs.due_work import DueWorkJob
 from restante_server.jobs.notifications import HostPolling, NotificationPollJob
 from restante_server.jobs.occurrences import OccurrenceJob
 from restante_server.jobs.retention import RetentionJob
+from restante_server.jobs.rewind import detect_rewinds
 from restante_server.jobs.schedule import (
     ASSIGNMENTS_JOB,
     CHECKPOINT_JOB,
@@ -132,7 +134,7 @@ def make_jobs_database(app_database: Database, url: str) -> Database:
 class Runtime:
     """The background jobs of one web process. Create it after the fork, and start and stop it once."""
 
-    def __init__(self, state: AppState, folder: Path) -> None:
+    def __init__(self, state: AppState, folder: Path, mark: SharedMark | None = None) -> None:
         self.state = state
         self.hub = state.hub
         self.streams = state.streams
@@ -144,6 +146,7 @@ class Runtime:
             polling = HostPolling(HostLock(folder / POLLING_LOCK_FILE), self.peers.broadcast)
         self.jobs = JobGroup(
             [
+                *detect_rewinds(RewindDetector(mark), self.database, state.database),
                 StreamRegistryJob(self.database, self.streams),
                 AgentHeartbeatJob(self.database, self.streams, state.presence),
                 SWEEPER_JOB.bind(self.database, self.streams),
@@ -221,11 +224,12 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Ma
     tracer_provider = make_tracer_provider(os.environ)
     relay = make_relay(database, settings, make_egress(settings), tracer_provider)
     jobs = [*make_maintenance_jobs(database, relay), HISTORY_JOB.bind(database, counters)]
+    checks = detect_rewinds(RewindDetector(), database)
     peers.start()
     try:
         if once:
             return JobGroup(jobs).run_once()
-        _run_until_signal(JobGroup([*jobs, MetricsJob(database, metrics, [database])]))
+        _run_until_signal(JobGroup([*checks, *jobs, MetricsJob(database, metrics, [database])]))
         return {}
     finally:
         peers.stop()

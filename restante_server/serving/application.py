@@ -25,6 +25,7 @@ from typing import Any
 from gunicorn.app.base import BaseApplication
 from gunicorn.glogging import Logger
 
+from restante.storage.mysql.rewind import SharedMark
 from restante_server.config import load_settings
 from restante_server.run_dir import metrics_folder, run_folder
 
@@ -66,6 +67,7 @@ class GunicornApplication(BaseApplication):
     def __init__(self, options: dict[str, Any]) -> None:
         self._options = options
         self._flask: Any = None
+        self._mark = SharedMark()
         super().__init__()
 
     def load_config(self) -> None:
@@ -92,7 +94,7 @@ class GunicornApplication(BaseApplication):
                 "Lowered the stream limit to fit the limit on open files.",
                 extra={"verb": "streams_limited", "to": streams.limit, "files": files},
             )
-        return Runtime(self._flask.extensions["restante"], folder)
+        return Runtime(self._flask.extensions["restante"], folder, self._mark)
 
 
 def gunicorn_options(host: str, port: int, workers: int, banner: str) -> dict[str, Any]:

@@ -23,6 +23,7 @@ from tests.chaos import clocks
 from tests.chaos.breaking_off import folder_of_run
 from tests.chaos.checker import Violation, violations
 from tests.chaos.disk import begin_again_with_mounts
+from tests.chaos.failover import run_failovers
 from tests.chaos.faults import OF_BACKENDS, ON_SMALL_DISKS, inflict
 from tests.chaos.history import Call
 from tests.chaos.house import Crew, House, house
@@ -33,6 +34,8 @@ from tests.support.waiting import wait_until
 QUIET_SECONDS = 40.0
 LONGEST_PAUSE_SECONDS = 1.5
 SHOWN = 10
+REPLICATED_BACKENDS = ("mariadb", "mysql")
+SECONDS_PER_FAILOVER_ROUND = 600
 UNSETTLED = (
     "SELECT (SELECT COUNT(*) FROM restante_agent_inbox WHERE state < 5)"
     " + (SELECT COUNT(*) FROM restante_scheduled_event WHERE state = 0)"
@@ -178,6 +181,11 @@ def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
         default=[],
         help="inject only this fault, such as 'database killed' (repeatable)",
     )
+    parser.add_argument(
+        "--only-failover",
+        action="store_true",
+        help="run only the last phase, the failovers to an asynchronous replica",
+    )
     parser.add_argument("--times", type=int, help="inject this many faults, and ignore --seconds")
     parser.add_argument(
         "--server-option",
@@ -188,7 +196,10 @@ def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--keep", type=Path, help="keep the logs and request history in this folder"
     )
-    return parser.parse_args(argv)
+    args = parser.parse_args(argv)
+    if args.only_failover and args.backend not in REPLICATED_BACKENDS:
+        parser.error("--only-failover needs the backend mariadb or mysql")
+    return args
 
 
 def special(backend: str, seed: int) -> dict[str, Any]:
@@ -215,6 +226,13 @@ def special(backend: str, seed: int) -> dict[str, Any]:
 def main(argv: Sequence[str] | None = None) -> None:
     args = arguments(argv)
     seed = drawn_seed() if args.seed is None else args.seed
+    found = [] if args.only_failover else _run_fault_phase(args, seed)
+    if args.backend in REPLICATED_BACKENDS and not args.fault:
+        found += _run_failover_phase(args, seed)
+    sys.exit(1 if found else 0)
+
+
+def _run_fault_phase(args: argparse.Namespace, seed: int) -> list[Violation]:
     more = special(args.backend, seed)
     length = f"{args.times} faults" if args.times else f"{args.seconds:.0f} s"
     say(f"Running the chaos test on {args.backend} for {length} (seed {seed}).")
@@ -240,7 +258,21 @@ def main(argv: Sequence[str] | None = None) -> None:
         )
     for line in report.lines():
         say(line)
-    sys.exit(1 if report.found else 0)
+    return report.found
+
+
+def _run_failover_phase(args: argparse.Namespace, seed: int) -> list[Violation]:
+    say(f"Testing failovers to an asynchronous replica on {args.backend} (seed {seed}).")
+    rounds = 1 + int(args.seconds // SECONDS_PER_FAILOVER_ROUND)
+    with folder_of_run(args.keep) as folder:
+        (folder / "failover").mkdir(parents=True)
+        found = run_failovers(
+            args.backend, folder / "failover", seed=seed, rounds=rounds, broken=args.broken
+        )
+    say(f"Violations in failovers: {_format_counts(Counter(v.rule for v in found))}")
+    for violation in found[:SHOWN]:
+        say(f"  {violation.rule}: {violation.detail}")
+    return found
 
 
 if __name__ == "__main__":

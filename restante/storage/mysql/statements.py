@@ -30,7 +30,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.storage.mysql.protocol import StatementResult
-from restante.storage.session import FastSession, execute_raw
+from restante.storage.session import FastSession, execute_raw, get_connection
 from restante.storage.transaction import RetryTransaction
 
 MAX_INSERT_BYTES = 1_000_000
@@ -103,7 +103,7 @@ class CompiledStatement(Generic[RowT_co]):
 
     def rows(self, session: Session, values: Values) -> Sequence[RowT_co]:
         """Execute a SELECT and return its rows."""
-        connection = _get_connection(session)
+        connection = get_connection(session)
         if connection.dialect.name == "sqlite":
             return list(map(self._make_row, connection.execute(self._core, dict(values)).all()))
         (result,) = _execute(session, connection, [self._render(connection, values)])
@@ -113,9 +113,9 @@ class CompiledStatement(Generic[RowT_co]):
         self, session: Session, value_sets: Sequence[Values]
     ) -> list[Sequence[RowT_co]]:
         """Execute a SELECT once for each set of values, in one round trip. Return the rows of each."""
-        if not value_sets or _get_connection(session).dialect.name == "sqlite":
+        if not value_sets or get_connection(session).dialect.name == "sqlite":
             return [self.rows(session, values) for values in value_sets]
-        connection, results = _get_connection(session), []
+        connection, results = get_connection(session), []
         for start in range(0, len(value_sets), MAX_PIPELINED):
             chunk = value_sets[start : start + MAX_PIPELINED]
             results += _execute(session, connection, [self._render(connection, v) for v in chunk])
@@ -128,7 +128,7 @@ class CompiledStatement(Generic[RowT_co]):
 
     def run(self, session: Session, values: Values) -> int:
         """Execute an UPDATE and return the number of rows that it matched."""
-        connection = _get_connection(session)
+        connection = get_connection(session)
         if connection.dialect.name == "sqlite":
             return connection.execute(self._core, dict(values)).rowcount
         (result,) = _execute(session, connection, [self._render(connection, values)])
@@ -136,7 +136,7 @@ class CompiledStatement(Generic[RowT_co]):
 
     def defer(self, session: Session, values: Values) -> None:
         """Send an UPDATE with the session's next statement, or at once if the session cannot defer."""
-        connection = _get_connection(session)
+        connection = get_connection(session)
         if isinstance(session, FastSession) and connection.dialect.name != "sqlite":
             session.defer(self._render(connection, values))
         else:
@@ -149,7 +149,7 @@ class CompiledStatement(Generic[RowT_co]):
 
         `on_rows` receives the rows. See `FastSession.defer_read`.
         """
-        connection = _get_connection(session)
+        connection = get_connection(session)
         if isinstance(session, FastSession) and connection.dialect.name != "sqlite":
             session.defer_read(
                 self._render(connection, values),
@@ -160,7 +160,7 @@ class CompiledStatement(Generic[RowT_co]):
 
     def rows_merged(self, session: Session, value_sets: Sequence[Values]) -> Sequence[RowT_co]:
         """Return the rows of a SELECT for all sets of values, merged as in `defer_merged`."""
-        connection = _get_connection(session)
+        connection = get_connection(session)
         if connection.dialect.name == "sqlite" or not value_sets:
             return [row for values in value_sets for row in self.rows(session, values)]
         results = _execute(session, connection, self._render_merged(connection, value_sets))
@@ -172,7 +172,7 @@ class CompiledStatement(Generic[RowT_co]):
         The conditions are joined with OR, and a new value that differs between the sets becomes a
         CASE. The statement must end with its WHERE clause, and no row may match two sets.
         """
-        connection = _get_connection(session)
+        connection = get_connection(session)
         if connection.dialect.name == "sqlite" or not isinstance(session, FastSession):
             for values in value_sets:
                 self.run(session, values)
@@ -275,7 +275,7 @@ class BulkInsert:
         """
         if not rows:
             return
-        connection = _get_connection(session)
+        connection = get_connection(session)
         if connection.dialect.name == "sqlite":
             named = [dict(zip(self._columns, row, strict=True)) for row in rows]
             connection.execute(insert(self._table), named)
@@ -331,7 +331,7 @@ class BulkDelete:
         """Delete rows with the session's next statement, or at once if the session cannot defer."""
         if not keys:
             return
-        connection = _get_connection(session)
+        connection = get_connection(session)
         if connection.dialect.name == "sqlite":
             named = [dict(zip(self._columns, key, strict=True)) for key in keys]
             connection.execute(self._core, named)
@@ -440,14 +440,6 @@ def literal(driver: Any, value: Any) -> str:
         raise TypeError(f"Cannot use {value!r} as an SQL literal.")
     escaped: str = driver.escape(value)
     return escaped
-
-
-def _get_connection(session: Session) -> Connection:
-    return (
-        session.connection_without_flush()
-        if isinstance(session, FastSession)
-        else session.connection()
-    )
 
 
 def _defer(session: Session, connection: Connection, statements: list[str]) -> None:

@@ -114,7 +114,13 @@ def stale_ordering_keys(requests: Any) -> None:
     ordering.lock_or_create_keys, requests.write_batches = as_first_read, write_each
 
 
+def no_rewind_check(rewind: Any) -> None:
+    """Keep serving a database that has lost commits."""
+    rewind.RewindCheck.verify = lambda *_: None
+
+
 BROKEN = {
+    "no_rewind_check": ("restante.storage.mysql.rewind", no_rewind_check),
     "stale_ordering_keys": ("restante.inbox.publishing.requests", stale_ordering_keys),
     "no_fence": ("restante.lifecycle", no_fence),
     "commit_before_event": ("restante.inbox.publishing.requests", commit_before_event),

@@ -1,0 +1,95 @@
+"""Leave a mark in the database with every commit, so that a lost commit can be noticed.
+
+Each connection has one row in `restante_commit_mark`, so transactions never wait for each other's
+marks. A transaction that changes data raises the number in that row. `rewind` checks the marks.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, MutableMapping
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import Engine, event
+
+from restante.storage.ids import new_id
+from restante.storage.tables.inbox import presence
+from restante.storage.tables.notifications import node, notification, open_stream
+from restante.storage.tables.stats import (
+    commit_mark,
+    inbox_depth,
+    inbox_history,
+    sample,
+    tenant_history,
+)
+
+MARK_RETENTION = timedelta(days=7)
+
+_DISPOSABLE_TABLES = frozenset(
+    table.name
+    for table in (
+        *(node, open_stream, notification, presence),
+        *(sample, tenant_history, inbox_history, inbox_depth, commit_mark),
+    )
+)
+"""Tables that even an idle server writes. Losing their last changes breaks no guarantee."""
+_WRITE = re.compile(
+    r"\s*(?:INSERT|UPDATE|DELETE|REPLACE|SET STATEMENT)\b.*?(restante_\w+)", re.DOTALL
+)
+_HAS_CHANGES, _LAST_MARK = "restante_has_changes", "restante_last_mark"
+
+ConnectionInfo = MutableMapping[Any, Any]
+"""SQLAlchemy's `Connection.info`, which lasts as long as the driver's connection."""
+
+
+def track_changes(engine: Engine) -> None:
+    """Make `has_changes` see the statements that an engine sends through PyMySQL's cursors."""
+
+    @event.listens_for(engine, "connect")
+    def _watch_queries(driver: Any, record: Any) -> None:
+        query, info = driver.query, record.info
+
+        def query_and_note(sql: str | bytes, *args: Any, **kwargs: Any) -> int:
+            rowcount: int = query(sql, *args, **kwargs)
+            if rowcount:
+                note_change(info, sql if isinstance(sql, str) else sql[:200].decode("latin-1"))
+            return rowcount
+
+        vars(driver)["query"] = query_and_note
+
+    @event.listens_for(engine, "checkout")
+    def _forget_changes(_driver: Any, record: Any, _proxy: Any) -> None:
+        record.info[_HAS_CHANGES] = False
+
+
+def note_change(info: ConnectionInfo, sql: str) -> None:
+    """Record that a statement has matched rows."""
+    if not info.get(_HAS_CHANGES) and _changes_data(sql):
+        info[_HAS_CHANGES] = True
+
+
+def has_changes(info: ConnectionInfo, unsent: Iterable[str]) -> bool:
+    """Return whether the transaction, with its `unsent` statements, needs a mark."""
+    return info.get(_HAS_CHANGES) or any(map(_changes_data, unsent))
+
+
+def next_mark(info: ConnectionInfo) -> tuple[str, int, str]:
+    """Return the connection's id in hexadecimal, its next number, and the SQL that stores them.
+
+    A number is never used again, even if its transaction does not commit.
+    """
+    connection_id, number = info.get(_LAST_MARK) or (new_id().hex().upper(), 0)
+    number += 1
+    info[_LAST_MARK] = connection_id, number
+    sql = (
+        "INSERT INTO restante_commit_mark (connection_id, commit_number, marked_at) "  # noqa: S608 - not user input
+        f"VALUES (X'{connection_id}', {number}, UTC_TIMESTAMP(6)) "
+        f"ON DUPLICATE KEY UPDATE commit_number = {number}, marked_at = UTC_TIMESTAMP(6)"
+    )
+    return connection_id, number, sql
+
+
+def _changes_data(sql: str) -> bool:
+    found = _WRITE.match(sql)
+    return found is not None and found[1] not in _DISPOSABLE_TABLES

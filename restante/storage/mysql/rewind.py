@@ -1,0 +1,251 @@
+"""Notice that the database has lost commits, as after a failover to a replica that was behind.
+
+A process remembers the marks (see `commit_marks`) of its own last commits, and the newest mark that
+it has seen from any process. Every transaction checks in its first round trip that they still
+exist. Replicas apply commits in order, so these few marks stand for all earlier commits.
+
+A process that misses a mark sets `rewound_at` in the incarnation row. The same check then stops all
+other processes, until `restante db restored` starts a new incarnation. See decision record 0019.
+"""
+
+# ruff: noqa: S608 - The SQL contains only ids, numbers and times that the database or this module made.
+from __future__ import annotations
+
+import logging
+import mmap
+import threading
+import zlib
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+
+from restante.errors import DatabaseRewound
+from restante.storage.mysql.commit_marks import MARK_RETENTION
+from restante.storage.mysql.protocol import Row
+from restante.storage.tables.stats import commit_mark
+
+log = logging.getLogger("restante.storage")
+
+MAX_MARK_AGE = MARK_RETENTION - timedelta(days=1)
+"""An older mark may have been pruned, so its absence proves nothing."""
+
+REWOUND_ADVICE = (
+    "The database has lost committed transactions, probably in a failover to a replica that was "
+    "behind. Requests get 503, so that no sequence number or claim is issued twice. Make sure that "
+    "the right server is the primary, then run `restante db restored` once. The servers can keep "
+    "running."
+)
+
+(_BY_TIME,) = commit_mark.indexes
+_NEWEST = (
+    "SELECT CONCAT_WS(',', HEX(connection_id), commit_number, marked_at, @@GLOBAL.server_id)"
+    f" FROM restante_commit_mark FORCE INDEX ({_BY_TIME.name}) ORDER BY marked_at DESC LIMIT 1"
+)
+
+
+class Mark(NamedTuple):
+    """A commit that must stay in the database.
+
+    Attributes:
+        seen_on: The `server_id` of the server on which another process's mark was read. None for a
+            commit that the server has confirmed to this process.
+    """
+
+    connection_id: str
+    number: int
+    marked_at: datetime
+    seen_on: int | None = None
+
+
+class Known(NamedTuple):
+    """The start of the newest incarnation that a process has seen, and marks from within it."""
+
+    started_at: datetime
+    marks: frozenset[Mark]
+
+
+class MarkMissing(Exception):
+    """The server lacks a known commit. `RewindDetector.confirm` decides whether it is lost."""
+
+
+class SharedMark:
+    """The last mark of a server's workers, in memory that outlives them.
+
+    Create it before the fork. A worker that starts while the database is down takes over this mark.
+    """
+
+    _SIZE = 128
+
+    def __init__(self) -> None:
+        self._memory = mmap.mmap(-1, self._SIZE)
+
+    def save(self, started_at: datetime, mark: Mark) -> None:
+        """Replace the mark."""
+        text = f"{started_at},{mark.connection_id},{mark.number},{mark.marked_at}"
+        text += "" if mark.seen_on is None else f",{mark.seen_on}"
+        data = text.encode().ljust(self._SIZE - 4)
+        self._memory[:] = zlib.crc32(data).to_bytes(4, "little") + data
+
+    def load(self) -> Known | None:
+        """Return the mark, or None if there is none or a worker is just replacing it."""
+        content = self._memory[:]
+        if zlib.crc32(content[4:]).to_bytes(4, "little") != content[:4]:
+            return None
+        started_at, _, mark = content[4:].decode().rstrip().partition(",")
+        return Known(datetime.fromisoformat(started_at), frozenset({_parse_mark(mark)}))
+
+
+class RewindDetector:
+    """The marks that one process expects to find. All its connection pools share one detector.
+
+    Attributes:
+        is_rewound: Whether the last check found the database waiting for `restante db restored`.
+    """
+
+    def __init__(self, shared: SharedMark | None = None) -> None:
+        self.is_rewound = False
+        self._shared = shared
+        self._lock = threading.Lock()
+        self._known = (shared and shared.load()) or Known(datetime(1970, 1, 1), frozenset())
+
+    def start_check(self) -> RewindCheck:
+        """Return the check for a transaction that has not sent a statement yet."""
+        return RewindCheck(self, self._known)
+
+    def confirm(self, driver: Any) -> bool:
+        """Look for the marks again, and stop all processes if they are lost. Commits.
+
+        Args:
+            driver: A PyMySQL connection without an open transaction.
+
+        Returns:
+            False if the server is read-only. It may be a replica that is still catching up, so
+            nothing is decided.
+
+        Raises:
+            DatabaseRewound: Commits are lost.
+            pymysql.MySQLError: The server failed.
+        """
+        known = self._known
+        ((read_only, server_id, now),) = fetch_rows(
+            driver, "SELECT @@GLOBAL.read_only, @@GLOBAL.server_id, UTC_TIMESTAMP(6)"
+        )
+        if read_only not in (0, "OFF"):
+            return False
+        # InnoDB shows a commit to readers just before it is durable. A crash may undo such a commit
+        # without any loss, because it was never confirmed.
+        marks = {
+            mark
+            for mark in known.marks
+            if now - mark.marked_at < MAX_MARK_AGE and mark.seen_on != server_id
+        }
+        # The lock keeps `restante db restored` from finishing between the read and the write.
+        ((started_at,),) = fetch_rows(
+            driver, "SELECT started_at FROM restante_incarnation FOR UPDATE"
+        )
+        ((has_marks,),) = fetch_rows(driver, f"SELECT {_has_marks_sql(marks)}")
+        is_lost = started_at < known.started_at or (
+            started_at == known.started_at and not has_marks
+        )
+        if is_lost:
+            fetch_rows(
+                driver,
+                "UPDATE restante_incarnation SET rewound_at = UTC_TIMESTAMP(6)"
+                " WHERE rewound_at IS NULL",
+            )
+        driver.commit()
+        if is_lost:
+            self.set_rewound(is_rewound=True)
+            raise DatabaseRewound
+        self.replace(known.started_at, known.marks - marks, None)
+        return True
+
+    def replace(self, started_at: datetime, old: Collection[Mark], new: Mark | None) -> None:
+        """Expect `new` instead of the marks that came before it. A new incarnation voids all marks."""
+        with self._lock:
+            known = self._known
+            if started_at < known.started_at:
+                return
+            marks = known.marks.difference(old) if started_at == known.started_at else frozenset()
+            self._known = Known(started_at, marks if new is None else marks | {new})
+            if new is not None and self._shared is not None:
+                self._shared.save(started_at, new)
+
+    def set_rewound(self, *, is_rewound: bool) -> None:
+        """Set `is_rewound`, and log a change."""
+        was_rewound, self.is_rewound = self.is_rewound, is_rewound
+        if is_rewound and not was_rewound:
+            log.error(REWOUND_ADVICE, extra={"verb": "database_rewound"})
+        elif was_rewound and not is_rewound:
+            log.warning(
+                "The database is usable again, so requests are served.",
+                extra={"verb": "database_recovered"},
+            )
+
+
+@dataclass(slots=True)
+class RewindCheck:
+    """One transaction's check. Run `sql` before any other statement, and pass its rows to `verify`."""
+
+    detector: RewindDetector
+    known: Known
+    _verified: tuple[datetime, datetime] | None = None
+
+    @property
+    def sql(self) -> str:
+        """The query, which reads one row for each mark and two more."""
+        return (
+            f"SELECT started_at, rewound_at, {_has_marks_sql(self.known.marks)}, ({_NEWEST}),"
+            " UTC_TIMESTAMP(6) FROM restante_incarnation"
+        )
+
+    def verify(self, rows: Sequence[Row]) -> None:
+        """Accept the server, and remember its newest mark.
+
+        Raises:
+            DatabaseRewound: A process has found that commits are lost.
+            MarkMissing: The server lacks a commit that this process knows.
+        """
+        if not rows:  # The database is new, and its first incarnation has not begun.
+            return
+        ((started_at, rewound_at, has_marks, newest, now),) = rows
+        known = self.known
+        if rewound_at is not None:
+            self.detector.set_rewound(is_rewound=True)
+            raise DatabaseRewound
+        if started_at < known.started_at or (started_at == known.started_at and not has_marks):
+            raise MarkMissing
+        self.detector.set_rewound(is_rewound=False)
+        self._verified = started_at, now
+        # Commits can finish in another order than they were marked, so the newest mark does not
+        # replace this process's own marks. Only its next commit does.
+        seen = [mark for mark in known.marks if mark.seen_on is not None]
+        self.detector.replace(started_at, seen, newest and _parse_mark(newest))
+
+    def committed(self, connection_id: str, number: int) -> None:
+        """Remember the transaction's mark. Call this only after the server has confirmed COMMIT."""
+        if self._verified is not None:
+            started_at, now = self._verified
+            self.detector.replace(started_at, self.known.marks, Mark(connection_id, number, now))
+
+
+def _has_marks_sql(marks: Collection[Mark]) -> str:
+    highest = dict(sorted((mark.connection_id, mark.number) for mark in marks))
+    conditions = [
+        f"(SELECT commit_number FROM restante_commit_mark WHERE connection_id = X'{key}') >= {number}"
+        for key, number in highest.items()
+    ]
+    return " AND ".join(conditions) or "TRUE"
+
+
+def _parse_mark(text: str) -> Mark:
+    connection_id, number, marked_at, *seen_on = text.split(",")
+    return Mark(connection_id, int(number), datetime.fromisoformat(marked_at), *map(int, seen_on))
+
+
+def fetch_rows(driver: Any, sql: str) -> list[Row]:
+    """Run a statement on a PyMySQL connection and return its rows."""
+    with driver.cursor() as cursor:
+        cursor.execute(sql)
+        return list(cursor.fetchall())
