@@ -14,7 +14,9 @@ import pytest
 from sqlalchemy import event
 
 from restante.notifications.hub import Subscription
+from restante.operations import incarnation
 from restante.storage.mysql import protocol
+from restante.storage.mysql.rewind import RewindDetector
 from tests.blueprints.support import hot_requests
 from tests.blueprints.support.hot_requests import Answer, Desk, Request
 from tests.blueprints.support.world import World, open_world
@@ -78,6 +80,8 @@ class QueryCounter:
 def world(database: TestDatabase) -> Iterator[World]:
     with open_world(database.url, {}) as world:
         house = world.house
+        house.database.run(incarnation.current)
+        house.database.detect_rewinds(RewindDetector())  # As in every server process.
 
         def frozen_clock() -> float:
             """Stop the clock, so that cache entries do not expire."""
