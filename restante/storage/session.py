@@ -9,7 +9,7 @@ from typing import Any
 from sqlalchemy import Connection, Engine
 from sqlalchemy.orm import Session
 
-from restante.storage.mysql.commit_marks import note_change
+from restante.storage.mysql.commit_marks import changes_data, next_mark, note_change
 from restante.storage.mysql.protocol import Row, StatementFailed, StatementResult, execute_batch
 
 _MAX_LOGGED_CHARACTERS = 500
@@ -32,6 +32,10 @@ class FastSession(Session):
         self.__dict__["info"] = dict(info)
         self._engine = engine
         self._connection: Connection | None = None
+        self.marks_commit = False
+        """Whether to send a mark (see `commit_marks`) along with the first deferred change."""
+        self.mark: tuple[str, int] | None = None
+        """The connection id and number of that mark, once it has been written."""
         self._deferred: list[str] = []
         self._deferred_reads: list[tuple[str, Callable[[list[Row]], None]]] = []
 
@@ -45,11 +49,6 @@ class FastSession(Session):
     def connection_without_flush(self) -> Connection:
         """Return the connection without sending the deferred statements."""
         return self._ensure_connection()
-
-    @property
-    def unsent(self) -> Sequence[str]:
-        """The deferred statements that have not been sent yet."""
-        return self._deferred
 
     def defer(self, *statements: str) -> None:
         """Queue statements to be sent with the next one."""
@@ -71,9 +70,13 @@ class FastSession(Session):
             One result for each of `statements`. The results of deferred statements are discarded.
         """
         deferred, self._deferred = self._deferred, []
-        reads = self._deferred_reads
+        reads, mark = self._deferred_reads, self.mark
+        if self.marks_commit and mark is None and any(map(changes_data, deferred)):
+            mark, sql = next_mark(self._ensure_connection().info)
+            deferred.append(sql)
         queued = [statement for statement, _ in reads] + deferred
         results = execute_raw(self._ensure_connection(), [*queued, *statements])
+        self.mark = mark
         for (_, on_rows), result in zip(reads, results, strict=False):
             on_rows(result.rows)
         reads.clear()
@@ -89,6 +92,7 @@ class FastSession(Session):
     def rollback(self) -> None:
         """Discard any deferred writes and roll back."""
         self._deferred.clear()
+        self.mark = None
         if self._connection is not None:
             self._connection.rollback()
 

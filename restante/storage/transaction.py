@@ -338,12 +338,14 @@ class Database:
 
     def _run_and_commit(self, session: Session, work: Callable[[Session], T]) -> T:
         check = self._rewind_detector and self._rewind_detector.start_check()
+        if isinstance(session, FastSession):
+            session.marks_commit = self._marks_commits
         try:
             if check:
                 _send_check(session, check)
             result = work(session)
             run_before_commit(session)
-            mark = _send_mark(session) if self._marks_commits else None
+            mark = _ensure_mark(session) if self._marks_commits else None
             commit(session)
         except MarkMissing:
             if check:
@@ -400,17 +402,14 @@ def _send_check(session: Session, check: RewindCheck) -> None:
         check.verify(execute_raw(session.connection(), [check.sql])[0].rows)
 
 
-def _send_mark(session: Session) -> tuple[str, int] | None:
-    """Add a mark to a transaction that has changed data, and return its id and number."""
-    info = get_connection(session).info
-    if not has_changes(info, session.unsent if isinstance(session, FastSession) else ()):
-        return None
-    connection_id, number, sql = next_mark(info)
-    if isinstance(session, FastSession):
-        session.defer(sql)
-    else:
-        execute_raw(session.connection(), [sql])
-    return connection_id, number
+def _ensure_mark(session: Session) -> tuple[str, int] | None:
+    """Return the mark of a transaction that has changed data. Write it if that has not happened."""
+    connection = session.connection()  # This sends deferred statements, and a mark with them.
+    mark = session.mark if isinstance(session, FastSession) else None
+    if mark is None and has_changes(connection.info):
+        mark, sql = next_mark(connection.info)
+        execute_raw(connection, [sql])
+    return mark
 
 
 def _confirm_rewind(session: Session, detector: RewindDetector) -> None:

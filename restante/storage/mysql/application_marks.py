@@ -29,7 +29,7 @@ def write_mark(connection: Connection) -> Callable[[], None]:
     """Mark the connection's transaction. Return a function to call once COMMIT has succeeded."""
     detector = _get_detector(connection.engine)
     earlier = detector.start_check().known.marks
-    connection_id, number, sql = next_mark(connection.info)
+    (connection_id, number), sql = next_mark(connection.info)
     _, incarnation = execute_raw(
         connection, [sql, "SELECT started_at, UTC_TIMESTAMP(6) FROM restante_incarnation"]
     )

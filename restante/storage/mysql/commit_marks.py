@@ -7,7 +7,7 @@ marks. A transaction that changes data raises the number in that row. `rewind` c
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, MutableMapping
+from collections.abc import MutableMapping
 from datetime import timedelta
 from typing import Any
 
@@ -65,17 +65,17 @@ def track_changes(engine: Engine) -> None:
 
 def note_change(info: ConnectionInfo, sql: str) -> None:
     """Record that a statement has matched rows."""
-    if not info.get(_HAS_CHANGES) and _changes_data(sql):
+    if not info.get(_HAS_CHANGES) and changes_data(sql):
         info[_HAS_CHANGES] = True
 
 
-def has_changes(info: ConnectionInfo, unsent: Iterable[str]) -> bool:
-    """Return whether the transaction, with its `unsent` statements, needs a mark."""
-    return info.get(_HAS_CHANGES) or any(map(_changes_data, unsent))
+def has_changes(info: ConnectionInfo) -> bool:
+    """Return whether the connection's transaction has changed data, and so needs a mark."""
+    return bool(info.get(_HAS_CHANGES))
 
 
-def next_mark(info: ConnectionInfo) -> tuple[str, int, str]:
-    """Return the connection's id in hexadecimal, its next number, and the SQL that stores them.
+def next_mark(info: ConnectionInfo) -> tuple[tuple[str, int], str]:
+    """Return the connection's id in hexadecimal with its next number, and the SQL that stores them.
 
     A number is never used again, even if its transaction does not commit.
     """
@@ -87,9 +87,10 @@ def next_mark(info: ConnectionInfo) -> tuple[str, int, str]:
         f"VALUES (X'{connection_id}', {number}, UTC_TIMESTAMP(6)) "
         f"ON DUPLICATE KEY UPDATE commit_number = {number}, marked_at = UTC_TIMESTAMP(6)"
     )
-    return connection_id, number, sql
+    return (connection_id, number), sql
 
 
-def _changes_data(sql: str) -> bool:
+def changes_data(sql: str) -> bool:
+    """Return whether a statement writes to a table whose changes must not be lost."""
     found = _WRITE.match(sql)
     return found is not None and found[1] not in _DISPOSABLE_TABLES
