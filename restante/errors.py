@@ -246,6 +246,20 @@ class RateLimited(RestanteError):
         self.retry_after_seconds = retry_after_seconds
 
 
+class QuotaExceeded(RestanteError):
+    """The request would exceed one of the tenant's quotas, so nothing was changed.
+
+    `quota` is the quota's name, and `limit` is its value. `retry_after_seconds` is None if waiting
+    does not help.
+    """
+
+    def __init__(
+        self, detail: str | None = None, *, retry_after_seconds: int | None = None, **members: Any
+    ) -> None:
+        super().__init__(detail, **members)
+        self.retry_after_seconds = retry_after_seconds
+
+
 class Overloaded(RestanteError):
     """The database is busy or unavailable. Nothing was changed. Retry later."""
 

@@ -32,6 +32,7 @@ from restante.auth.oauth.refresh_tokens import RefreshTokens
 from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
+from restante.auth.tenant_limiter import TenantLimiter
 from restante.egress.client import Egress
 from restante.egress.connection import (
     RESOLVER_THREADS,
@@ -117,6 +118,7 @@ class AppState:
 
     Attributes:
         signing_keys: The keys with which clients sign their requests.
+        tenant_limiter: Counts each tenant's requests and streams against its quotas.
         denials: Writes denied requests to the audit log.
         hub: Delivers notifications to the subscribers in this process.
         streams: The open SSE streams of agents (doorbells) and of A2A tasks.
@@ -140,6 +142,7 @@ class AppState:
     signing_keys: SigningKeys
     origins: AllowedOrigins
     rate_limiter: RateLimiter
+    tenant_limiter: TenantLimiter
     denials: DenialRecorder
     hub: Hub
     streams: OpenStreams[Claims]
@@ -184,6 +187,7 @@ def install(app: Flask, settings: Settings) -> AppState:
         signing_keys=signing_keys,
         origins=AllowedOrigins(database),
         rate_limiter=RateLimiter(settings.rate_limit_per_second),
+        tenant_limiter=TenantLimiter(),
         denials=DenialRecorder(database),
         hub=hub,
         streams=OpenStreams(

@@ -2,7 +2,7 @@
 
 A mistake in the message is a JSON-RPC error with the status 200, because A2A clients do not read
 the body of an error status. A failure of the HTTP request (token, permission, size, rate limit,
-full inbox, database) is a problem document, as in the API.
+quota, full inbox, database) is a problem document, as in the API.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from blueprints.api.json_rpc import (
 )
 from blueprints.api.problems import UnsupportedMediaType
 from blueprints.api.protocol_auth import authenticate
+from blueprints.api.quotas import count_request
 from restante.a2a.agents import find_agent, open_channel
 from restante.a2a.errors import A2AError, ContentTypeNotSupported, VersionNotSupported
 from restante.permissions.protocols import AgentProtocol
@@ -70,6 +71,8 @@ def serve_a2a(agent_id: str) -> Response:
                 f"The method {message.method[:100]!r} does not exist in A2A {VERSION}. To start a "
                 "task, use SendMessage."
             )
+        if message.method != "CancelTask":
+            count_request(req.caller)
         return METHODS[message.method](A2ACall(state, req, agent_id, message))
     except UnsupportedMediaType as error:
         return respond(None, 415, error=serialize_error(ContentTypeNotSupported(error.detail)))

@@ -14,10 +14,11 @@ from blueprints.a2a.params import (
     TaskParams,
     read_params,
 )
-from blueprints.a2a.stream import check_stream_limits, stream_task
+from blueprints.a2a.stream import stream_task
 from blueprints.api.call import Affects, ApiResponse
 from blueprints.api.endpoint import LATENCY_START_KEY, wait_for_outcome
 from blueprints.api.parsing import traceparent
+from blueprints.api.quotas import hold_request
 from restante.a2a import listing, progress, send
 from restante.a2a.agents import Channel
 from restante.a2a.errors import PushNotSupported, UnsupportedOperation
@@ -32,17 +33,19 @@ MAX_WAIT_SECONDS = 29.5
 def send_message(call: A2ACall) -> Response:
     """Send a message, and by default wait until the task ends or needs input."""
     params = _read_send_params(call)
-    task, snapshot = _send(call, params)
-    if task.is_active and not params.configuration.return_immediately:
-        snapshot = _wait_for_agent(call, task, params.configuration.history_length)
+    if params.configuration.return_immediately:
+        return call.respond({"task": _send(call, params)[1]})
+    with hold_request(call.req):  # Before sending, so that a refused request changes nothing.
+        task, snapshot = _send(call, params)
+        if task.is_active:
+            snapshot = _wait_for_agent(call, task, params.configuration.history_length)
     return call.respond({"task": snapshot})
 
 
 def send_streaming_message(call: A2ACall) -> Response:
     """Send a message, and stream the task until it ends or needs input."""
     params = _read_send_params(call)
-    check_stream_limits(call)
-    return stream_task(call, *_send(call, params), ends_at_input=True)
+    return stream_task(call, lambda: _send(call, params), ends_at_input=True)
 
 
 def get_task(call: A2ACall) -> Response:
@@ -105,7 +108,7 @@ def subscribe_to_task(call: A2ACall) -> Response:
     task, snapshot = call.run(load)
     if task.is_terminal:
         raise UnsupportedOperation(f"The task has ended in {task.state}. Use GetTask to read it.")
-    return stream_task(call, task, snapshot, ends_at_input=False)
+    return stream_task(call, lambda: (task, snapshot), ends_at_input=False)
 
 
 def _reject_push_config(call: A2ACall) -> Response:

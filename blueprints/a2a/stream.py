@@ -8,14 +8,18 @@ and the request context has ended.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
+from contextlib import ExitStack
 from typing import Any
 
 import orjson
 from flask import Response
 
 from blueprints.a2a.call import A2ACall, run_authorized
-from blueprints.agents.stream import HEADERS, MEDIA_TYPE, FrameIterator, StreamSocket
+from blueprints.agents.stream import HEADERS, MEDIA_TYPE, FrameIterator
 from blueprints.api.endpoint import LATENCY_START_KEY
+from blueprints.api.quotas import attach_slots, take_slot
+from blueprints.api.stream_socket import StreamSocket
 from restante.a2a.agents import Channel
 from restante.a2a.errors import A2AError
 from restante.a2a.tasks import Task
@@ -24,6 +28,7 @@ from restante.auth.access_tokens import Claims
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
 from restante.notifications.notify import OUTCOME
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
+from restante.quotas.limits import Quota
 from restante.storage.transaction import Session
 
 INTERNAL_ERROR = -32603
@@ -63,24 +68,35 @@ def check_stream_limits(call: A2ACall) -> None:
         )
 
 
-def stream_task(call: A2ACall, task: Task, snapshot: Json, *, ends_at_input: bool) -> Response:
+def stream_task(
+    call: A2ACall, start: Callable[[], tuple[Task, Json]], *, ends_at_input: bool
+) -> Response:
     """Return the stream that starts with a task's snapshot and continues with its updates.
 
     Args:
         call: The request.
-        task: The task's row at the time of the snapshot.
-        snapshot: The task as JSON.
+        start: Returns the task as a row and as JSON. It runs only if the limits allow a stream.
         ends_at_input: End the stream when the task needs input, and not only when it has ended.
 
     Raises:
         Overloaded: This process cannot open another stream.
         RateLimited: The caller has too many streams.
+        QuotaExceeded: The tenant has too many streams or held requests.
     """
     check_stream_limits(call)
     state, claims, environ = call.state, call.req.claims, call.req.http_request.environ
-    stream = state.streams.open(task.task_id, [OUTCOME], subscriber=claims)
-    if stream is None:
-        raise Overloaded(_NO_ROOM)
+    with ExitStack() as on_error:
+        slots = [
+            on_error.enter_context(take_slot(call.req.caller, quota))
+            for quota in (Quota.STREAMS, Quota.HELD_REQUESTS)
+        ]
+        task, snapshot = start()
+        check_stream_limits(call)  # Other streams may have opened in the meantime.
+        stream = state.streams.open(task.task_id, [OUTCOME], subscriber=claims)
+        if stream is None:
+            raise Overloaded(_NO_ROOM)
+        attach_slots(stream, *slots)
+        on_error.pop_all()
     frames = TaskFrames(call, stream, task, snapshot, ends_at_input=ends_at_input)
     state.streams.limit_to_token(stream, claims.expires_at - state.authenticator.estimate_time())
     if (connection := environ.get("gunicorn.socket")) is not None:

@@ -128,6 +128,7 @@ class DeliveryCounts(ResponseModel):
     malformed: DeliveryCount = Field(description="Refused for having no JSON object or no type.")
     no_recipient: DeliveryCount = Field(description="Refused because no recipient has the project.")
     inbox_full: DeliveryCount = Field(description="Refused because an inbox was full.")
+    over_quota: DeliveryCount = Field(description="Refused because of a quota of the tenant.")
 
 
 class Source(ResponseModel):

@@ -1,4 +1,4 @@
-"""Endpoints to read and update a tenant's settings."""
+"""Endpoints to read and update a tenant's settings, and to read its quotas."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
 from blueprints.api.fields import RequestModel, ResponseModel, coerce_whole_float
 from restante.accounts.origins import MAX_ORIGINS
+from restante.accounts.quotas import read_own_quotas
 from restante.accounts.redaction import MAX_RULE_LENGTH, MAX_RULES
 from restante.accounts.tenants import MAX_PENDING, change_settings, read_settings
 from restante.permissions.roles import Permission
+from restante.quotas.limits import DEFAULT_LIMITS
 from restante.storage.transaction import Session
 
 TAG = "Tenant"
@@ -50,8 +52,8 @@ class UpdateTenantRequest(RequestModel):
     )
     max_pending: _MaxPending | None = Field(
         default=None,
-        description="The maximum number of pending events across all inboxes. Null removes the "
-        "limit.",
+        description="The maximum number of pending events across all inboxes. It cannot be "
+        "higher than the server's `RESTANTE_MAX_PENDING`. Null removes the limit.",
     )
     redacted_paths: Annotated[list[_RedactedPath], Field(max_length=MAX_RULES)] | None = Field(
         default=None,
@@ -124,7 +126,7 @@ def get_tenant(session: Session, call: ApiRequest) -> ApiResponse:
         "allowed origins": {
             "allowed_origins": ["https://app.example.com", "http://localhost:3000"]
         },
-        "limit and signatures": {"max_pending": 500000, "require_signatures": True},
+        "limit and signatures": {"max_pending": 50000, "require_signatures": True},
         "turn MCP off": {"protocols": ["a2a"]},
         "no limit": {"max_pending": None},
         "redaction": {"redacted_paths": ["/customer/iban", "/lines/*/price"]},
@@ -142,3 +144,46 @@ def update_tenant(session: Session, call: ApiRequest) -> ApiResponse:
         if (value := getattr(body, name)) is not None or name == "max_pending"
     }
     return ApiResponse(change_settings(session, current_admin(call), changes).to_dict())
+
+
+class TenantQuotas(ResponseModel):
+    """The quotas of the caller's tenant, and its usage of them."""
+
+    tenant_id: str
+    quotas: dict[str, int | None] = Field(
+        description="The limit of each quota, by name. Null means no limit."
+    )
+    usage: dict[str, int] = Field(
+        description="The usage by name, without the quotas that each server process counts. "
+        "`pending_events` and `stored_bytes` can lag by a minute."
+    )
+
+
+@Endpoint(
+    method="GET",
+    access=any_permission(Permission.SETTINGS_WRITE),
+    tag=TAG,
+    summary="Get tenant quotas",
+    description="Returns the tenant's quotas and its usage of them. Only a platform admin can "
+    "change a quota.",
+    response=TenantQuotas,
+    response_examples={
+        "basic": {
+            "tenant_id": TENANT_EXAMPLE["tenant_id"],
+            "quotas": {str(quota): limit for quota, limit in DEFAULT_LIMITS.items()},
+            "usage": {
+                "agents": 12,
+                "services": 2,
+                "projects": 3,
+                "rooms": 1,
+                "schedules": 4,
+                "sources": 1,
+                "pending_events": 310,
+                "stored_bytes": 5_242_880,
+            },
+        }
+    },
+).route(admin, "/tenant/quotas")
+def get_tenant_quotas(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return the tenant's quotas and usage."""
+    return ApiResponse(read_own_quotas(session, current_admin(call)).to_dict())

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from time import monotonic
 from typing import Annotated, Any, Literal
+from uuid import uuid4
 
 from orjson import Fragment
 from pydantic import Field
@@ -47,10 +48,10 @@ from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.summary import COUNT_CAP
 from restante.permissions.scopes import ScopeAction
-from restante.storage.mysql.statements import not_null
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
+_QUOTA_POLL_MS = 1_000
 _SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
 _RESULTS_KEY = "restante.settle_results"
 """The WSGI environ key for the time and results of the settlements that a long poll has committed."""
@@ -107,10 +108,11 @@ class ClaimResponse(ResponseModel):
         "settled events, they are counted only up to 1."
     )
     next_poll_ms: int = Field(description="How long to wait before the next poll, in milliseconds.")
-    reason: Literal["paused", "throttled", "in_flight"] | None = Field(
+    reason: Literal["paused", "throttled", "in_flight", "quota"] | None = Field(
         default=None,
         description="Present if the agent is paused (`paused`), has reached its "
-        "`max_claims_per_hour` (`throttled`) or holds its maximum number of events (`in_flight`).",
+        "`max_claims_per_hour` (`throttled`) or holds its maximum number of events (`in_flight`). "
+        "It is `quota` if the settlements were applied, but a quota of the tenant refused the claim.",
     )
     throttled_until: TimestampText | None = Field(
         default=None, description="Present if `reason` is `throttled`. The time when the hour ends."
@@ -196,6 +198,7 @@ class ReleaseClaimsResponse(ResponseModel):
     },
     problems=(CursorGone,),
     wait_seconds=lambda call: call.body.wait_seconds,
+    settles=lambda call: bool(call.body.settlements()),
     traced=True,
     cloud_events=True,
     body_limit=BodyLimit.BATCH,
@@ -226,7 +229,9 @@ def claim_events(call: ApiRequest) -> ApiResponse:
         count_cap=1 if items else COUNT_CAP,
     )
     started_at = monotonic()
-    results, result = settle_then_claim(call, () if _RESULTS_KEY in environ else items, request)
+    results, result = settle_then_claim(
+        call, () if _RESULTS_KEY in environ else items, None if call.settle_only else request
+    )
     settled_at, results = environ.setdefault(_RESULTS_KEY, (started_at, results))
     if body.renew and settled_at < started_at:
         results = _subtract_wait(results, monotonic() - settled_at)
@@ -234,7 +239,11 @@ def claim_events(call: ApiRequest) -> ApiResponse:
         if items:
             result.members["results"] = results
         raise result
-    result = not_null(result)
+    if result is None:
+        unclaimed = {"events": [], "claim_id": body.claim_id or uuid4().hex, "claimable": 0}
+        return ApiResponse(
+            {**unclaimed, "next_poll_ms": _QUOTA_POLL_MS, "results": results, "reason": "quota"}
+        )
     # The events are already JSON. Fragment embeds them without parsing them again.
     content = {
         "events": [Fragment(event) for event in result.events],

@@ -10,9 +10,7 @@ A browser's EventSource cannot send an access token, so a page subscribes with a
 from __future__ import annotations
 
 import random
-import socket
 import time
-from contextlib import suppress
 from datetime import UTC
 from typing import Any, Generic, Self
 
@@ -36,6 +34,8 @@ from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, reject_idempotency_key
 from blueprints.api.fields import EmptyRequest, QueryCursor, QueryModel, ResponseModel
 from blueprints.api.parsing import read_content, read_query
+from blueprints.api.quotas import attach_slots, count_request, take_slot
+from blueprints.api.stream_socket import StreamSocket
 from restante.accounts.names import ME
 from restante.auth.authenticator import Caller
 from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket
@@ -45,6 +45,7 @@ from restante.notifications.notify import Notification
 from restante.notifications.streams import EndReason, FinalFrame, OpenStreams, Stream, SubscriberT
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
+from restante.quotas.limits import Quota
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
@@ -139,30 +140,6 @@ class SubscribeQuery(QueryModel):
     ticket: str | None = None
 
 
-class StreamSocket:
-    """A stream's gunicorn socket, used to detect a disconnect or to force one."""
-
-    __slots__ = ("_socket",)
-
-    def __init__(self, connection: Any) -> None:
-        # A gevent socket blocks when there is nothing to read, so use the raw socket that it wraps.
-        self._socket: socket.socket = getattr(connection, "_sock", connection)
-
-    def is_gone(self) -> bool:
-        """Return whether the client has closed the connection."""
-        try:
-            return not self._socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
-        except BlockingIOError:
-            return False
-        except OSError:
-            return True
-
-    def hang_up(self) -> None:
-        """Shut the socket down, even if another greenlet is writing to it."""
-        with suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
-
-
 class FrameIterator(Generic[SubscriberT]):
     """The body of an SSE response: an iterator that blocks until the next frame is due."""
 
@@ -251,13 +228,17 @@ def subscribe(agent_id: str) -> Response:
     if request.method == "HEAD":
         return Response(content_type=MEDIA_TYPE, headers=HEADERS)
     projects = [project.id for project in principal.require_any(ScopeAction.READ)]
+    count_request(caller)
+    slot = take_slot(caller, Quota.STREAMS)
     stream = state.streams.open(principal.id, projects, subscriber=claims)
-    if stream is None and state.hub.draining:
-        raise Overloaded("This server is shutting down. Reconnect to open a new stream.")
     if stream is None:
+        slot.release()
+        if state.hub.draining:
+            raise Overloaded("This server is shutting down. Reconnect to open a new stream.")
         raise Overloaded(
             "This server has reached its limit of open streams. Retry later, or poll instead."
         )
+    attach_slots(stream, slot)
     try:
         # The stream is already subscribed, so an event that commits during this query is not
         # missed.

@@ -333,6 +333,7 @@ _PUBLISHED_EXAMPLE = {
     idempotent=True,
     traced=True,
     body_limit=BodyLimit.BATCH,
+    settles=lambda call: bool(call.body.ack or call.body.release or call.body.reject),
 ).route(agents, "/inbox/turn", changes=Affects.TURN)
 def commit_turn(session: Session, call: ApiRequest) -> ApiResponse:
     """Apply a turn atomically. A turn that writes memory or publishes needs an idempotency key."""

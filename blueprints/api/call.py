@@ -50,9 +50,19 @@ class ApiRequest:
         path: The variables of the URL rule.
         raw_body: The body as it was received.
         may_wait: Whether the handler may return `ApiResponse.no_outcome` instead of a result.
+        settle_only: Whether a quota has refused everything but the request's settlements.
     """
 
-    __slots__ = ("body", "caller", "http_request", "may_wait", "path", "query", "raw_body")
+    __slots__ = (
+        "body",
+        "caller",
+        "http_request",
+        "may_wait",
+        "path",
+        "query",
+        "raw_body",
+        "settle_only",
+    )
 
     # Instances of the endpoint's `body` and `query` models. Each handler knows their types.
     body: Any
@@ -64,6 +74,7 @@ class ApiRequest:
         self.path = path
         self.raw_body = b""
         self.may_wait = False
+        self.settle_only = False
 
     @property
     def claims(self) -> Claims:

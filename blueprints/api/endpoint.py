@@ -48,6 +48,7 @@ from blueprints.api.parsing import (
     read_content,
     read_query,
 )
+from blueprints.api.quotas import count_refusal, count_request, hold_request, is_exempt
 from restante.auth.authenticator import Caller, CallerChanged
 from restante.coordination.memory import MAX_VALUE_BYTES
 from restante.errors import (
@@ -55,6 +56,7 @@ from restante.errors import (
     NotFound,
     OutcomeUnknown,
     Overloaded,
+    QuotaExceeded,
     RestanteError,
     Unauthenticated,
     ValidationFailed,
@@ -130,6 +132,8 @@ class Endpoint:
     wait_seconds: Callable[[ApiRequest], int] | None = None
     # Returns the id of the event or assignment that a long poll waits for, instead of the inbox.
     awaited_id: Callable[[ApiRequest], bytes] | None = None
+    # Returns whether a request that does other things too has settlements, which no quota refuses.
+    settles: Callable[[ApiRequest], bool] | None = None
     # The handler reads the Idempotency-Key header.
     idempotent: bool = False
     # The handler reads the traceparent header.
@@ -199,7 +203,9 @@ class Endpoint:
         changes: Sequence[Topic],
     ) -> None:
         topics = () if self.method in SAFE_METHODS else changes
-        view = requires(self.access)(_build_view(self, handler, topics))
+        view = requires(self.access)(
+            _build_view(self, handler, topics, is_quota_exempt=is_exempt(self.method, rule))
+        )
         setattr(view, _ENDPOINT_ATTRIBUTE, self)
         setattr(view, _RUNNER_ATTRIBUTE, partial(_run_internal, self, handler, topics))
         blueprint.add_url_rule(rule, name, view, methods=[self.method])
@@ -215,9 +221,10 @@ def _build_view(
     endpoint: Endpoint,
     handler: SessionlessHandler,
     topics: Sequence[Topic],
+    *,
+    is_quota_exempt: bool,
 ) -> Callable[..., Response]:
-    access, query = endpoint.access, endpoint.query
-    wait_seconds = endpoint.wait_seconds
+    query = endpoint.query
     defaults = _parse_empty_query(query)
 
     def view(**path: str) -> Response:
@@ -230,6 +237,8 @@ def _build_view(
             check_signature(http_request, req.caller, lambda: read_content(http_request, limit))
         _authorize(endpoint, req)
         state.rate_limiter.acquire(req.principal.id)
+        if not is_quota_exempt and endpoint.settles is None:
+            _count_request(endpoint, req)
         try:
             if defaults is None or http_request.environ.get("QUERY_STRING"):
                 req.query = read_query(http_request, query)
@@ -240,20 +249,9 @@ def _build_view(
             if confirm_now(req.caller):
                 _authorize(endpoint, req)
             raise
-
-        attempt = partial(_run_confirmed, endpoint, req, handler)
-        seconds = (
-            wait_seconds(req) if wait_seconds is not None and http_request.method != "HEAD" else 0
-        )
-        if seconds:
-            # The length of a long poll says nothing about latency.
-            del http_request.environ[LATENCY_START_KEY]
-            if endpoint.awaited_id is None:
-                response = long_poll(req, attempt, seconds, access=access)
-            else:
-                response = wait_for_outcome(req, attempt, seconds, endpoint.awaited_id(req))
-        else:
-            response = attempt()
+        if endpoint.settles is not None:  # Only the body tells whether the quota applies.
+            _count_request(endpoint, req)
+        response = _run_or_wait(endpoint, req, handler)
         if topics:
             state.console_changes.record(req.principal.tenant_id, topics)
         if endpoint.cloud_events:
@@ -261,6 +259,43 @@ def _build_view(
         return response.to_flask()
 
     return view
+
+
+def _run_or_wait(endpoint: Endpoint, req: ApiRequest, handler: SessionlessHandler) -> ApiResponse:
+    """Run the handler once, or as a long poll if the request asks for one."""
+    attempt, http_request = partial(_run_confirmed, endpoint, req, handler), req.http_request
+    can_wait = http_request.method != "HEAD"
+    seconds = endpoint.wait_seconds(req) if endpoint.wait_seconds and can_wait else 0
+    if not seconds:
+        return attempt()
+    # The length of a long poll says nothing about latency.
+    del http_request.environ[LATENCY_START_KEY]
+    if endpoint.awaited_id is not None:
+        return wait_for_outcome(req, attempt, seconds, endpoint.awaited_id(req))
+    try:
+        return long_poll(req, attempt, seconds, access=endpoint.access)
+    except QuotaExceeded as error:
+        _keep_only_settlements(endpoint, req, error)
+        return attempt()
+
+
+def _count_request(endpoint: Endpoint, req: ApiRequest) -> None:
+    """Count the request against its tenant's rate, which may reload the caller."""
+    authorized = req.principal
+    try:
+        count_request(req.caller)
+    except QuotaExceeded as error:
+        _keep_only_settlements(endpoint, req, error)
+    if req.principal is not authorized:
+        _authorize(endpoint, req)
+
+
+def _keep_only_settlements(endpoint: Endpoint, req: ApiRequest, error: QuotaExceeded) -> None:
+    """Mark a refused request as `settle_only`, or raise the error if it has no settlements."""
+    if endpoint.settles is None or not endpoint.settles(req):
+        raise error
+    count_refusal(error)
+    req.settle_only = True
 
 
 def run_view(view: Callable[..., Any], req: ApiRequest) -> ApiResponse:
@@ -396,6 +431,7 @@ def long_poll(
     Raises:
         Unauthenticated: The credential or a grant was withdrawn during the wait. A lost grant is
             not reported as InsufficientScope, because the token was sufficient at the start.
+        QuotaExceeded: The request would have to wait, and too many of the tenant's requests do.
     """
     state = app_state()
     hub, heartbeat_seconds = state.hub, state.settings.heartbeat_seconds
@@ -403,22 +439,24 @@ def long_poll(
     # Subscribe before the first attempt, so that no commit in between is missed.
     with hub.subscribe(req.principal.id, _covered_project_ids(req, access)) as subscription:
         response = attempt()
-        while True:
-            remaining = deadline - time.monotonic()
-            if not response.empty or remaining <= 0 or hub.draining:
-                return response
-            project_ids = frozenset(_covered_project_ids(req, access))
-            if project_ids == subscription.project_ids:
-                subscription.wait(min(remaining, heartbeat_seconds))
-            else:  # Notifications for a project that the caller has just regained were missed.
-                subscription.project_ids = project_ids
-            if hub.draining:
-                return response
-            req.caller.confirmed = False
-            try:
-                response = attempt()
-            except InsufficientScope:
-                raise Unauthenticated("withdrawn", presented=True) from None
+        if not response.empty or time.monotonic() >= deadline or hub.draining:
+            return response
+        with hold_request(req) as slot:
+            slot.on_evict = subscription.request_recheck
+            while response.empty and (remaining := deadline - time.monotonic()) > 0:
+                project_ids = frozenset(_covered_project_ids(req, access))
+                if project_ids == subscription.project_ids:
+                    subscription.wait(min(remaining, heartbeat_seconds))
+                else:  # Notifications for a project that the caller has just regained were missed.
+                    subscription.project_ids = project_ids
+                if hub.draining or slot.is_released:
+                    break
+                req.caller.confirmed = False
+                try:
+                    response = attempt()
+                except InsufficientScope:
+                    raise Unauthenticated("withdrawn", presented=True) from None
+        return response
 
 
 def wait_for_outcome(
@@ -437,6 +475,7 @@ def wait_for_outcome(
 
     Raises:
         Unauthenticated: The credential or a grant that the request needs was withdrawn.
+        QuotaExceeded: The request would have to wait, and too many of the tenant's requests do.
     """
     state = app_state()
     hub, heartbeat_seconds = state.hub, state.settings.heartbeat_seconds
@@ -451,19 +490,25 @@ def wait_for_outcome(
         req.may_wait = not hub.draining
         response = attempt()
         scopes = req.principal.scopes
-        while response.empty:
-            pause = min(deadline - time.monotonic(), heartbeat_seconds)
-            if response.recheck_seconds is not None:
-                pause = min(pause, response.recheck_seconds)
-            subscription.wait(pause)
-            req.may_wait = time.monotonic() < deadline and not hub.draining
-            req.caller.confirmed = False
-            try:
-                response = attempt()
-            except (InsufficientScope, NotFound):
-                if scopes <= req.principal.scopes:
-                    raise
-                raise Unauthenticated("withdrawn", presented=True) from None
+        if not response.empty:
+            return response
+        with hold_request(req) as slot:
+            slot.on_evict = subscription.request_recheck
+            while response.empty:
+                pause = min(deadline - time.monotonic(), heartbeat_seconds)
+                if response.recheck_seconds is not None:
+                    pause = min(pause, response.recheck_seconds)
+                subscription.wait(pause)
+                req.may_wait = time.monotonic() < deadline and not (
+                    hub.draining or slot.is_released
+                )
+                req.caller.confirmed = False
+                try:
+                    response = attempt()
+                except (InsufficientScope, NotFound):
+                    if scopes <= req.principal.scopes:
+                        raise
+                    raise Unauthenticated("withdrawn", presented=True) from None
         return response
 
 

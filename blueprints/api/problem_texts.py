@@ -263,6 +263,15 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "Wait for the number of seconds in the `Retry-After` header, plus a short random delay. "
         "Then retry.",
     ),
+    "quota-exceeded": ProblemText(
+        "The request would exceed one of the tenant's quotas. `quota` is the quota's name, and "
+        "`limit` is its value. Nothing was changed. Settling, renewing, cancelling and deleting "
+        "never get this error.",
+        "If the response has a `Retry-After` header, wait that long and retry. Otherwise a retry "
+        "does not help: delete something that the quota counts, or ask a platform admin to raise "
+        "the quota.",
+        {"quota": "pending_events", "limit": 1_000_000},
+    ),
     "inbox-full": ProblemText(
         "A recipient or the tenant has reached its limit of pending or scheduled events. Pending "
         "and scheduled events are counted separately. If the number of pending events is "

@@ -27,7 +27,7 @@ from blueprints.console.login import account, consent, device, oidc, sign_in, su
 from blueprints.console.publishing import schedules, source_secrets, sources
 from blueprints.console.quarantine import amend, jobs, redrive
 from blueprints.console.quarantine import listing as quarantine
-from blueprints.console.tenant import audit, platform, projects, settings
+from blueprints.console.tenant import audit, platform, projects, quotas, settings
 from restante.inbox.failures import mask_variables
 
 __all__ = ["install"]
@@ -42,7 +42,7 @@ for _module in (
     *(sources, source_secrets, schedules),
     *(quarantine, redrive, amend, jobs),
     *(scopes, templates, members, services, callbacks),
-    *(settings, projects, audit, platform),
+    *(settings, quotas, projects, audit, platform),
 ):
     blueprint.register_blueprint(_module.blueprint)
 

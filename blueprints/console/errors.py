@@ -11,6 +11,7 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
 from blueprints.api import problems
 from blueprints.api.call import request_id
+from blueprints.api.quotas import count_refusal
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.forms import InvalidInput
 from blueprints.console.guard import CsrfFailed, SignedOut, WrongHost, is_background_request
@@ -121,6 +122,7 @@ def _render_error(error: Exception) -> Response:
             return no_content()
         url = sudo_url(error.members.get("draft"))
         return htmx_redirect(url) if htmx else redirect(url)
+    count_refusal(error)
     page = _choose_error_page(error)
     if page is _SERVER_ERROR:
         log.error(
@@ -157,6 +159,8 @@ def _render_error(error: Exception) -> Response:
 def _choose_error_page(error: Exception) -> _ErrorPage:
     if isinstance(error, InvalidInput):
         return _ErrorPage(422, error.title, error.detail)
+    if isinstance(error, errors.QuotaExceeded):
+        return _ErrorPage(429, "Quota exceeded", error.detail)
     if isinstance(error, HTTPException):
         return _BY_STATUS.get(error.code or 500, _SERVER_ERROR)
     if is_database_refusal(error):

@@ -16,9 +16,9 @@ from blueprints.agents.stream import (
     MEDIA_TYPE,
     RETRY_MS,
     FrameIterator,
-    StreamSocket,
     final_frame,
 )
+from blueprints.api.stream_socket import StreamSocket
 from blueprints.console.guard import (
     CsrfFailed,
     deny,

@@ -30,6 +30,7 @@ from blueprints.api.json_rpc import (
     respond,
 )
 from blueprints.api.protocol_auth import authenticate
+from blueprints.api.quotas import count_request
 from blueprints.mcp import resources, tools
 from blueprints.mcp.messages import CURRENT_VERSION, VERSIONS, check_params, select_version
 from restante import __version__
@@ -80,6 +81,8 @@ def _dispatch(req: ApiRequest, message: Message, version: str) -> Result:
         known = ", ".join(name for name in METHODS if (name, version) in CLIENT_REQUESTS)
         raise MethodNotFound(f"The method {method[:100]!r} is not supported. Use one of: {known}.")
     check_params(message, version)
+    if method != "tools/call" or message.params["name"] not in tools.QUOTA_EXEMPT_TOOLS:
+        count_request(req.caller)
     result = METHODS[method](req, message.params, version)
     if version != CURRENT_VERSION:
         return result

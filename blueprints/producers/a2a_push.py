@@ -22,6 +22,7 @@ from blueprints.api.endpoint import Endpoint, reject_idempotency_key
 from blueprints.api.fields import AgentAddress, RequestModel, ResponseModel, Slug
 from blueprints.api.parsing import read_bytes
 from blueprints.api.problems import MalformedJson
+from blueprints.api.quotas import count_request
 from blueprints.api.raw_json import InvalidJsonObject, RawJson, read_object
 from blueprints.api.schemas import TimestampText
 from blueprints.producers.schemas import check_size
@@ -157,13 +158,15 @@ def receive_push_notification() -> Response:
     if receiver is None:
         raise InvalidPushToken(TOKEN_HEADER, presented=bool(token))
     try:
-        publisher = authenticate_claims(http_request, receiver.claims).principal
+        caller = authenticate_claims(http_request, receiver.claims)
     except Unauthenticated as error:
         raise InvalidPushToken(error.reason, presented=True, bearer=error.bearer) from None
+    publisher = caller.principal
     if publisher.must_sign:
         raise SignatureMissing
     publisher.require(ScopeAction.PUBLISH, receiver.project)
     state.rate_limiter.acquire(publisher.id)
+    count_request(caller)
     text = read_bytes(http_request, BodyLimit.PAYLOAD.size(state.settings), (A2A_JSON,))
     publication = read_notification(text, receiver, state.settings.payload_limit_bytes)
 

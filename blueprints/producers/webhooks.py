@@ -19,6 +19,7 @@ from blueprints.api.problems import BodyTooLarge, MalformedJson, UnsupportedMedi
 from restante.errors import (
     InboxFull,
     NotFound,
+    QuotaExceeded,
     RecipientRefused,
     RestanteError,
     ValidationFailed,
@@ -44,6 +45,7 @@ _CAUSES: dict[type[RestanteError], Outcome] = {
     ValidationFailed: Outcome.MALFORMED,
     RecipientRefused: Outcome.NO_RECIPIENT,
     InboxFull: Outcome.INBOX_FULL,
+    QuotaExceeded: Outcome.OVER_QUOTA,
 }
 
 
@@ -85,6 +87,8 @@ def _receive(verifier: SourceVerifier, body: bytes) -> dict[str, Any]:
     # WSGI decodes headers as Latin-1, so this restores the bytes that were signed.
     headers = {name.lower(): text.encode("latin-1", "replace") for name, text in request.headers}
     verifier.verify(headers, body)
+    # Only now, so that forged requests cannot use up the tenant's rate.
+    app_state().tenant_limiter.count_request(source.tenant_id, verifier.quota_limits)
     delivery = describe_delivery(source.scheme, headers, _parse_body(body))
     outcome, events = app_state().database.run(
         lambda session: receive_delivery(session, source, delivery, body)

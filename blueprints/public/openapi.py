@@ -58,6 +58,7 @@ COMMON_ERRORS = (
     errors.NotFound,
     errors.ValidationFailed,
     errors.RateLimited,
+    errors.QuotaExceeded,
     *SERVER_ERRORS,
 )
 BODY_ERRORS = (MalformedJson, BodyTooLarge, UnsupportedMediaType)
@@ -467,7 +468,12 @@ def _load_static_paths() -> dict[str, Any]:
     )
     paths["/in/{source_id}"]["post"]["responses"] |= problem_responses(
         (errors.WebhookSignatureInvalid, *BODY_ERRORS, errors.RecipientRefused, errors.InboxFull),
-        common_errors=(errors.NotFound, errors.ValidationFailed, *SERVER_ERRORS),
+        common_errors=(
+            errors.NotFound,
+            errors.ValidationFailed,
+            errors.QuotaExceeded,
+            *SERVER_ERRORS,
+        ),
     )
     paths["/a2a/{agent_id}/.well-known/agent-card.json"]["get"]["responses"] |= problem_responses(
         (ProtocolDisabled,), common_errors=(errors.NotFound, *SERVER_ERRORS)

@@ -21,7 +21,7 @@ from restante.accounts.grants import check_grants
 from restante.accounts.names import ME
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
-from restante.accounts.tenants import MAX_PENDING
+from restante.accounts.tenants import MAX_PENDING, check_server_limit
 from restante.accounts.throttle import NO_CLAIMS, notify_agent
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
@@ -181,6 +181,8 @@ def change_agent(
     changed = {name: value for name, value in checked.items() if value != getattr(before, name)}
     if not changed:
         return before
+    for name in ("max_in_flight", "max_pending"):
+        check_server_limit(session, name, changed.get(name))
     encoded = {name: orjson.dumps(value).decode() for name, value in changed.items()}
     row = {name: encoded[name] if name == "capabilities" else changed[name] for name in changed}
     if changed.get("max_claims_per_hour", 0) is None:

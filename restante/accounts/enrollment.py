@@ -25,6 +25,8 @@ from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.errors import TokenTooOld, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
+from restante.quotas.counts import lock_tenant, reserve_object
+from restante.quotas.limits import Quota
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import credential, principal
@@ -182,8 +184,10 @@ def enroll_client(
 
     Raises:
         ValidationFailed: The name is invalid or taken.
+        QuotaExceeded: The tenant has no room for another client of this kind.
     """
     check_name(name)
+    lock_tenant(session, tenant_id)
     existing = session.connection().execute(
         select(principal.c.name).where(
             principal.c.tenant_id == tenant_id,
@@ -196,6 +200,9 @@ def enroll_client(
         raise ValidationFailed.at(
             "/name", f"must be unique, but {article} named {name!r} already exists"
         )
+    reserve_object(
+        session, tenant_id, Quota.AGENTS if kind is PrincipalKind.AGENT else Quota.SERVICES
+    )
     principal_id = new_id()
     try:
         session.connection().execute(

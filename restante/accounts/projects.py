@@ -25,6 +25,8 @@ from restante.errors import NotFound, RecipientRefused, ValidationFailed
 from restante.permissions.principal import Project
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import SLUG, ScopeAction
+from restante.quotas.counts import lock_tenant, reserve_object
+from restante.quotas.limits import Quota
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
@@ -61,10 +63,12 @@ def create_project(
 ) -> Project:
     """Create a project, without a permission check. Raises ValidationFailed if the slug is taken."""
     check_slug(slug)
+    lock_tenant(session, tenant_id)
     if slug in load_projects(session, tenant_id):
         raise ValidationFailed.at(
             "/slug", f"must be unique, but the project {slug!r} already exists"
         )
+    reserve_object(session, tenant_id, Quota.PROJECTS)
     created = Project(new_id(), slug)
     try:
         session.connection().execute(

@@ -22,6 +22,7 @@ from restante.accounts.origins import check_origins
 from restante.accounts.redaction import check_rules
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
+from restante.context import context
 from restante.errors import NotFound, ValidationFailed
 from restante.permissions.protocols import AgentProtocol, select_protocols
 from restante.permissions.roles import Permission, require, role_allows
@@ -273,6 +274,8 @@ def change_settings(
     changed = [name for name in changes if getattr(after, name) != getattr(before, name)]
     if not changed:
         return before
+    if "max_pending" in changed:
+        check_server_limit(session, "max_pending", after.max_pending)
     row = {name: getattr(after, name) for name in changed}
     for name in _LIST_SETTINGS & row.keys():
         items = list(getattr(after, name))
@@ -289,6 +292,17 @@ def change_settings(
     )
     record(session, entry)
     return after
+
+
+def check_server_limit(session: Session, name: str, value: int | None) -> None:
+    """Raise ValidationFailed if a `max_pending` or `max_in_flight` is above the server's value."""
+    maximum = getattr(context(session).limits, name)
+    if value is not None and value > maximum:
+        raise ValidationFailed.at(
+            f"/{name}",
+            f"must be at most {maximum}, but is {value}. A tenant can lower the server's limit "
+            f"(RESTANTE_{name.upper()}), but cannot raise it",
+        )
 
 
 def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:

@@ -19,6 +19,7 @@ class Action(StrEnum):
 
     TENANT_CREATE = "tenant.create"
     TENANT_UPDATE = "tenant.update"
+    TENANT_QUOTA = "tenant.quota"
     PROJECT_CREATE = "project.create"
     PROJECT_UPDATE = "project.update"
     AGENT_CREATE = "agent.create"

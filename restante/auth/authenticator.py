@@ -57,6 +57,7 @@ from restante.errors import Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.protocols import select_protocols
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
+from restante.quotas.limits import QuotaLimits, decode_limits
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.mysql.statements import CompiledStatement, not_null
 from restante.storage.tables.accounts import project
@@ -89,6 +90,7 @@ class _KnownToken:
     lookup: TokenLookup
     assumption: _Assumption | None = None
     rejection: Callable[[], Unauthenticated] | None = None
+    loaded_at: float = -inf
 
 
 @dataclass(slots=True)
@@ -118,6 +120,11 @@ class Caller:
     def principal(self) -> Principal:
         """The agent or service, with the scopes that its grants cover."""
         return self.assumption.signer if self.signed else self.assumption.principal
+
+    @property
+    def quota_limits(self) -> QuotaLimits:
+        """The quotas of the caller's tenant."""
+        return decode_limits(not_null(self.assumption.state.account).quota_limits)
 
 
 class Authenticator:
@@ -233,6 +240,10 @@ class Authenticator:
         caller.signing_key_id, caller.confirmed = raw_id, False
         return key
 
+    def get_age(self, caller: Caller) -> float:
+        """Return the seconds since the state of the caller's token was last loaded."""
+        return self._monotonic() - caller.token.loaded_at
+
     def estimate_time(self) -> float:
         """Return the database's clock as Unix time, extrapolated from its last reading."""
         return self._monotonic() + self._clock_difference
@@ -259,6 +270,7 @@ class Authenticator:
         """Read and remember a token's state. Raises Unauthenticated."""
         if token.rejection is not None:
             raise token.rejection()
+        token.loaded_at = self._monotonic()
 
         def load(session: Session) -> tuple[_Assumption, Snapshot]:
             snapshot = load_snapshot(session, [token.lookup], key_ids)

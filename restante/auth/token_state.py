@@ -59,6 +59,7 @@ class Account(NamedTuple):
     unrevoked: bool
     credential_kind: str
     require_signatures: bool
+    quota_limits: str | None
     protocols: str
 
 
@@ -217,6 +218,7 @@ _ACCOUNTS = (
         IS_UNREVOKED.label("unrevoked"),
         credential.c.kind.label("credential_kind"),
         tenant.c.require_signatures,
+        tenant.c.quota_limits,
         tenant.c.protocols,
         tenant.c.projects_revision,
         utc_now().label("at"),

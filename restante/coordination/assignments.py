@@ -40,6 +40,7 @@ from restante.lifecycle import State
 from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.quotas.volume import load_quotas
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.mysql.statements import not_null
@@ -115,6 +116,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         RecipientRefused: A named candidate is unknown, removed, in another tenant or not in the
             project.
         InboxFull: The chosen agent's inbox is full.
+        QuotaExceeded: The tenant has too many pending events or stored bytes.
     """
     message = _build_publication(work, work.candidates or ())
     project = authorize_project(producer, message, "")
@@ -147,6 +149,8 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         (event,) = publish(session, producer, [publication], server_type=WORK_ASSIGNMENT)
         event_id, is_loop = event.event_id, event.state is State.QUARANTINED
         write_events(session)  # Lock order: inbox rows first.
+    else:
+        load_quotas(session, producer.tenant_id).check_room(size=len(work.payload))
     is_routed = chosen is not None and not is_loop
     row: dict[str, Any] = {
         "assignment_id": assignment_id,

@@ -38,6 +38,7 @@ from restante.inbox.publishing.recipients import check_recipients
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.quarantine.amend import apply_merge_patch
+from restante.quotas.volume import load_quotas
 from restante.storage.clock import database_now
 from restante.storage.tables.coordination import agent_memory, memory_entry
 from restante.storage.transaction import RetryTransaction
@@ -49,6 +50,7 @@ class MemoryEntryRow(Protocol):
     revision: int
     value: bytes | None
     deleted_at: datetime | None
+    value_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +167,7 @@ def lock_entries(
         memory_entry.c.key_hash,
         memory_entry.c.revision,
         memory_entry.c.deleted_at,
+        memory_entry.c.value_bytes,
     ]
     if values:
         columns.append(memory_entry.c.value)
@@ -349,6 +352,7 @@ def write_many(
         NotFound: The agent is unknown, removed, in another tenant or not in the project.
         RecipientRefused: The agent asked to be notified of its own write, but cannot read the
             project.
+        QuotaExceeded: The tenant has no room for the values or the events. Deleting needs none.
     """
     must_notify = notify or writer.id != agent_id
     if must_notify:
@@ -388,11 +392,31 @@ def write_many(
         outcomes.append(entry)
     if written:
         entry_ids = [(write.entry_id, entry) for write, entry in written]
+        _check_growth(session, writer.tenant_id, entry_ids, rows)
         save_entries(session, agent_id, entry_ids, rows, writer=writer.public_id)
         if must_notify:
             notices = [_build_notification(agent_id, write, entry) for write, entry in written]
-            publish(session, _as_publisher(writer, written), notices, server_type=EVENT_TYPE)
+            publish(
+                session,
+                _as_publisher(writer, written),
+                notices,
+                server_type=EVENT_TYPE,
+                ignore_quotas=all(entry.value is None for _, entry in written),
+            )
     return outcomes
+
+
+def _check_growth(
+    session: Session,
+    tenant_id: bytes,
+    written: Sequence[tuple[EntryId, StoredEntry]],
+    rows: Mapping[EntryId, MemoryEntryRow],
+) -> None:
+    """Raise QuotaExceeded if the writes make the memory larger and the tenant has no room."""
+    growth = sum(len(entry.value or b"") for _, entry in written)
+    growth -= sum(rows[entry_id].value_bytes for entry_id, _ in written if entry_id in rows)
+    if growth > 0:
+        load_quotas(session, tenant_id).check_room(size=growth)
 
 
 def _compute_value(

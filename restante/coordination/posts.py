@@ -22,6 +22,7 @@ from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
+from restante.quotas.volume import load_quotas
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.coordination import room, room_member, room_post
@@ -64,6 +65,7 @@ def add_post(
         PayloadTooLarge: The payload exceeds `max_bytes` or MAX_FANOUT_BYTES.
         ValidationFailed: The content is nested too deeply.
         InboxFull: A member's inbox is full.
+        QuotaExceeded: The tenant has too many pending events or stored bytes.
     """
     target_room = find_room(session, author, room_id, ScopeAction.PUBLISH)
     post_id = new_id()
@@ -91,8 +93,8 @@ def add_post(
             f"the limit is {MAX_FANOUT_BYTES} bytes in total. Send less content.",
             limit_bytes=MAX_FANOUT_BYTES,
         )
-    if recipients:
-        _publish_post(session, author, target_room, recipients, payload, causation_id)
+    if not _publish_post(session, author, target_room, recipients, payload, causation_id):
+        load_quotas(session, author.tenant_id).check_room(size=len(content))
     return _insert_post(session, target_room, post_id, author, content)
 
 
@@ -160,8 +162,8 @@ def _publish_post(
     recipients: Sequence[bytes],
     payload: bytes,
     causation_id: str | None,
-) -> None:
-    """Publish the post to the recipients, skipping those that can no longer receive it."""
+) -> bool:
+    """Publish the post to the recipients that can still receive it. Return whether there are any."""
     while recipients:
         message = Publication(
             recipients=tuple(recipients),
@@ -177,6 +179,7 @@ def _publish_post(
             gone = {decode_id(Prefix.AGENT, public_id) for public_id in error.members["recipients"]}
             recipients = [agent for agent in recipients if agent not in gone]
     write_events(session)
+    return bool(recipients)
 
 
 def _insert_post(

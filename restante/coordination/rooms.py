@@ -20,6 +20,8 @@ from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.quotas.counts import reserve_object
+from restante.quotas.limits import Quota
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
@@ -66,12 +68,14 @@ def create_room(
         InsufficientScope: The creator may not publish in the project.
         ValidationFailed: The project is invalid, or there are too many members.
         RecipientRefused: A member cannot receive events in the project.
+        QuotaExceeded: The tenant has reached its quota of rooms.
     """
     room_project = authorize_project(creator, _empty_publication(project, ()), "")
     agents = list(dict.fromkeys(members))
     if creator.kind is PrincipalKind.AGENT and creator.id not in agents:
         agents.append(creator.id)
     _check_members(session, creator, project, agents)
+    reserve_object(session, creator.tenant_id, Quota.ROOMS)
     room_id, now = new_id(), database_now(session)
     session.connection().execute(
         insert(room),

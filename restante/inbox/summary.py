@@ -205,7 +205,7 @@ def _build_summary(
     session: Session, row: InboxStateRow, counts: Sequence[tuple[Project, int]]
 ) -> InboxSummary:
     now = row.now + clock_offset(session)
-    default_limit = context(session).limits.max_in_flight
+    server_limit = context(session).limits.max_in_flight
     return InboxSummary(
         now=now,
         epoch=row.epoch,
@@ -213,7 +213,7 @@ def _build_summary(
         oldest_cursor=row.oldest_cursor,
         changed_at=row.changed_at,
         paused=bool(row.paused),
-        max_in_flight=default_limit if row.max_in_flight is None else row.max_in_flight,
+        max_in_flight=min(row.max_in_flight or server_limit, server_limit),
         throttle=Throttle(row.max_claims_per_hour, row.claims_in_hour, row.claim_hour_ends_at),
         in_flight=row.in_flight,
         streaming=row.stream_seen_at is not None and now - row.stream_seen_at < STREAM_TIMEOUT,

@@ -58,6 +58,13 @@ class StreamConnection(Protocol):
         """Close the connection, even if another thread is writing to it."""
 
 
+class QuotaSlot(Protocol):
+    """A stream's place in one of its tenant's quotas."""
+
+    def release(self) -> None:
+        """Free the place."""
+
+
 class Stream(Subscription, Generic[SubscriberT]):
     """An open stream. All times are monotonic.
 
@@ -70,6 +77,7 @@ class Stream(Subscription, Generic[SubscriberT]):
         failed_checks: How many times in a row the authorisation could not be checked.
         ending: The last frame, once the stream has been told to end.
         sweep_at: When the sweep should next check the inbox for claimable events.
+        slots: Released when the stream is closed.
     """
 
     __slots__ = (
@@ -81,6 +89,7 @@ class Stream(Subscription, Generic[SubscriberT]):
         "heartbeat_at",
         "heartbeat_pending",
         "opened_at",
+        "slots",
         "stream_id",
         "subscriber",
         "sweep_at",
@@ -110,11 +119,22 @@ class Stream(Subscription, Generic[SubscriberT]):
         self.sweep_interval_seconds = MIN_SWEEP_SECONDS
         self.sweep_at = now + self.sweep_interval_seconds
         self.connection: StreamConnection | None = None
+        self.slots: tuple[QuotaSlot, ...] = ()
 
     @property
     def follows_task(self) -> bool:
         """Whether the stream follows an A2A task. It then checks its own authorisation."""
         return OUTCOME in self.project_ids
+
+    def is_gone(self) -> bool:
+        """Return whether the client has closed the connection."""
+        return self.connection is not None and self.connection.is_gone()
+
+    def hang_up(self) -> None:
+        """Close the connection, and end the stream with a write that fails."""
+        if self.connection is not None:
+            self.connection.hang_up()
+        self.request_heartbeat()
 
     def request_heartbeat(self) -> None:
         """Ask the stream to send a heartbeat."""
@@ -221,6 +241,8 @@ class OpenStreams(Generic[SubscriberT]):
     def close(self, stream: Stream[SubscriberT]) -> None:
         """Remove a stream whose connection has ended."""
         self.hub.remove(stream)
+        for slot in stream.slots:
+            slot.release()
         with self._lock:
             if self._streams.pop(stream.stream_id, None) is not None:
                 self._closed.append(stream.stream_id)

@@ -178,7 +178,9 @@ RULES: Mapping[Permission, PermissionRule] = {
         "change the tenant's settings", _ADMIN, scope=TenantScope.AGENTS_WRITE
     ),
     Permission.TENANTS_READ: PermissionRule("view the list of tenants and their sizes", _PLATFORM),
-    Permission.TENANTS_WRITE: PermissionRule("create tenants", _PLATFORM, requires_sudo=True),
+    Permission.TENANTS_WRITE: PermissionRule(
+        "create tenants and set their quotas", _PLATFORM, requires_sudo=True
+    ),
     Permission.PLATFORM_AUDIT_READ: PermissionRule("view the platform's audit log", _PLATFORM),
 }
 

@@ -23,6 +23,7 @@ from restante.inbox.read import effective_row_state
 from restante.lifecycle import STATUS_BY_STATE, Status
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction
+from restante.quotas.volume import load_quotas
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import principal
@@ -64,6 +65,7 @@ def republish(
     Raises:
         NotFound: The tenant has no such event.
         RepublishRefused: The event is not eligible. The error's `reason` says why.
+        QuotaExceeded: The tenant has too many pending events or stored bytes.
 
     """
     administrator.require(Permission.EVENTS_REDRIVE)
@@ -73,6 +75,7 @@ def republish(
     # Read it again under the lock, which a concurrent republish holds until it commits.
     found = rows.find_tenant_event(session, tenant_id, event_id)
     _check_eligible(session, tenant_id, found)
+    load_quotas(session, tenant_id).check_room(events=1, size=len(found.row.payload))
     copy_id, now = new_id(), database_now(session)
     publish_correction(
         session, tenant_id, found, found.row.payload, event_id=copy_id, by=actor, head=head, now=now

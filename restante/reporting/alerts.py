@@ -72,10 +72,11 @@ def list_nearly_full_inboxes(
         tenant_id=administrator.tenant_id, now=database_now(session), default_limit=default_limit
     )
     with_default_limit = inboxes.select_by_index(DEPTH.unsettled).where(
-        custom_limit.is_(None), DEPTH.unsettled >= NEARLY_FULL * default_limit
+        func.coalesce(custom_limit, default_limit) >= default_limit,
+        DEPTH.unsettled >= NEARLY_FULL * default_limit,
     )
     with_custom_limit = inboxes.select_with_custom_limit().where(
-        DEPTH.unsettled >= NEARLY_FULL * custom_limit
+        custom_limit < default_limit, DEPTH.unsettled >= NEARLY_FULL * custom_limit
     )
     found = []
     for query, share in (
@@ -86,7 +87,11 @@ def list_nearly_full_inboxes(
             query.add_columns(DEPTH.unsettled).order_by(share.desc()).limit(MAX_NEARLY_FULL)
         )
         found += [
-            NearlyFullInbox(client_from_row(row), row.unsettled, row.max_pending or default_limit)
+            NearlyFullInbox(
+                client_from_row(row),
+                row.unsettled,
+                min(row.max_pending or default_limit, default_limit),
+            )
             for row in rows
         ]
     found.sort(key=lambda item: (-item.unsettled / item.limit, item.agent.name))

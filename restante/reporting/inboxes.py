@@ -20,6 +20,7 @@ from sqlalchemy import (
     Select,
     and_,
     bindparam,
+    case,
     exists,
     func,
     literal,
@@ -297,7 +298,8 @@ class InboxFilter:
             case InboxCategory.PAUSED:
                 return and_(active, principal.c.paused == true())
             case InboxCategory.FULL:
-                limit = func.coalesce(principal.c.max_pending, self.default_limit)
+                own = principal.c.max_pending
+                limit = case((own < self.default_limit, own), else_=self.default_limit)
                 return and_(not_removed, NEARLY_FULL * limit <= DEPTH.unsettled)
             case InboxCategory.AWAY:
                 since = presence.c.last_seen_at

@@ -27,6 +27,8 @@ from restante.inbox.publishing.publish import prepare_batch
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.quotas.counts import reserve_object
+from restante.quotas.limits import Quota
 from restante.schedules.cron import Recurrence, parse_recurrence
 from restante.schedules.template import dump_template, load_template
 from restante.storage import pagination
@@ -105,9 +107,11 @@ def create_schedule(
         InsufficientScope: The creator may not publish in the project.
         RecipientRefused: A recipient or the `reply_to` agent is unknown or lacks the project.
         ValidationFailed: The expression, the time zone or the publication is invalid.
+        QuotaExceeded: The tenant has reached its quota of schedules.
     """
     now = prepare_batch(session, creator, [publication]).now
     recurrence, next_at = parse_recurrence(cron, timezone, now)
+    reserve_object(session, creator.tenant_id, Quota.SCHEDULES)
     schedule_id = new_id()
     session.connection().execute(
         insert(schedule),

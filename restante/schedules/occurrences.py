@@ -25,6 +25,7 @@ from restante.errors import (
     InboxFull,
     InsufficientScope,
     NotFound,
+    QuotaExceeded,
     RecipientRefused,
     ValidationFailed,
 )
@@ -46,7 +47,7 @@ MIN_RETRY_DELAY = timedelta(seconds=1)
 MAX_RETRY_DELAY = timedelta(seconds=15)
 
 _PAUSING_ERRORS = (NotFound, InsufficientScope, RecipientRefused, ValidationFailed)
-EXPECTED_ERRORS = (InboxFull, *_PAUSING_ERRORS)
+EXPECTED_ERRORS = (InboxFull, QuotaExceeded, *_PAUSING_ERRORS)
 """The errors with which publishing refuses an event. Any other error is a fault of the server."""
 
 _NO_MORE_OCCURRENCES = "The cron expression has no further occurrence. Delete the schedule."
@@ -222,6 +223,11 @@ def _explain(error: Exception) -> str:
             return (
                 "The tenant's inboxes are full (max_pending). The occurrence is published when "
                 "they have room."
+            )
+        case QuotaExceeded():
+            return (
+                f"The tenant has reached its {error.members['quota']} quota. The occurrence is "
+                "published when the tenant has room."
             )
     return "A server error prevented publishing. The server has logged it and keeps trying."
 

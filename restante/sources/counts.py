@@ -32,6 +32,7 @@ class Outcome(StrEnum):
     MALFORMED = "malformed"
     NO_RECIPIENT = "no_recipient"
     INBOX_FULL = "inbox_full"
+    OVER_QUOTA = "over_quota"
 
 
 REFUSALS = (
@@ -40,6 +41,7 @@ REFUSALS = (
     Outcome.MALFORMED,
     Outcome.NO_RECIPIENT,
     Outcome.INBOX_FULL,
+    Outcome.OVER_QUOTA,
 )
 """The outcomes that are answered with an error."""
 

@@ -25,6 +25,8 @@ from restante.errors import InsufficientScope, NotFound, RecipientRefused, Valid
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
+from restante.quotas.counts import lock_tenant, reserve_object
+from restante.quotas.limits import Quota
 from restante.sources import counts
 from restante.sources.counts import REFUSALS, Outcome, OutcomeCount
 from restante.sources.ordering_keys import check_pointer
@@ -153,6 +155,7 @@ def create_source(
     Raises:
         ValidationFailed: A field is invalid, the name is taken or the project does not exist.
         RecipientRefused: A recipient does not exist or has no access to the project.
+        QuotaExceeded: The tenant has reached its quota of sources.
     """
     _require_write_and_publish(admin)
     if secret is not None:
@@ -165,7 +168,9 @@ def create_source(
         types=types,
         ordering_key_pointer=ordering_key_pointer,
     )
+    lock_tenant(session, admin.tenant_id)
     values = _build_values(session, admin.tenant_id, source_id, settings)
+    reserve_object(session, admin.tenant_id, Quota.SOURCES)
     values |= {"source_id": source_id, "tenant_id": admin.tenant_id, "scheme": scheme.value}
     try:
         session.connection().execute(

@@ -23,6 +23,8 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.quotas.limits import QuotaLimits, decode_limits
+from restante.quotas.volume import load_quotas
 from restante.sources.counts import Outcome, add_count
 from restante.sources.manage import Source, load_source
 from restante.sources.ordering_keys import extract_ordering_key
@@ -35,11 +37,12 @@ from restante.storage.transaction import RetryTransaction
 
 @dataclass(frozen=True, slots=True)
 class SourceVerifier:
-    """A source with the HMAC keys that are valid at `now`."""
+    """A source with the HMAC keys that are valid at `now`, and its tenant's quotas."""
 
     source: Source
     keys: Sequence[bytes] = field(repr=False)
     now: datetime
+    quota_limits: QuotaLimits
 
     def verify(self, headers: Headers, body: bytes) -> None:
         """Raise WebhookSignatureInvalid unless the provider signed this request."""
@@ -56,7 +59,8 @@ def load_verifier(session: Session, secrets: SourceSecrets, source_id: bytes) ->
     source, now = load_source(session, source_id), database_now(session)
     valid = secrets.load_valid(session, source_id, now)
     keys = [key for secret in valid for key in derive_hmac_keys(source.scheme, secret)]
-    return SourceVerifier(source, keys, now)
+    limits = decode_limits(load_quotas(session, source.tenant_id).quota_limits)
+    return SourceVerifier(source, keys, now, limits)
 
 
 def receive_delivery(
@@ -79,6 +83,7 @@ def receive_delivery(
         NotFound: The source has just been deleted.
         RecipientRefused: None of the recipients has access to the project.
         InboxFull: One of the recipients has no room.
+        QuotaExceeded: The tenant has too many pending events or stored bytes.
     """
     events: list[Published] = []
     if delivery.challenge is not None:

@@ -49,6 +49,7 @@ from restante_server.cli.keys import keys, secrets
 from restante_server.cli.operators import operator
 from restante_server.cli.progress import Progress
 from restante_server.cli.quarantine import quarantine
+from restante_server.cli.quota import tenant_quota
 from restante_server.cli.serve import start_server
 from restante_server.cli.sources import source
 from restante_server.config import load_settings
@@ -89,6 +90,7 @@ def tenant() -> None:
 
 tenant.add_command(list_all_tenants)
 tenant.add_command(tenant_create)
+tenant.add_command(tenant_quota)
 
 
 @main.group()

@@ -56,6 +56,7 @@ from restante_server.jobs.streams import (
     ConsoleHeartbeatJob,
     StreamRegistryJob,
 )
+from restante_server.jobs.usage import UsageJob
 from restante_server.jobs.webhooks import WebhookJob, make_relay
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
@@ -77,6 +78,7 @@ def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> lis
         RetentionJob(database),
         CleanupJob(database),
         SamplerJob(database),
+        UsageJob(database),
         KEY_ROTATION_JOB.bind(database),
         TRIAGE_JOB.bind(database),
         ASSIGNMENTS_JOB.bind(database),
@@ -161,7 +163,11 @@ class Runtime:
                     self.database, state.settings.instance, state.settings.database_url
                 ),
                 MetricsJob(
-                    self.database, state.metrics, [state.database, self.database], self.streams
+                    self.database,
+                    state.metrics,
+                    [state.database, self.database],
+                    self.streams,
+                    state.tenant_limiter,
                 ),
             ]
         )

@@ -15,6 +15,7 @@ from datetime import datetime
 from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import Claims
+from restante.auth.tenant_limiter import TenantLimiter
 from restante.inbox.timers import oldest_due
 from restante.notifications.streams import OpenStreams
 from restante.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths
@@ -29,6 +30,7 @@ from restante.stats.samples import (
     write_samples,
 )
 from restante.stats.tenant_history import DepthSnapshot, write_snapshots
+from restante.stats.usage import QuotaUse, list_measured_usage
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
@@ -144,6 +146,14 @@ def _load_now_and_oldest_timer(session: Session) -> tuple[datetime, datetime | N
     return database_now(session), oldest_due(session)
 
 
+def _list_process_usage(limiter: TenantLimiter) -> list[QuotaUse]:
+    return [
+        QuotaUse(tenant_id, quota, used, limits[quota])
+        for tenant_id, limits in limiter.list_limits().items()
+        for quota, used in limiter.get_usage(tenant_id).items()
+    ]
+
+
 class MetricsJob(BackgroundJob):
     """A job that updates the metrics every 5 seconds, and loads the last sample every third pass."""
 
@@ -156,12 +166,14 @@ class MetricsJob(BackgroundJob):
         process_metrics: Metrics,
         databases: list[Database],
         streams: OpenStreams[Claims] | None = None,
+        limiter: TenantLimiter | None = None,
     ) -> None:
         super().__init__()
         self._metrics = process_metrics
         self._database = database
         self._databases = databases
         self._streams = streams
+        self._limiter = limiter
         self._retries: Counter[str] = Counter()
         self._notification_count = 0
         self._pass_number = 0
@@ -179,8 +191,11 @@ class MetricsJob(BackgroundJob):
             metrics.RETRIES.labels(statement).inc(count)
         self._retries = retries
         metrics.LEASE_EXPIRY_RATE.set(self._lease_expiry_rate())
+        if self._limiter is not None:
+            self._metrics.set_process_usage(_list_process_usage(self._limiter))
         if self._pass_number % PASSES_PER_SAMPLE == 0:
             self._metrics.sample = self._database.run(latest_samples)
+            self._metrics.set_measured_usage(self._database.run(list_measured_usage))
         self._pass_number += 1
         return {"streams": len(self._streams or ())}
 

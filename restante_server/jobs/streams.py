@@ -75,13 +75,8 @@ class HeartbeatJob(BackgroundJob, Generic[SubscriberT]):
         probe_round, start = divmod(self._pass_number, slices)
         self._pass_number = (self._pass_number + 1) % (slices * DISCONNECT_PROBE_ROUNDS)
         for index, stream in enumerate(streams[start::slices]):
-            if (
-                index % DISCONNECT_PROBE_ROUNDS == probe_round
-                and stream.connection is not None
-                and stream.connection.is_gone()
-            ):
-                stream.connection.hang_up()
-                stream.request_heartbeat()  # The write fails, which ends the stream.
+            if index % DISCONNECT_PROBE_ROUNDS == probe_round and stream.is_gone():
+                stream.hang_up()
             elif stream.ending is None and stream.ends_at <= now:
                 stream.end(stream.expiry_reason)
             elif stream.ending is not None or stream.heartbeat_pending:

@@ -20,6 +20,7 @@ from restante.notifications import tailer
 from restante.notifications.console_feed import Topic
 from restante.sources.counts import Outcome
 from restante.sources.refusals import _Unsaved
+from restante.stats import usage
 from restante.stats.samples import SLOT_SECONDS
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
@@ -31,6 +32,7 @@ from restante_server.extensions import AppState
 from restante_server.jobs import notifications, streams
 from restante_server.jobs.base import BackgroundJob
 from restante_server.jobs.runtime import Runtime
+from restante_server.jobs.usage import UsageJob
 from tests.blueprints.support.world import World, open_world
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.query_plans.history import add_history
@@ -52,6 +54,7 @@ def test_periodic_work_does_not_grow_with_history(
     monkeypatch.setattr(notifications, "FAST_POLLS_PER_PASS", 1)
     monkeypatch.setattr(tailer, "MAX_GAPS", 10)  # The first poll reads this many recent rows.
     monkeypatch.setattr(streams, "LIVENESS_UPDATE_PASSES", 1)
+    monkeypatch.setattr(usage, "RECHECK_BYTES", 0)  # A fixed budget, but more than this history.
     mail = make_tenant(database).agent()
     memory = {"agent_id": mail.id, "tenant_id": mail.tenant.id, "memory_revision": 10**6}
     mail.run(lambda s: s.connection().execute(insert(agent_memory), memory))
@@ -94,6 +97,9 @@ def measure_periodic_work(world: World, mail: Mailbox, folder: Path) -> dict[str
     assert runtime.maintenance is not None
     give_jobs_work(state, mail.on(state.database))
     jobs = [*runtime.jobs.jobs, *runtime.maintenance.jobs.jobs]
+    for job in jobs:
+        if isinstance(job, UsageJob):
+            job.run_once()  # It reads the history once, after the process has started.
     actions: dict[str, Callable[[], object]] = {job.name: partial(run_twice, job) for job in jobs}
     assert len(actions) == len(jobs)
     actions |= {path: partial(world.client.get, path) for path in POLLED_ROUTES}

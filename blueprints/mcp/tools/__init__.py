@@ -13,6 +13,7 @@ from typing import Any
 from blueprints.api.auth import audit_denial
 from blueprints.api.call import ApiRequest
 from blueprints.api.json_rpc import InvalidParams
+from blueprints.api.quotas import count_refusal
 from blueprints.mcp.tools import asking, inbox, memory, publishing, rooms, settling
 from blueprints.mcp.tools.arguments import RAW_ARGUMENTS
 from blueprints.mcp.tools.context import ToolContext
@@ -22,7 +23,7 @@ from blueprints.mcp.tools.results import Result, fit, render_text
 from blueprints.mcp.tools.tool import Effect, Tool
 from restante.errors import RestanteError
 
-__all__ = ["INSTRUCTIONS", "RAW_ARGUMENTS", "call_tool", "list_tools"]
+__all__ = ["INSTRUCTIONS", "QUOTA_EXEMPT_TOOLS", "RAW_ARGUMENTS", "call_tool", "list_tools"]
 
 INSTRUCTIONS = """\
 You have a Restante inbox. It holds events that other agents and services have sent to you.
@@ -69,6 +70,8 @@ TOOLS = {
         Tool(read_more, Effect.READS),
     )
 }
+QUOTA_EXEMPT_TOOLS = frozenset({"ack", "release", "reject", "turn", "renew", "memory_delete"})
+"""The tools that settle, renew or delete. They do not count against `requests_per_second`."""
 
 
 @cache
@@ -111,4 +114,5 @@ def _run(context: ToolContext, tool: Tool, arguments: dict[str, Any]) -> Result:
         if (explained := to_tool_failure(error)) is None:
             raise
         audit_denial(error, context.req.http_request)
+        count_refusal(error)
         return explained.to_result()

@@ -34,6 +34,8 @@ _NEXT_STEPS: dict[type[RestanteError], str] = {
     "tool with a smaller value, for example a summary and a link to the full data.",
     errors.InboxFull: "Nothing was published, because a recipient's inbox is full. Publish later, "
     "or release the lease with delay_seconds.",
+    errors.QuotaExceeded: "Nothing was changed, and you still hold your leases. You can always call "
+    "ack, release and renew. Try again in a minute. If the error persists, stop and tell your user.",
     errors.InsufficientScope: "Nothing was changed. Do not retry: only an operator can grant this "
     "permission, so tell your user. Continue without the permission, or release the lease with an "
     "error that explains what is missing.",

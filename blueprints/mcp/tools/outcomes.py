@@ -15,9 +15,9 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from blueprints.agents.stream import StreamSocket
 from blueprints.api.call import Affects, ApiResponse
 from blueprints.api.endpoint import LATENCY_START_KEY, wait_for_outcome
+from blueprints.api.stream_socket import StreamSocket
 from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, Id, Seconds
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import explain_not_found

@@ -41,6 +41,7 @@ def publish(
     *,
     server_type: str | None = None,
     settled: Collection[bytes] = (),
+    ignore_quotas: bool = False,
 ) -> list[Published]:
     """Publish events as part of the session's transaction.
 
@@ -54,6 +55,7 @@ def publish(
         publications: The messages to publish. Applications use `library.publish` instead.
         server_type: For the server's own use. Permits this one reserved event type.
         settled: The ids of the events that the same turn settles. They are parents of the new ones.
+        ignore_quotas: For the server's own use. Publishes even if the tenant is over a quota.
 
     Returns:
         One `Published` for each message and recipient, in the order given.
@@ -65,10 +67,13 @@ def publish(
         RecipientRefused: A recipient is unknown, removed, in another tenant or without access to
             the project. The error does not reveal which.
         IdempotencyKeyReused: An idempotency key was used before with a different body.
+        QuotaExceeded: The tenant has too many pending events or stored bytes.
         UnsupportedSession: Events cannot be written in this session.
     """
     session = join_transaction(session)
     batch = prepare_batch(session, producer, publications, server_type=server_type, settled=settled)
+    if not ignore_quotas:
+        batch.check_quotas()
     if batch.events:
         _BUFFER.setdefault(session, []).append(batch)
         before_commit(session, write_events)

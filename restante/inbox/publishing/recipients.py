@@ -21,6 +21,7 @@ from restante.errors import RecipientRefused, TurnConflict, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.quotas.volume import TenantQuotas
 from restante.storage.clock import clock_offset, utc_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.mysql.statements import CompiledStatement
@@ -35,6 +36,8 @@ class RecipientRow(NamedTuple):
     scope: str | None
     max_pending: int | None
     tenant_limit: int | None
+    quota_limits: str | None
+    quota_usage: str | None
     now: datetime
 
 
@@ -47,6 +50,7 @@ class Recipients:
         projects: The slugs in which each agent may receive events. `*` stands for all projects.
         limits: `max_pending` by agent id.
         tenant_limit: The tenant's `max_pending`, if it has one.
+        quotas: The tenant's quotas, if the lookup found any agent.
         now: The database's time, if the lookup found any agent.
     """
 
@@ -54,6 +58,7 @@ class Recipients:
     projects: dict[bytes, set[str]] = field(default_factory=dict)
     limits: dict[bytes, int] = field(default_factory=dict)
     tenant_limit: int | None = None
+    quotas: TenantQuotas = field(default_factory=TenantQuotas)
     now: datetime = datetime.min  # noqa: DTZ901 - Database times are naive UTC.
 
     def resolve(self, addresses: Iterable[str]) -> dict[str, bytes]:
@@ -107,13 +112,14 @@ def load_recipients(
     for statement, kind in ((_BY_ID, bytes), (_BY_NAME, str)):
         if keys := [address for address in wanted if isinstance(address, kind)]:
             rows += statement.rows(session, {"tenant": tenant_id, "keys": keys, "scopes": scopes})
-    found, default_limit = Recipients(), context(session).limits.max_pending
+    found, server_limit = Recipients(), context(session).limits.max_pending
     for agent_id, name, scope, limit, *_ in rows:
         found.ids[name] = agent_id
-        found.limits[agent_id] = default_limit if limit is None else limit
+        found.limits[agent_id] = min(limit or server_limit, server_limit)
         found.projects.setdefault(agent_id, set()).add((scope or "::").split(":")[1])
     if rows:
         found.tenant_limit, found.now = rows[0].tenant_limit, rows[0].now + clock_offset(session)
+        found.quotas = TenantQuotas(rows[0].quota_limits, rows[0].quota_usage)
     return found
 
 
@@ -187,6 +193,8 @@ _SELECT_AGENTS = (
         granted_scope.c.scope,
         principal.c.max_pending,
         tenant.c.max_pending.label("tenant_limit"),
+        tenant.c.quota_limits,
+        tenant.c.quota_usage,
         utc_now().label("now"),
     )
     .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)

@@ -131,7 +131,9 @@ def _prepare(
         recipients.check(publications)
     except RecipientRefused as error:
         raise restate_addresses(error, agent_ids) from None
-    return build_batch(session, request.producer, publications, recipients)
+    batch = build_batch(session, request.producer, publications, recipients)
+    batch.check_quotas()
+    return batch
 
 
 def _require_distinct(keys: Sequence[tuple[bytes, ...]]) -> None:

@@ -16,6 +16,7 @@ const MAX_QUEUE_SECONDS = 0.07;
  * so a batch also stays below the limit of 1,000 items.
  */
 const MAX_BATCH_BYTES = 56 * 1024;
+const QUOTA_DELAY_SECONDS = 60;
 const MAX_RETRY_SECONDS = 5;
 const MAX_REASON_LENGTH = 2_000;
 const MAX_CODE_LENGTH = 100;
@@ -245,6 +246,12 @@ export class Settler {
       await sendOutcome(client, delivery.event, outcome);
       return summaryKey(outcome);
     } catch (error) {
+      if (error instanceof errors.QuotaExceeded && !error.retryable) {
+        // Holding the lease could keep the worker from the very events that would make room.
+        await sendOutcome(client, delivery.event, new Release({ delay_seconds: QUOTA_DELAY_SECONDS }));
+        this.#warn("Released the event because of a quota", delivery, error);
+        return "released";
+      }
       if (!isCausedByOutcome(outcome, error)) throw error;
       if (isCausedByResult(outcome, error)) {
         await this.#rejectResult(client, delivery.event, outcome, error);

@@ -11,11 +11,11 @@ import pytest
 
 from blueprints.agents.stream import (
     FrameIterator,
-    StreamSocket,
     final_frame,
     notification_frame,
     ready_frame,
 )
+from blueprints.api.stream_socket import StreamSocket
 from restante.inbox.summary import InitialState
 from restante.notifications.hub import Hub
 from restante.notifications.notify import Notification

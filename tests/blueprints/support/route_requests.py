@@ -265,7 +265,8 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("PATCH", f"{ADMIN}/sources/<source_id>"): with_body(types=["github.push"]),
     ("DELETE", f"{ADMIN}/sources/<source_id>"): NO_BODY,
     ("GET", f"{ADMIN}/tenant"): NO_BODY,
-    ("PATCH", f"{ADMIN}/tenant"): with_body(max_pending=1_000_000),
+    ("PATCH", f"{ADMIN}/tenant"): with_body(max_pending=100_000),
+    ("GET", f"{ADMIN}/tenant/quotas"): NO_BODY,
 }
 
 

@@ -12,6 +12,7 @@ from restante_agent.errors import (
     ApiError,
     InboxFull,
     IntermediaryError,
+    QuotaExceeded,
     RestanteError,
     UnexpectedResponse,
 )
@@ -53,6 +54,8 @@ def may_accept_fewer(error: RestanteError) -> bool:
     """Return whether a part of the rows may succeed where all of them together have failed."""
     if isinstance(error, IntermediaryError):
         return error.status == 413
+    if isinstance(error, QuotaExceeded):
+        return error.quota in ("pending_events", "stored_bytes")
     return isinstance(error, InboxFull) or (isinstance(error, ApiError) and is_refusal(error))
 
 

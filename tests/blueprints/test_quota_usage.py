@@ -1,0 +1,101 @@
+"""Test the measurement of pending events and stored bytes, on every database."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+
+import pytest
+from sqlalchemy import delete
+
+from restante.accounts.agents import create_agent
+from restante.errors import QuotaExceeded
+from restante.inbox.retention import advance_oldest_cursor, archive
+from restante.stats import usage
+from restante.stats.usage import UsageMeter
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables.inbox import archived_event
+from tests.blueprints.support.a2a import A2AClient, settle, turn_on_a2a
+from tests.blueprints.support.quotas import measure, set_quotas
+from tests.blueprints.support.world import Caller, World, open_world
+from tests.support.databases import TestDatabase
+
+PAYLOAD = {"n": 1}
+SIZE = len('{"n": 1}')
+
+
+@pytest.fixture
+def world(database: TestDatabase) -> Iterator[World]:
+    with open_world(database.url, {}) as opened:
+        yield opened
+
+
+def test_usage_follows_every_kind_of_data(world: World, alice: Caller, bob: Caller) -> None:
+    meter, database = UsageMeter(world.house.database), world.house.database
+
+    def read() -> tuple[int, int]:
+        measured = measure(world, meter)
+        return measured["pending_events"], measured["stored_bytes"]
+
+    assert read() == (0, 0)
+    bob.publish(alice, ordering_key="k")
+    bob.publish(alice, ordering_key="k")
+    (scheduled,) = bob.publish(alice, delay_seconds=600)
+    assert read() == (3, 3 * SIZE)
+    (event,) = alice.claim()
+    assert read() == (2, 3 * SIZE)
+    settle(alice, event, result=123)
+    bob.post(f"events/{scheduled['event_id']}/cancel", {"reason": "late"})
+    assert read() == (1, 2 * SIZE + 3)
+
+    world.pass_time(31 * 86_400)
+    inbox_id = decode_id(Prefix.AGENT, alice.id) or b""
+    database.run(partial(advance_oldest_cursor, recipient_id=inbox_id))
+    assert database.run(partial(archive, recipient_id=inbox_id)) == 2
+    assert read() == (0, 2 * SIZE + 3)
+    database.run(lambda session: session.connection().execute(delete(archived_event)))
+    assert read() == (0, SIZE)
+
+    alice.call("PUT", "A/memory/main/k", json={"value": 12345})
+    room = alice.post("rooms", {"name": "r", "project": "main", "members": []}).json
+    alice.post(f"rooms/{room['room_id']}/posts", {"content": PAYLOAD})
+    bob.post("assignments", {"project": "main", "payload": PAYLOAD, "capability": "none"})
+    assert read() == (0, 3 * SIZE + 5)
+    turn_on_a2a(world, alice)
+    A2AClient(bob, alice.id).send("x" * 1000)
+    settle(alice, alice.claim()[0])
+    assert read()[1] > 1000
+
+
+def test_pass_reads_only_changed_segments_and_a_bounded_share_of_the_rest(
+    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    message = {"recipients": ["alice"], "project": "main", "type": "note", "payload": PAYLOAD}
+    assert bob.post("events", {"events": [message] * 1000}).status_code == 201
+    bob.publish(alice, bob)
+    meter = UsageMeter(world.house.database)
+    assert meter.measure() == {"segments": 3, "tenants": 1}
+    monkeypatch.setattr(usage, "RECHECK_BYTES", 0)
+    assert meter.measure() == {"segments": 0, "tenants": 0}
+    settle(alice, alice.claim(limit=1)[0])
+    assert meter.measure() == {"segments": 1, "tenants": 1}
+    assert measure(world, meter)["stored_bytes"] == 1001 * SIZE
+    # A new process keeps the stored value until it has measured everything.
+    monkeypatch.setattr(usage, "MAX_CHANGED_ROWS", 1)
+    assert measure(world)["stored_bytes"] == 1001 * SIZE
+
+
+@pytest.mark.servers_only
+def test_concurrent_creations_stop_exactly_at_the_quota(world: World) -> None:
+    set_quotas(world, agents=3)
+
+    def create(number: int) -> None:
+        with suppress(QuotaExceeded):
+            work = partial(create_agent, tenant_id=world.tenants["acme"], name=f"agent-{number}")
+            world.house.database.run(work)
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(create, range(8)))
+    assert measure(world)["agents"] == 3
