@@ -279,7 +279,7 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "inboxes. No events "
         "were published to any recipient.",
         "Publish more slowly and retry later. If the agent cannot keep up, run more workers or "
-        "ask an administrator to raise the agent's `max_pending`. If the agent is no longer in "
+        "ask the server's operator to raise `max_pending`. If the agent is no longer in "
         "use, stop publishing to it.",
         {"recipients": ["agt_0198c5a1f3de7c51a0b2c4d6e8f01234"]},
     ),

@@ -898,7 +898,7 @@ def create_a2a_tables() -> None:
         sa.Index(None, "caller_id", "agent_id", "status_at", "task_id"),
         sa.Index(None, "caller_id", "context_hash"),
         sa.Index(None, "idle_since"),
-        sa.Index(None, "tenant_id", "stored_bytes"),
+        sa.Index(None, "tenant_id"),
     )
     create_table(
         "restante_a2a_entry",

@@ -148,7 +148,9 @@ def _keys(connection: Connection, values: dict[str, Any], waiting: int, heads: i
     """Insert the ordering key rows for the head events and the waiting events."""
     connection.execute(
         text(
-            "INSERT INTO restante_ordering_key SELECT recipient_id, project_id, key_hash,"
+            "INSERT INTO restante_ordering_key"
+            " (recipient_id, project_id, key_hash, head_sequence, fence, ordering_sequence)"
+            " SELECT recipient_id, project_id, key_hash,"
             " MIN(sequence_number), 0, COUNT(*) FROM restante_agent_inbox WHERE recipient_id = :r"
             " AND sequence_number > :heads AND key_hash IS NOT NULL"
             " GROUP BY recipient_id, project_id, key_hash"

@@ -46,8 +46,8 @@ a2a_task = Table(
     Index(None, "caller_id", "agent_id", "status_at", "task_id"),
     # Lists a caller's tasks in one context.
     Index(None, "caller_id", "context_hash"),
-    # Sums the size of a tenant's tasks.
-    Index(None, "tenant_id", "stored_bytes"),
+    # Finds a tenant's tasks.
+    Index(None, "tenant_id"),
     # Finds tasks to prune.
     Index(None, "idle_since"),
     **TABLE_OPTIONS,

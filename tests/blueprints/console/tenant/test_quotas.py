@@ -25,7 +25,9 @@ def test_platform_admin_changes_quotas(world: World, alice: Caller) -> None:
     assert browser.send(path, rooms="unlimited", stored_bytes="5GiB").status_code == 303
     assert actions(world).count(("tenant.quota", "done")) == 2  # The platform's and the tenant's.
     browser.get(path)
-    values = {i.attributes["name"]: i.attributes.get("value") for i in browser.page.all("input")}
+    values = {
+        i.attributes["name"]: i.attributes["value"] for i in browser.page.one("main").all("input")
+    }
     assert (values["agents"], values["rooms"], values["stored_bytes"]) == (
         "1",
         "unlimited",
