@@ -58,7 +58,7 @@ format: venv ## Format the code and templates, and apply safe lint fixes
 
 .PHONY: ci
 ci: venv ## Run everything that CI runs: lint, test and test-all
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync lint collected
+	@$(MAKE) --no-print-directory --jobs 3 --output-sync lint collected test-tools
 	@$(MAKE) --no-print-directory test
 	@$(MAKE) --no-print-directory test-all
 
