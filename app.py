@@ -7,7 +7,6 @@ from time import perf_counter
 
 from flask import Flask, Response, request, send_from_directory
 from jinja2.ext import Extension
-from werkzeug.middleware.proxy_fix import ProxyFix
 
 from blueprints import console, oauth
 from blueprints.a2a import card as a2a_card
@@ -28,6 +27,7 @@ from restante import __version__
 from restante_server import extensions
 from restante_server.app_root import APP_ROOT
 from restante_server.config import Settings, load_settings
+from restante_server.serving.forwarded import ForwardedMiddleware
 
 BLUEPRINTS = (
     agents,
@@ -91,7 +91,7 @@ def create_app(settings: Settings | None = None) -> Flask:
         middleware.install_request_log(app)
     app.add_url_rule("/static/<path:filename>", "static", _serve_static)
     if hops := settings.trusted_proxies:
-        app.wsgi_app = ProxyFix(app.wsgi_app, x_for=hops, x_proto=hops, x_host=hops)  # type: ignore[method-assign]  # This is how Flask installs WSGI middleware.
+        app.wsgi_app = ForwardedMiddleware(app.wsgi_app, hops, settings.forwarded_header)  # type: ignore[method-assign]  # This is how Flask installs WSGI middleware.
     return app
 
 

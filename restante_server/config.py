@@ -58,6 +58,8 @@ class SettingsError(Exception):
 
 _PARSERS: dict[str, Callable[[str], object]] = {
     "oidc_groups": oidc_settings.parse_groups,
+    "oidc_email_claim": oidc_settings.parse_email_claims,
+    "oidc_required_claims": oidc_settings.parse_required_claims,
     "egress_allow": parse_allowlist,
     "egress_own": partial(parse_own_hosts, ""),
     "egress_ports": parse_ports,
@@ -80,6 +82,7 @@ class Settings(BaseSettings):
     secret_key_previous: SecretStr = SecretStr("")
     public_url: str = DEFAULT_PUBLIC_URL
     trusted_proxies: int = Field(default=0, ge=0, le=16)
+    forwarded_header: Literal["x-forwarded", "forwarded"] = "x-forwarded"
     maintenance: Literal["on", "off"] = "on"
     log_format: Literal["text", "json"] = "text"
     log_requests: Literal["on", "off"] = "off"
@@ -107,6 +110,10 @@ class Settings(BaseSettings):
     oidc_scope: str = oidc_settings.DEFAULT_SCOPE
     oidc_groups_claim: str = Field(default="", max_length=190)
     oidc_groups: str = ""
+    oidc_trust_email: Literal["on", "off"] = "off"
+    oidc_email_claim: str = "email"
+    oidc_required_claims: str = ""
+    oidc_clock_skew_seconds: int = Field(default=oidc_settings.DEFAULT_SKEW_SECONDS, ge=0, le=300)
     egress_allow: str = ""
     egress_own: str = ""
     egress_ports: str = "443,8443"
@@ -167,6 +174,10 @@ class Settings(BaseSettings):
             scope=self.oidc_scope,
             groups_claim=self.oidc_groups_claim,
             groups=self.oidc_groups,
+            trust_email=self.oidc_trust_email == "on",
+            email_claim=self.oidc_email_claim,
+            required_claims=self.oidc_required_claims,
+            skew_seconds=self.oidc_clock_skew_seconds,
         )
 
     @field_validator("instance")
@@ -198,13 +209,7 @@ class Settings(BaseSettings):
     @field_validator("oidc_issuer")
     @classmethod
     def _validate_issuer(cls, text: str) -> str:
-        url = urlsplit(text)
-        if text and not (url.hostname and (url.scheme == "https" or is_loopback(url.hostname))):
-            raise ValueError("must be an https URL")
-        if url.query:
-            raise ValueError("must not contain a query string")
-        parse_issuer(text)
-        return text
+        return oidc_settings.check_issuer(text) if text else text
 
     @field_validator("oidc_scope")
     @classmethod

@@ -270,9 +270,11 @@ class Connector:
 
     def __call__(self, address: Address, target: Target, deadline: Deadline) -> Connection:
         """Connect to an address. After a CallFailed with the cause CONNECT, another address may be tried."""
-        tcp = self._open_tcp(address, target.port, deadline)
+        # Only an identity provider on loopback may use http, and a proxy must not see that secret.
+        proxy = self._proxy if target.scheme == "https" else None
+        tcp = self._open_tcp(address, target.port, deadline, proxy)
         try:
-            if self._proxy is not None:
+            if proxy is not None:
                 open_tunnel(tcp, address, target.port)
             if target.scheme == "http":
                 return tcp
@@ -281,9 +283,10 @@ class Connector:
             tcp.close()
             raise
 
-    def _open_tcp(self, address: Address, port: int, deadline: Deadline) -> _TcpConnection:
+    def _open_tcp(
+        self, address: Address, port: int, deadline: Deadline, proxy: ForwardProxy | None
+    ) -> _TcpConnection:
         """Open a TCP connection to the address, or to the first proxy address that accepts one."""
-        proxy = self._proxy
         if proxy is None:
             connection = _connect(address, port, deadline, self._timeouts)
             return _TcpConnection(connection, deadline, self._timeouts.step_seconds)

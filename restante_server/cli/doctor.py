@@ -384,8 +384,16 @@ def check_identity_provider(settings: Settings, database: Database) -> Iterator[
     """
     if (oidc_config := settings.oidc) is None:
         return
+    provider = OidcProvider(oidc_config, make_egress(settings))
     try:
-        OidcProvider(oidc_config, make_egress(settings)).check()
+        provider.check()
+        if not (provider.metadata().may_verify_email or oidc_config.trust_email):
+            message = (
+                "The identity provider does not list the claim email_verified, so a first sign-in "
+                "will probably be refused. If users cannot choose their own address at this "
+                "provider, set RESTANTE_OIDC_TRUST_EMAIL=on."
+            )
+            yield Finding(Severity.WARNING, "identity_provider", message)
     except ProviderFailed as error:
         yield Finding(
             Severity.WARNING,

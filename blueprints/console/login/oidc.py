@@ -23,7 +23,7 @@ from blueprints.console.cookies import (
     set_cookie,
 )
 from blueprints.console.guard import check_host, check_public_request
-from blueprints.console.responses import redirect, render, url_after_sign_in
+from blueprints.console.responses import redirect, render, url_after_sign_in, url_with_next
 from blueprints.console.user import anonymous_origin
 from restante.auth.login.oidc_flow import AuthorizationResponse, BrowserRequest, OidcFlow
 from restante.auth.login.oidc_state import InvalidState
@@ -116,6 +116,8 @@ def _render_failure(failure: LoginFailed, flow: OidcFlow) -> Response:
         provider=flow.name,
         another=page.shows_email,
         visitor=visitor,
+        sudo_url=failure.sudo_return_path
+        and url_with_next("console.sudo.new", failure.sudo_return_path),
     )
     set_cookie(response, VISITOR_COOKIE, visitor)
     if failure.reason is OidcFailure.PROVIDER:
@@ -175,10 +177,24 @@ _FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
         "administrator to add you to such a group.",
         shows_email=True,
     ),
+    UnknownUserReason.TOO_MANY_GROUPS: FailurePage(
+        403,
+        "The identity provider did not send your groups",
+        "You are in more groups than the identity provider can list. Ask your server administrator "
+        "to check the server log.",
+        shows_email=True,
+    ),
+    OidcFailure.REQUIRED_CLAIM: FailurePage(
+        403,
+        _UNKNOWN_USER,
+        "This account is not allowed to use Restante. Sign in with your organization's account.",
+        shows_email=True,
+    ),
     UnknownUserReason.UNVERIFIED: FailurePage(
         403,
         "Your email address is not verified",
-        "Verify your email address with the identity provider, then sign in again.",
+        "Verify your email address with the identity provider, then sign in again. If it is "
+        "already verified, ask your server administrator to check the server log.",
         shows_email=True,
     ),
     UnknownUserReason.NO_EMAIL: FailurePage(
@@ -218,6 +234,12 @@ _FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
         403,
         "Your identity was not confirmed",
         "The identity provider did not ask you to sign in again. Sign out of the identity "
-        "provider, then try again.",
+        "provider and try again, or confirm with a sign-in link.",
+    ),
+    OidcFailure.NO_AUTH_TIME: FailurePage(
+        403,
+        "Your identity was not confirmed",
+        "The identity provider did not say when you last signed in. Confirm with a sign-in link, "
+        "and ask your server administrator to check the server log.",
     ),
 }

@@ -104,11 +104,12 @@ def _render_form(session: Session, *, link_rejected: bool = False) -> Response:
     has_draft = next_url == url_for("console.sudo.show_draft", draft_id=draft_id)
     draft = read_draft(session, current_user, draft_id) if has_draft else None
     form = None if draft is None else find_sudo_form(draft.action)
+    wants_link = link_rejected or request.args.get("with") == LoginMethod.LINK
     return render(
         "login/sudo.html",
         403 if link_rejected else 200,
         provider=flow.name
-        if flow is not None and current_user.method is LoginMethod.OIDC
+        if flow is not None and current_user.method is LoginMethod.OIDC and not wants_link
         else None,
         next_url=next_url,
         has_draft=has_draft,

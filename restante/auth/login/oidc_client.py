@@ -33,17 +33,16 @@ from joserfc.errors import ClaimError, JoseError
 from joserfc.jwk import JWKRegistry
 
 from restante.auth.access_tokens import decode_base64url, parse_json_object
-from restante.auth.login.oidc_settings import OidcConfig
+from restante.auth.login.oidc_quirks import ENTRA_TENANT_REMEDY, is_multi_tenant, list_issuer_names
+from restante.auth.login.oidc_settings import WELL_KNOWN, OidcConfig
 from restante.egress.client import Egress, EgressResponse
-from restante.egress.errors import CallFailed, EgressRefused
+from restante.egress.errors import CallFailed, EgressRefused, FailureCause
 from restante.egress.policy import Purpose
 from restante.egress.url import parse_url
 from restante.errors import RestanteError
 
-SKEW_SECONDS = 30
-"""The allowed difference between the provider's clock and ours."""
 MAX_TOKEN_AGE_SECONDS = 600
-"""The maximum age of an ID token when it is received."""
+"""The maximum age of an ID token when it is received. Entra ID backdates `iat` by 300 seconds."""
 _MAX_TOKEN_LENGTH = 64 * 1024
 _MAX_SUBJECT_LENGTH = 255
 _MAX_KEYS = 64
@@ -59,6 +58,17 @@ ALGORITHMS: Mapping[str, tuple[str, str | None]] = {
 }
 """The accepted algorithms, each with the type and curve of its keys."""
 _VALIDATED_CLAIMS = ("iss", "sub", "aud", "exp", "iat", "nbf", "nonce", "azp", "at_hash")
+_SIGNING_KEY_REMEDY = (
+    "Make the provider sign ID tokens with an RSA or EC key (in Authentik, select a signing key)"
+)
+_CLOCK_REMEDY = (
+    ". Check the clocks of the provider and the database, or raise RESTANTE_OIDC_CLOCK_SKEW_SECONDS"
+)
+_CLAIM_REMEDIES = {
+    **dict.fromkeys(("exp", "iat", "nbf"), _CLOCK_REMEDY),
+    **dict.fromkeys(("aud", "azp"), ". Check RESTANTE_OIDC_CLIENT_ID"),
+    "iss": ". Check RESTANTE_OIDC_ISSUER",
+}
 _INVALID_INPUT_ERRORS = (ValueError, TypeError, KeyError, RecursionError, OverflowError, JoseError)
 
 
@@ -82,6 +92,7 @@ class ExpectedClaims:
     client_id: str
     nonce_hash: bytes
     now: float
+    skew_seconds: int
     access_token: str | None = None
 
 
@@ -107,7 +118,9 @@ def verify_id_token(
     header = _parse_header(token)
     algorithm = header.get("alg")
     if not isinstance(algorithm, str) or algorithm not in ALGORITHMS:
-        raise InvalidIdToken(f"the ID token uses the unsupported algorithm {algorithm!r:.80}")
+        raise InvalidIdToken(
+            f"the ID token uses the unsupported algorithm {algorithm!r:.80}. {_SIGNING_KEY_REMEDY}"
+        )
     if algorithms is not None and algorithm not in algorithms:
         raise InvalidIdToken(
             f"the ID token uses the algorithm {algorithm}, which the provider's metadata does not "
@@ -136,6 +149,11 @@ def get_time_claim(claims: Mapping[str, Any], name: str) -> float:
 def _parse_header(token: str) -> Mapping[str, Any]:
     if len(token) > _MAX_TOKEN_LENGTH:
         raise InvalidIdToken("the ID token is too long")
+    if token.count(".") == 4:  # RFC 7516, section 9
+        raise InvalidIdToken(
+            "the ID token is encrypted. Turn off token encryption at the provider (in Authentik, "
+            "clear the encryption key)"
+        )
     try:
         head, body, signature = token.split(".")
         decode_base64url(body), decode_base64url(signature)
@@ -177,9 +195,9 @@ def _select_key(kid: object, algorithm: str, keys: Sequence[Mapping[str, Any]]) 
 
 def _validate_claims(claims: Mapping[str, Any], expected: ExpectedClaims, algorithm: str) -> None:
     """Validate the claims with Authlib. The options add the checks that are stricter than its own."""
-    oldest = expected.now - MAX_TOKEN_AGE_SECONDS - SKEW_SECONDS
+    oldest = expected.now - MAX_TOKEN_AGE_SECONDS - expected.skew_seconds
     options: dict[str, ClaimsOption] = {
-        "iss": {"value": expected.issuer},
+        "iss": {"validate": lambda _, name: name in list_issuer_names(expected.issuer)},
         "sub": {"validate": lambda _, subject: 0 < len(subject) <= _MAX_SUBJECT_LENGTH},
         "exp": {"validate": lambda _, expires_at: math.isfinite(expires_at)},
         "iat": {"validate": lambda _, issued_at: issued_at >= oldest},
@@ -204,9 +222,12 @@ def _validate_claims(claims: Mapping[str, Any], expected: ExpectedClaims, algori
     )
     try:
         # The cast keeps the fraction of a second, which Authlib compares correctly.
-        token.validate(now=cast("int", expected.now), leeway=SKEW_SECONDS)
+        token.validate(now=cast("int", expected.now), leeway=expected.skew_seconds)
     except ClaimError as error:
-        raise InvalidIdToken(f"the claim {error.claim} is missing, invalid or expired") from None
+        remedy = _CLAIM_REMEDIES.get(error.claim, "")
+        raise InvalidIdToken(
+            f"the claim {error.claim} is missing, invalid or expired{remedy}"
+        ) from None
     except _INVALID_INPUT_ERRORS:
         raise InvalidIdToken("a claim is malformed") from None
 
@@ -215,7 +236,6 @@ def _sha256(text: str) -> bytes:
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).digest()
 
 
-WELL_KNOWN = "/.well-known/openid-configuration"
 BASIC, POST = "client_secret_basic", "client_secret_post"
 
 
@@ -257,6 +277,8 @@ class ProviderMetadata:
     algorithms: frozenset[str] | None
     sends_issuer: bool
     """Whether the provider includes `iss` in its authorization responses (RFC 9207)."""
+    may_verify_email: bool
+    """False if the provider lists the claims that it supports, and `email_verified` is not one."""
 
 
 def discovery_url(issuer: str) -> str:
@@ -266,10 +288,13 @@ def discovery_url(issuer: str) -> str:
 
 def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata:
     """Parse provider metadata. Raises ProviderFailed for a wrong issuer or a missing feature."""
+    if is_multi_tenant(str(document.get("issuer"))):
+        note = f"RESTANTE_OIDC_ISSUER is a multi-tenant endpoint. {ENTRA_TENANT_REMEDY}"
+        raise ProviderFailed(ProviderFailureCause.ISSUER, note)
     if document.get("issuer") != issuer:
         note = (
             f"the provider reports the issuer {document.get('issuer')!r}, but "
-            f"RESTANTE_OIDC_ISSUER is {issuer!r}"
+            f"RESTANTE_OIDC_ISSUER is {issuer!r}. They must be equal, including any trailing slash"
         )
         raise ProviderFailed(ProviderFailureCause.ISSUER, note)
     methods = _get_string_set(document, "token_endpoint_auth_methods_supported")
@@ -284,6 +309,13 @@ def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata
             ProviderFailureCause.UNFIT,
             "the provider does not support PKCE with code_challenge_method=S256",
         )
+    algorithms = _get_string_set(document, "id_token_signing_alg_values_supported")
+    if algorithms and algorithms.isdisjoint(ALGORITHMS):
+        raise ProviderFailed(
+            ProviderFailureCause.UNFIT,
+            f"the provider signs only with {', '.join(sorted(algorithms)):.80}. {_SIGNING_KEY_REMEDY}",
+        )
+    claims = _get_string_set(document, "claims_supported")
     return ProviderMetadata(
         authorization_endpoint=_get_required_url(document, "authorization_endpoint", issuer),
         token_endpoint=_get_required_url(document, "token_endpoint", issuer),
@@ -291,8 +323,9 @@ def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata
         userinfo_endpoint=_get_url(document, "userinfo_endpoint", issuer),
         end_session_endpoint=_get_url(document, "end_session_endpoint", issuer),
         auth_method=POST if methods and BASIC not in methods else BASIC,
-        algorithms=_get_string_set(document, "id_token_signing_alg_values_supported") or None,
+        algorithms=algorithms or None,
         sends_issuer=document.get("authorization_response_iss_parameter_supported") is True,
+        may_verify_email=not claims or "email_verified" in claims,
     )
 
 
@@ -377,7 +410,8 @@ class OidcProvider:
         self.metadata()
         if not self._keys.get(CACHE_SECONDS):
             raise ProviderFailed(
-                ProviderFailureCause.UNFIT, "the provider publishes no signing keys"
+                ProviderFailureCause.UNFIT,
+                f"the provider publishes no signing keys. {_SIGNING_KEY_REMEDY}",
             )
 
     def authorization_url(
@@ -391,7 +425,7 @@ class OidcProvider:
     ) -> str:
         """Build the URL of an authorization request with a PKCE challenge (RFC 7636).
 
-        Extra query `parameters`, such as `prompt`, are omitted if their value is None.
+        `parameters` are added to the query.
         """
         url, _ = self._client(metadata).create_authorization_url(
             metadata.authorization_endpoint, state, verifier, nonce=nonce, **parameters
@@ -417,7 +451,12 @@ class OidcProvider:
         """Verify the ID token and return its claims. Raises InvalidIdToken or ProviderFailed."""
         config = self.configuration
         expected = ExpectedClaims(
-            config.issuer, config.client_id, nonce_hash, now, tokens.access_token
+            config.issuer,
+            config.client_id,
+            nonce_hash,
+            now,
+            config.skew_seconds,
+            tokens.access_token,
         )
         algorithms = self.metadata().algorithms
         try:
@@ -466,7 +505,7 @@ class OidcProvider:
         if not isinstance(keys, list):
             raise ProviderFailed(
                 ProviderFailureCause.UNREADABLE,
-                "the response from the provider's jwks_uri has no list of keys",
+                f"the response from the provider's jwks_uri has no list of keys. {_SIGNING_KEY_REMEDY}",
             )
         return [key for key in keys if isinstance(key, dict)]
 
@@ -485,10 +524,16 @@ class OidcProvider:
             )
         except EgressRefused as error:
             raise ProviderFailed(
-                ProviderFailureCause.REFUSED, f"the egress policy blocks {endpoint}: {error.note}"
+                ProviderFailureCause.REFUSED,
+                f"the egress policy blocks {endpoint}: {error.note}. See RESTANTE_EGRESS_ALLOW",
             ) from None
         except CallFailed as error:
-            note = f"the request to {endpoint} failed ({error.cause}): {error.note}"
+            remedy = (
+                "If the provider uses a private CA, set RESTANTE_EGRESS_CA_FILE"
+                if error.cause is FailureCause.TLS
+                else "If the provider is reached through a proxy, set RESTANTE_EGRESS_PROXY"
+            )
+            note = f"the request to {endpoint} failed ({error.cause}): {error.note.rstrip('.')}. {remedy}"
             raise ProviderFailed(ProviderFailureCause.UNREACHABLE, note) from None
         except ValueError as error:  # The access token is not a valid header value.
             raise ProviderFailed(

@@ -9,21 +9,22 @@ again.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from urllib.parse import urlencode, urlsplit
 
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import AuditContext
 from restante.auth.login.links import sign_in_rate_limit_keys
+from restante.auth.login.oidc_claims import OidcIdentity, needs_userinfo, parse_identity
 from restante.auth.login.oidc_client import (
     InvalidIdToken,
     OidcProvider,
     ProviderFailed,
     get_time_claim,
 )
+from restante.auth.login.oidc_quirks import build_prompt_parameters
 from restante.auth.login.oidc_state import (
     LOGIN_ENCRYPTION_PURPOSE,
     InvalidState,
@@ -36,13 +37,11 @@ from restante.auth.login.oidc_users import (
     LoginFailed,
     LoginSucceeded,
     OidcFailure,
-    OidcIdentity,
-    parse_identity,
     reauthenticate_identity,
     reject_login,
     sign_in_identity,
 )
-from restante.auth.login.sessions import resume_session
+from restante.auth.login.sessions import SUDO_DURATION, resume_session
 from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
 from restante.crypto import Encryptor
 from restante.storage.transaction import Database
@@ -131,13 +130,13 @@ class OidcFlow:
         login = self._database.run(lambda s: self._create_state(s, visit, return_path, sudo=sudo))
         if isinstance(login, LoginFailed):
             return login
+        prompt = build_prompt_parameters(self.provider.configuration.issuer, reauthenticate=sudo)
         return self.provider.authorization_url(
             metadata,
             state=login.state,
             nonce=login.nonce,
             verifier=login.verifier,
-            prompt="login" if sudo or switch_account else None,
-            max_age="0" if sudo else None,
+            **(prompt if sudo or switch_account else {}),
         )
 
     def finish(
@@ -147,6 +146,21 @@ class OidcFlow:
         login_state = self._database.run(lambda s: self._consume_state(s, visit, response))
         if isinstance(login_state, LoginFailed):
             return login_state
+        result = self._authenticate(visit, login_state, response)
+        if isinstance(result, LoginSucceeded):
+            return result
+        # A new installation has no operator yet who could read the reason in the audit log.
+        log.warning(
+            "A sign-in through the identity provider was refused.",
+            extra={"verb": "oidc_sign_in_refused", "detail": result.detail},
+        )
+        if login_state.session_id is None or result.reason is OidcFailure.SESSION_OVER:
+            return result
+        return replace(result, sudo_return_path=login_state.return_path)
+
+    def _authenticate(
+        self, visit: BrowserRequest, login_state: LoginState, response: AuthorizationResponse
+    ) -> LoginSucceeded | LoginFailed:
         try:
             identity, auth_time = self._fetch_identity(login_state, response)
         except ProviderFailed as error:
@@ -205,18 +219,18 @@ class OidcFlow:
         ):
             raise InvalidIdToken("the iss parameter is missing or names another issuer")
         if response.error is not None:
-            raise _AuthorizationDenied(response.error)
+            remedy = ". Check RESTANTE_OIDC_SCOPE" if response.error == "invalid_scope" else ""
+            raise _AuthorizationDenied(f"{response.error:.100}{remedy}")
         if not response.code or len(response.code) > _MAX_CODE_LENGTH:
             raise InvalidIdToken("the authorization code is missing or too long")
         tokens = self.provider.redeem(response.code, login_state.verifier)
         claims = self.provider.verify(
             tokens, nonce_hash=login_state.nonce_hash, now=login_state.now
         )
-        groups_claim = config.groups.claim if config.groups else None
-        if "email" not in claims or (groups_claim and groups_claim not in claims):
-            claims = _merge_claims(claims, self.provider.userinfo(tokens, claims["sub"]))
         auth_time = get_time_claim(claims, "auth_time") if "auth_time" in claims else None
-        return parse_identity(config.issuer, claims, groups_claim=groups_claim), auth_time
+        incomplete = needs_userinfo(config, claims, may_verify_email=metadata.may_verify_email)
+        userinfo = self.provider.userinfo(tokens, claims["sub"]) if incomplete else {}
+        return parse_identity(config, claims, userinfo), auth_time
 
     def _complete_login(
         self,
@@ -226,19 +240,31 @@ class OidcFlow:
         identity: OidcIdentity,
         auth_time: float | None,
     ) -> LoginSucceeded | LoginFailed:
+        config = self.provider.configuration
+        if identity.unmet_claim is not None:
+            return reject_login(
+                session,
+                OidcFailure.REQUIRED_CLAIM,
+                audit=visit.audit,
+                identity=identity,
+                note=identity.unmet_claim,
+            )
         if login_state.session_id is not None:
             return reauthenticate_identity(
                 session,
                 login_state,
                 identity,
                 auth_time=auth_time,
+                skew_seconds=config.skew_seconds,
                 session_token=visit.session_token,
                 audit=visit.audit,
             )
         return sign_in_identity(
             session,
             identity,
-            groups=self.provider.configuration.groups,
+            groups=config.groups,
+            # Otherwise signing in again with the provider's old session would replace re-authentication.
+            sudo=auth_time is None or login_state.now - auth_time < SUDO_DURATION.total_seconds(),
             return_path=login_state.return_path,
             audit=visit.audit,
             user_agent=visit.user_agent,
@@ -258,11 +284,3 @@ def _log_provider_failure(error: ProviderFailed) -> None:
         "The request to the identity provider failed.",
         extra={"verb": "oidc_provider_failed", "cause": error.cause, "detail": error.note},
     )
-
-
-def _merge_claims(claims: Mapping[str, Any], userinfo: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Merge claims, preferring the ID token. `email` and `email_verified` come from one source."""
-    preferred = (
-        {**claims, "email_verified": claims.get("email_verified")} if "email" in claims else claims
-    )
-    return {**userinfo, **preferred}

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from restante.auth.login.oidc_quirks import ENTRA_TENANT_REMEDY, is_multi_tenant
+from restante.egress.policy import parse_issuer
 from restante.permissions.roles import Role
 
 DEFAULT_SCOPE = "openid email"
+DEFAULT_SKEW_SECONDS = 60
+WELL_KNOWN = "/.well-known/openid-configuration"
 RETURN_PATH = "/sign-in/oidc/return"
+_SCOPE = re.compile(r"[!#-+\--\[\]-~]+")  # RFC 6749, section 3.3, but without the comma.
 _EXAMPLE = '{"inbox-admins": "acme:tenant_admin", "root": "platform_admin"}'
 
 
@@ -34,7 +40,12 @@ class GroupMapping:
 class OidcConfig:
     """The identity provider, and this installation's registration as its client.
 
-    If `groups` is None, only operators who were invited by email can sign in.
+    Attributes:
+        groups: If this is None, only operators who were invited by email can sign in.
+        trust_email: An address counts as verified unless the provider says that it is not.
+        email_claims: The claims that may hold the address, in order of preference.
+        required_claims: The claims that every user must have, each with its accepted values.
+        skew_seconds: The allowed difference between the provider's clock and the database's.
     """
 
     issuer: str
@@ -43,6 +54,10 @@ class OidcConfig:
     public_url: str
     scope: str = DEFAULT_SCOPE
     groups: GroupMapping | None = None
+    trust_email: bool = False
+    email_claims: tuple[str, ...] = ("email",)
+    required_claims: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    skew_seconds: int = DEFAULT_SKEW_SECONDS
 
     @property
     def redirect_uri(self) -> str:
@@ -74,6 +89,10 @@ def build_oidc_config(
     scope: str,
     groups_claim: str,
     groups: str,
+    trust_email: bool,
+    email_claim: str,
+    required_claims: str,
+    skew_seconds: int,
 ) -> OidcConfig | None:
     """Combine the individually validated OIDC settings. Return None if OIDC is not configured.
 
@@ -99,6 +118,18 @@ def build_oidc_config(
         )
     if not issuer:
         return None
+    for name, value in (("ID", client_id), ("SECRET", client_secret)):
+        if value != value.strip() or not (value.isascii() and value.isprintable()):
+            raise ValueError(
+                f"RESTANTE_OIDC_CLIENT_{name} must be printable ASCII without a line break or "
+                "surrounding spaces. Copy it from the identity provider again."
+            )
+    email_claims = parse_email_claims(email_claim)
+    if email_claims != ("email",) and not trust_email:
+        raise ValueError(
+            "RESTANTE_OIDC_EMAIL_CLAIM requires RESTANTE_OIDC_TRUST_EMAIL=on, because providers "
+            "verify only the email claim. Turn that on if users cannot edit the claims you list."
+        )
     roles = parse_groups(groups)
     return OidcConfig(
         issuer=issuer,
@@ -106,14 +137,56 @@ def build_oidc_config(
         client_secret=client_secret,
         public_url=public_url,
         scope=parse_scope(scope),
-        groups=GroupMapping(groups_claim, roles) if roles else None,
+        groups=GroupMapping(groups_claim.strip(), roles) if roles else None,
+        trust_email=trust_email,
+        email_claims=email_claims,
+        required_claims=parse_required_claims(required_claims),
+        skew_seconds=skew_seconds,
     )
+
+
+def check_issuer(text: str) -> str:
+    """Return a valid issuer URL. A ValueError's message is meant to follow the setting's name."""
+    if is_multi_tenant(text):
+        raise ValueError(
+            f"must not be a multi-tenant endpoint, which admits anyone. {ENTRA_TENANT_REMEDY}"
+        )
+    if "?" in text:
+        raise ValueError("must not contain a query string")
+    if text.rstrip("/").endswith(WELL_KNOWN):
+        raise ValueError("is the URL of a discovery document. Use that document's issuer field")
+    target = parse_issuer(text) if "://" in text else None
+    if target is None or not (target.scheme == "https" or target.is_loopback):
+        raise ValueError("must be an https URL, such as https://login.example.com")
+    return text
+
+
+def parse_email_claims(text: str) -> tuple[str, ...]:
+    """Parse claim names that are separated by commas or spaces."""
+    names = tuple(text.replace(",", " ").split())
+    if not names:
+        raise ValueError("must name at least one claim, such as email or email,preferred_username")
+    return names
+
+
+def parse_required_claims(text: str) -> Mapping[str, frozenset[str]]:
+    """Parse comma-separated `claim=value` pairs. A repeated claim may have any of its values."""
+    required: dict[str, frozenset[str]] = {}
+    for entry in text.split(",") if text else ():
+        name, _, value = (part.strip() for part in entry.partition("="))
+        if not name or not value:
+            raise ValueError(
+                f"has the entry {entry!r}. Use comma-separated claim=value pairs, such as "
+                "hd=example.com"
+            )
+        required[name] = required.get(name, frozenset()) | {value}
+    return required
 
 
 def parse_scope(text: str) -> str:
     """Normalise the scope setting. A ValueError's message is meant to follow the setting's name."""
     words = text.split()
-    if "openid" not in words or any(not word.isascii() or '"' in word for word in words):
+    if "openid" not in words or not all(map(_SCOPE.fullmatch, words)):
         raise ValueError(
             'must be a space-separated list of scopes that includes openid, such as "openid email"'
         )

@@ -1,8 +1,8 @@
 """Map identities from the OIDC provider to operators, and sign them in.
 
 An identity is an issuer and a subject. Its email address is used only once, and only if the
-provider has verified it, to bind the operators who were invited with that address. After that only
-the subject counts, so a later owner of the address gains no access.
+provider has verified it or the settings trust it, to bind the operators who were invited with that
+address. After that only the subject counts, so a later owner of the address gains no access.
 
 If groups are configured, they alone decide. A user in no mapped group cannot sign in, an operator
 is created at the first sign-in, and a changed role applies from the next sign-in.
@@ -13,9 +13,7 @@ denied it.
 
 from __future__ import annotations
 
-import hashlib
 import logging
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC
 from enum import StrEnum
@@ -29,7 +27,6 @@ from restante.accounts.operators import (
     Operator,
     OperatorStatus,
     change_role,
-    check_email,
     invite_operator,
     operator_from_row,
     select_operators,
@@ -38,7 +35,7 @@ from restante.accounts.tenants import find_tenant
 from restante.audit.chain import record
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry, AuditOutcome
 from restante.auth.login.links import sign_in_rate_limit_keys
-from restante.auth.login.oidc_client import SKEW_SECONDS
+from restante.auth.login.oidc_claims import OidcIdentity
 from restante.auth.login.oidc_settings import GroupMapping
 from restante.auth.login.oidc_state import InvalidState, LoginState
 from restante.auth.login.sessions import (
@@ -51,7 +48,7 @@ from restante.auth.login.sessions import (
     switch_operator,
 )
 from restante.auth.rate_limits import count_failure
-from restante.errors import NotFound, ValidationFailed
+from restante.errors import NotFound
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, operator_session, sign_in_link
@@ -66,54 +63,8 @@ class UnknownUserReason(StrEnum):
     UNKNOWN = "unknown"
     TAKEN = "taken"  # The email address belongs to an operator bound to another identity.
     NO_GROUP = "no_group"
+    TOO_MANY_GROUPS = "too_many_groups"
     DISABLED = "disabled"
-
-
-@dataclass(frozen=True, slots=True)
-class OidcIdentity:
-    """A user authenticated by the provider. `email` is unmodified; `groups` is set if configured."""
-
-    issuer: str
-    subject: str
-    email: str | None = None
-    email_verified: bool = False
-    groups: frozenset[str] = frozenset()
-
-    @property
-    def key(self) -> bytes:
-        """The hash that binds an operator to this identity."""
-        return subject_key(self.issuer, self.subject)
-
-    @property
-    def verified_email(self) -> str | None:
-        """The normalised email address, or None if it is missing, unverified or invalid."""
-        if self.email is None or not self.email_verified:
-            return None
-        try:
-            return check_email(self.email)
-        except ValidationFailed:
-            return None
-
-
-def parse_identity(
-    issuer: str, claims: Mapping[str, Any], *, groups_claim: str | None = None
-) -> OidcIdentity:
-    """Build an identity from verified claims.
-
-    `email_verified` must be exactly `true`. The groups claim may be a string or a list of strings.
-    """
-    email = claims.get("email")
-    claimed = claims.get(groups_claim) if groups_claim else None
-    names = [claimed] if isinstance(claimed, str) else claimed
-    return OidcIdentity(
-        issuer=issuer,
-        subject=claims["sub"],
-        email=email if isinstance(email, str) else None,
-        email_verified=claims.get("email_verified") is True,
-        groups=frozenset(name for name in names if isinstance(name, str))
-        if isinstance(names, list)
-        else frozenset(),
-    )
 
 
 def find_bound_operators(session: Session, key: bytes, *where: Any) -> list[Operator]:
@@ -182,11 +133,6 @@ def bind_identity(
     )
 
 
-def subject_key(issuer: str, subject: str) -> bytes:
-    """Return the SHA-256 hash of the issuer and the subject, separated by a NUL byte."""
-    return hashlib.sha256(f"{issuer}\0{subject}".encode("utf-8", "surrogatepass")).digest()
-
-
 def missing_email_reason(identity: OidcIdentity) -> UnknownUserReason:
     """Return the reason why the identity has no usable email address."""
     return UnknownUserReason.NO_EMAIL if identity.email is None else UnknownUserReason.UNVERIFIED
@@ -207,6 +153,8 @@ def resolve_by_groups(
     session: Session, identity: OidcIdentity, groups: GroupMapping, audit: AuditContext
 ) -> list[Operator] | UnknownUserReason:
     """Update the identity's operators to match its groups, and return the enabled ones."""
+    if identity.groups_omitted:  # The groups are unknown, so existing sessions are left alone.
+        return UnknownUserReason.TOO_MANY_GROUPS
     roles = _resolve_roles(session, identity, groups)
     bound = find_bound_operators(session, identity.key)
     for existing in bound:
@@ -266,8 +214,8 @@ def _resolve_roles(
                     extra={"verb": "oidc_group_without_tenant", "tenant": assignment.tenant},
                 )
                 continue
-            session_token = roles.get(tenant_id, assignment.role)
-            roles[tenant_id] = max(session_token, assignment.role, key=lambda role: _RANK[role])
+            highest = roles.get(tenant_id, assignment.role)
+            roles[tenant_id] = max(highest, assignment.role, key=lambda role: _RANK[role])
     return roles
 
 
@@ -310,6 +258,8 @@ class OidcFailure(StrEnum):
     SESSION_OVER = "session_over"
     OTHER_PERSON = "other_person"
     NOT_REAUTHENTICATED = "not_anew"
+    NO_AUTH_TIME = "no_auth_time"
+    REQUIRED_CLAIM = "required_claim"
 
 
 LoginFailureReason: TypeAlias = InvalidState | UnknownUserReason | OidcFailure
@@ -324,6 +274,16 @@ _AUDIT_REASONS: dict[LoginFailureReason, str] = {
     ),
     UnknownUserReason.NO_GROUP: "the user is not in a group that has a role",
     UnknownUserReason.DISABLED: "the operator is disabled",
+    UnknownUserReason.TOO_MANY_GROUPS: (
+        "the user has too many groups for a token, so the identity provider sent none. Send only "
+        "the groups that are assigned to the application, or use app roles with "
+        "RESTANTE_OIDC_GROUPS_CLAIM=roles"
+    ),
+    OidcFailure.REQUIRED_CLAIM: "a claim has no value that RESTANTE_OIDC_REQUIRED_CLAIMS accepts",
+    OidcFailure.NO_AUTH_TIME: (
+        "the ID token has no auth_time claim, so it does not prove a re-authentication. Add that "
+        "claim at the identity provider"
+    ),
     OidcFailure.DENIED: "the identity provider denied the sign-in",
     OidcFailure.PROVIDER: "the request to the identity provider failed",
     OidcFailure.TOKEN: "the identity provider's response is invalid",
@@ -350,10 +310,18 @@ class LoginSucceeded:
 
 @dataclass(frozen=True, slots=True)
 class LoginFailed:
-    """A failed login, which leaves any existing session intact. `email` comes from the provider."""
+    """A failed login, which leaves any existing session intact.
+
+    Attributes:
+        email: The address that the provider sent.
+        detail: The reason as it was audited. It is not shown to the user.
+        sudo_return_path: Where a re-authentication would have led, or None for a sign-in.
+    """
 
     reason: LoginFailureReason
     email: str | None = None
+    detail: str = ""
+    sudo_return_path: str | None = None
 
 
 def sign_in_identity(
@@ -365,8 +333,12 @@ def sign_in_identity(
     audit: AuditContext,
     user_agent: str | None = None,
     replaces: str | None = None,
+    sudo: bool = True,
 ) -> LoginSucceeded | LoginFailed:
-    """Create a session with a new cookie, and end the session whose cookie is `replaces`."""
+    """Create a session with a new cookie, and end the session whose cookie is `replaces`.
+
+    The session starts in sudo mode if `sudo` is true.
+    """
     identity_audit = _with_claimed_actor(audit, identity)
     operators = (
         resolve_by_invitation(session, identity, identity_audit)
@@ -374,7 +346,8 @@ def sign_in_identity(
         else resolve_by_groups(session, identity, groups, identity_audit)
     )
     if isinstance(operators, UnknownUserReason):
-        return reject_login(session, operators, audit=audit, identity=identity)
+        note = _explain_refusal(operators, identity)
+        return reject_login(session, operators, audit=audit, identity=identity, note=note)
     user = operators[0]
     if replaces is not None:
         end_session(session, replaces, audit=audit)
@@ -383,11 +356,35 @@ def sign_in_identity(
         user,
         method=LoginMethod.OIDC,
         user_agent=user_agent,
+        sudo=sudo,
         audit=replace(audit, actor=user.actor),
     )
     for candidate in operators:
         _mark_signed_in(session, candidate)
     return LoginSucceeded(token, return_path, has_multiple_operators=len(operators) > 1)
+
+
+def _explain_refusal(reason: UnknownUserReason, identity: OidcIdentity) -> str | None:
+    """Return what the provider sent and which setting applies, for the server's administrator."""
+    if reason is UnknownUserReason.NO_EMAIL:
+        return "check RESTANTE_OIDC_SCOPE, or name another claim in RESTANTE_OIDC_EMAIL_CLAIM"
+    if reason is UnknownUserReason.NO_GROUP:
+        if not identity.groups:
+            return "the claim that RESTANTE_OIDC_GROUPS_CLAIM names is missing or empty"
+        return f"RESTANTE_OIDC_GROUPS gives no role to {sorted(identity.groups)!r:.350}"
+    if reason is not UnknownUserReason.UNVERIFIED:
+        return None
+    if identity.email_verified:
+        return "the value is not a valid email address. Check RESTANTE_OIDC_EMAIL_CLAIM"
+    if identity.denied_by is not None:
+        return (
+            f"the claim {identity.denied_by} denies it, which RESTANTE_OIDC_TRUST_EMAIL does not "
+            "override. Mark the address as verified at the identity provider"
+        )
+    return (
+        "the claim email_verified is missing or is not the boolean true. If users cannot choose "
+        "their own address at this provider, set RESTANTE_OIDC_TRUST_EMAIL=on"
+    )
 
 
 def reauthenticate_identity(
@@ -396,6 +393,7 @@ def reauthenticate_identity(
     identity: OidcIdentity,
     *,
     auth_time: float | None,
+    skew_seconds: int,
     session_token: str | None,
     audit: AuditContext,
 ) -> LoginSucceeded | LoginFailed:
@@ -416,10 +414,11 @@ def reauthenticate_identity(
             user=signed_in.operator,
         )
     started_at = login_state.began_at.replace(tzinfo=UTC).timestamp()
-    if auth_time is None or auth_time < started_at - SKEW_SECONDS:
+    earliest, latest = started_at - skew_seconds, login_state.now + skew_seconds
+    if auth_time is None or not int(earliest) <= auth_time <= latest:
         return reject_login(
             session,
-            OidcFailure.NOT_REAUTHENTICATED,
+            OidcFailure.NO_AUTH_TIME if auth_time is None else OidcFailure.NOT_REAUTHENTICATED,
             audit=audit,
             identity=identity,
             user=signed_in.operator,
@@ -475,7 +474,7 @@ def reject_login(
             reason=description,
         ),
     )
-    return LoginFailed(failure, None if identity is None else identity.email)
+    return LoginFailed(failure, None if identity is None else identity.email, description)
 
 
 def _mark_signed_in(session: Session, user: Operator) -> None:

@@ -101,9 +101,10 @@ def begin_session(
     *,
     method: LoginMethod,
     user_agent: str | None = None,
+    sudo: bool = True,
     audit: AuditContext = IN_PROCESS,
 ) -> str:
-    """Create a session for an operator who has just authenticated. Return the cookie value."""
+    """Create a session for an operator, in sudo mode if `sudo` is true. Return the cookie value."""
     token = new_session_token()
     now, session_id = database_now(session), new_id()
     session.connection().execute(
@@ -115,7 +116,7 @@ def begin_session(
             created_at=now,
             seen_at=now,
             expires_at=now + min(IDLE_TIMEOUT, MAX_SESSION_AGE),
-            sudo_at=now,
+            sudo_at=now if sudo else None,
             address=audit.address,
             user_agent=user_agent and user_agent[:_MAX_USER_AGENT_LENGTH],
         )

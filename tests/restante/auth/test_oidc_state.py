@@ -9,6 +9,7 @@ from sqlalchemy import select
 
 from restante.accounts.operators import Operator, invite_operator
 from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.auth.login.oidc_claims import OidcIdentity
 from restante.auth.login.oidc_settings import GroupMapping, TenantRole
 from restante.auth.login.oidc_state import (
     InvalidState,
@@ -20,7 +21,6 @@ from restante.auth.login.oidc_state import (
 from restante.auth.login.oidc_users import (
     LoginFailed,
     LoginSucceeded,
-    OidcIdentity,
     UnknownUserReason,
     resolve_by_groups,
     resolve_by_invitation,

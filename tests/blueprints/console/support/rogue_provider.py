@@ -88,7 +88,7 @@ class RogueProvider:
         self.hang.wait(30)
         if path in self.answers:
             return self.answers[path]
-        if path == "/.well-known/openid-configuration":
+        if path == urlsplit(self.issuer).path.rstrip("/") + "/.well-known/openid-configuration":
             return 200, json.dumps(self._discovery()).encode()
         if path == "/jwks":
             return 200, json.dumps({"keys": self.keys}).encode()
@@ -121,12 +121,13 @@ class RogueProvider:
         return jws.serialize_compact(full, json.dumps(claims), self.key, algorithms=algorithms)
 
     def _discovery(self) -> dict[str, Any]:
+        origin = f"http://127.0.0.1:{self._server.server_port}"
         own = {
             "issuer": self.issuer,
-            "authorization_endpoint": f"{self.issuer}/authorize",
-            "token_endpoint": f"{self.issuer}/token",
-            "jwks_uri": f"{self.issuer}/jwks",
-            "userinfo_endpoint": f"{self.issuer}/userinfo",
+            "authorization_endpoint": f"{origin}/authorize",
+            "token_endpoint": f"{origin}/token",
+            "jwks_uri": f"{origin}/jwks",
+            "userinfo_endpoint": f"{origin}/userinfo",
             "code_challenge_methods_supported": ["S256"],
             "id_token_signing_alg_values_supported": ["RS256", "ES256"],
         }
