@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from email.message import Message
 from http.client import HTTPException
+from typing import Any
 from urllib.parse import urlsplit
 
 from restante.operations.self_test import INVALID_TOKEN
@@ -49,9 +50,12 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
         return None
 
 
-# A proxy could read the secrets in a plain http request, so only https uses one.
-_proxies = {scheme: url for scheme, url in urllib.request.getproxies().items() if scheme == "https"}
-_opener = urllib.request.build_opener(_NoRedirects, urllib.request.ProxyHandler(_proxies))
+def _open(request: urllib.request.Request, timeout: float) -> Any:
+    """Open a request. It uses HTTPS_PROXY only for https to a remote host, which is tunnelled."""
+    url = urlsplit(request.full_url)
+    is_direct = url.scheme != "https" or is_loopback(url.hostname or "")
+    proxies = urllib.request.ProxyHandler({} if is_direct else None)
+    return urllib.request.build_opener(_NoRedirects, proxies).open(request, timeout=timeout)
 
 
 def check_proxy(
@@ -199,7 +203,7 @@ def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Ite
     request = urllib.request.Request(stream_url, headers=headers)  # noqa: S310 - The operator supplied the URL.
     started_at = time.monotonic()
     try:
-        with _opener.open(request, timeout=FIRST_FRAME_SECONDS) as stream:
+        with _open(request, timeout=FIRST_FRAME_SECONDS) as stream:
             if "Content-Encoding" in stream.headers:
                 yield _buffering_warning("The proxy compresses event streams")
             stream.read(1)
@@ -221,7 +225,7 @@ def _check_idle_stream(stream_url: str, headers: Mapping[str, str]) -> Iterator[
     started_at = time.monotonic()
     last_line = b""
     try:
-        with _opener.open(request, timeout=HEARTBEAT_WAIT_SECONDS) as stream:
+        with _open(request, timeout=HEARTBEAT_WAIT_SECONDS) as stream:
             while b"event: heartbeat" not in last_line:
                 line = stream.readline()
                 if not line:
@@ -258,7 +262,7 @@ def send_request(
     """Send one request without following redirects, and return up to 1 MiB of any response."""
     request = urllib.request.Request(url, data=body, method=method, headers=dict(headers or {}))  # noqa: S310 - The operator supplied the URL.
     try:
-        with _opener.open(request, timeout=TIMEOUT_SECONDS) as response:
+        with _open(request, timeout=TIMEOUT_SECONDS) as response:
             return _ProxyResponse(response.status, response.headers, response.read(1 << 20))
     except urllib.error.HTTPError as error:
         with error:
