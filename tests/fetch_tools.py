@@ -48,6 +48,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "nginx": debian.nginx,
     "HAProxy": debian.haproxy,
     "Caddy": debian.caddy,
+    "Tinyproxy": debian.tinyproxy,
     "promtool": debian.promtool,
     "libfaketime": clocks.install_faketime,
     "axe-core": axe_core.script,

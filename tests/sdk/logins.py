@@ -11,6 +11,7 @@ from uuid import uuid4
 
 from restante_agent.auth.login import log_in
 from restante_agent.auth.store import SavedLogin
+from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import Transport
 from tests.sdk.cli.test_login import Operator
 from tests.sdk.real_server import PROJECT, Server
@@ -37,6 +38,6 @@ def log_in_home(server: Server, home: Path, agent_id: str, *actions: str) -> Non
     )
     with (
         closing(operator.http),
-        closing(Transport(None, time.monotonic, base_url=url)) as transport,
+        closing(Transport(None, time.monotonic, route=find_route(url))) as transport,
     ):
         transport.run(exchange, sleep=lambda _: None)

@@ -162,4 +162,5 @@ def program(name: str, package: str) -> list[str]:
 nginx: Callable[[], list[str]] = partial(program, "nginx", "nginx")
 haproxy: Callable[[], list[str]] = partial(program, "haproxy", "haproxy")
 caddy: Callable[[], list[str]] = partial(program, "caddy", "caddy")
+tinyproxy: Callable[[], list[str]] = partial(program, "tinyproxy", "tinyproxy-bin")
 promtool: Callable[[], list[str]] = partial(program, "promtool", "prometheus")

@@ -33,6 +33,17 @@ export class ClientCore {
     if (Boolean(token) === Boolean(clientSecret)) {
       throw new errors.ConfigurationError("Pass either clientId and clientSecret, or agentId and token.");
     }
+    if (options.fetch && (options.proxy || options.caFile)) {
+      throw new errors.ConfigurationError("The fetch option replaces proxy and caFile. Pass either it or them.");
+    }
+    for (const [name, value] of Object.entries({ ID: clientId, secret: clientSecret })) {
+      if (/[^ -~]/.test(value ?? "")) {
+        throw new errors.ConfigurationError(
+          `The client ${name} (RESTANTE_CLIENT_${name.toUpperCase()}) contains a line break or another invalid ` +
+            "character. Copy it again.",
+        );
+      }
+    }
     const baseUrl = parseBaseUrl(url);
     const credentials = token
       ? new CallbackCredentials(agentId ?? clientId ?? "", token)
@@ -50,7 +61,7 @@ export class ClientCore {
       readSeconds: options.readSeconds ?? 15,
       random: options.random ?? Math.random,
       clock: options.clock ?? systemClock,
-      fetch: options.fetch ?? platform.createFetch(baseUrl),
+      fetch: options.fetch ?? platform.createFetch(baseUrl, options),
       tokens: new TokenCache(),
       signer: new RequestSigner(isAgent ? (options.sign ?? null) : false), // Only agents have signing keys.
       store: new LazyState(options.state, { origin: baseUrl, agentId: principalId, stateDir: options.stateDir }),
@@ -238,14 +249,14 @@ function checkTraceparent(value) {
 
 /** Return the origin of the server's URL. Plain HTTP is allowed only on loopback, because requests carry secrets. */
 function parseBaseUrl(text) {
+  if (String(text).includes("@")) {
+    throw new errors.ConfigurationError("The server URL must not contain a user name or a password.");
+  }
   let url;
   try {
     url = new URL(text);
   } catch {
     throw new errors.ConfigurationError(`${JSON.stringify(text)} is not a URL. Use the form https://inbox.example.`);
-  }
-  if (url.username || url.password) {
-    throw new errors.ConfigurationError("The server URL must not contain a user name or a password.");
   }
   if (!["http:", "https:"].includes(url.protocol) || url.pathname !== "/" || url.search || url.hash) {
     throw new errors.ConfigurationError(

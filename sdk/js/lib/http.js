@@ -112,6 +112,7 @@ export async function withTimeout(clock, seconds, controller, operation) {
 /** Convert an error from fetch() or from reading a body to Unreachable. */
 export function toNetworkError(error, signal) {
   if (signal.aborted && signal.reason instanceof errors.Unreachable) return signal.reason;
+  if (error instanceof errors.Unreachable) return error;
   const code = error?.cause?.code ?? error?.code;
   const text = error?.message ?? "";
   const cause = [text, text.includes(code) ? null : code].filter(Boolean).join(": ") || "unknown error";

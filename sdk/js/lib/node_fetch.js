@@ -1,90 +1,126 @@
 /**
- * How Node reaches a server: loopback always directly, and other hosts through HTTPS_PROXY or ALL_PROXY.
+ * How Node reaches a server: loopback always directly, and other hosts through a proxy if one is set.
  *
- * The global fetch does neither reliably. It ignores these variables unless NODE_USE_ENV_PROXY or a global dispatcher
- * is set, and then it sends loopback requests to the proxy too.
+ * The global fetch does neither reliably. It ignores proxy variables unless NODE_USE_ENV_PROXY or a global dispatcher
+ * is set, and then it sends loopback requests to the proxy too. It also cannot be given a CA.
  */
 import http from "node:http";
 import https from "node:https";
+import { isIP } from "node:net";
 import { Readable } from "node:stream";
 
-import { ConfigurationError } from "./errors.js";
+import { Unreachable } from "./errors.js";
 import { isLoopback } from "./http.js";
+import {
+  createTlsContext,
+  findProxy,
+  parseProxy,
+  readCertificates,
+  readEnvironmentCertificates,
+  stripBrackets,
+} from "./node_network.js";
 
-const POOL_OPTIONS = { keepAlive: true, timeout: 30_000 };
-const TUNNEL_TIMEOUT_MS = 15_000;
+const POOL_OPTIONS = { keepAlive: true, timeout: 30_000, autoSelectFamily: true };
+const TUNNEL_TIMEOUT_MS = 10_000; // Below the request timeout, so that the error can name the proxy.
+const UNKNOWN_CA = /SELF_SIGNED|UNABLE_TO_(GET_ISSUER|VERIFY_LEAF)|CERT_UNTRUSTED|CERT_SIGNATURE_FAILURE/;
+const UNFIT_CERTIFICATE = /ALTNAME_INVALID|CERT_HAS_EXPIRED|CERT_NOT_YET_VALID/;
+const PROXY_REMEDY = "Check the proxy and the server's URL, or add the server to NO_PROXY.";
 
-/** Return the fetch function for the server at `origin`. Throws ConfigurationError for a proxy that cannot be used. */
-export function createFetch(origin) {
+/**
+ * Return the fetch function for the server at `origin`.
+ *
+ * @param {string} [options.proxy] A proxy's URL, or "" to connect directly. Default: the environment's proxy.
+ * @param {string} [options.caFile] A PEM file of additional CA certificates.
+ * @throws {ConfigurationError} If an option, or a variable that applies to this server, cannot be used.
+ */
+export function createFetch(origin, { proxy: proxyOption = null, caFile } = {}) {
   const url = new URL(origin);
-  const scheme = httpModule(url);
-  if (isLoopback(url.hostname))
-    return fetchThrough(scheme, new scheme.Agent({ ...POOL_OPTIONS, autoSelectFamily: true }));
-  const proxy = findProxy(url);
-  return proxy ? fetchThrough(https, new TunnelAgent(proxy)) : (...args) => globalThis.fetch(...args);
+  const chosenProxy = proxyOption ? parseProxy(proxyOption, "the proxy option") : null;
+  const ownCertificates = caFile ? readCertificates(caFile, "The CA file") : [];
+  if (url.protocol === "http:") return fetchThrough(http, new http.Agent(POOL_OPTIONS));
+
+  const certificates = [...ownCertificates, ...readEnvironmentCertificates()];
+  const isRemote = !isLoopback(url.hostname);
+  const proxy = isRemote ? (proxyOption === null ? findProxy(url) : chosenProxy) : null;
+  const openPool = () => {
+    const options = { ...POOL_OPTIONS, secureContext: createTlsContext(certificates) };
+    return fetchThrough(https, proxy ? new TunnelAgent(proxy, options) : new https.Agent(options));
+  };
+  const target = proxy ? `${origin} through the proxy ${proxy.url.origin} from ${proxy.source}` : origin;
+  const send = isRemote && !proxy && !caFile && proxyOption === null ? preferGlobalFetch(openPool) : openPool();
+  return (...args) =>
+    send(...args).catch((error) => {
+      throw explainFailure(error, target);
+    });
 }
 
-const httpModule = ({ protocol }) => (protocol === "https:" ? https : http);
-const readEnv = (name) => process.env[name.toLowerCase()] || process.env[name] || "";
-
-function findProxy({ hostname, port }) {
-  const isExempt = (entry) => {
-    const suffix = entry.replace(/^\*?\./, "");
-    const names = [hostname, hostname.replace(/^\[|\]$/g, ""), `${hostname}:${port || 443}`];
-    return entry === "*" || names.some((name) => name === suffix || name.endsWith(`.${suffix}`));
+/**
+ * Use the global fetch, which the application may have instrumented, until it meets a CA that it does not know.
+ * Repeating the request is safe then, because a failed handshake has sent none of it.
+ */
+function preferGlobalFetch(openPool) {
+  let ownFetch = null;
+  return async (...args) => {
+    try {
+      if (!ownFetch) return await globalThis.fetch(...args);
+    } catch (error) {
+      if (!UNKNOWN_CA.test((error?.cause ?? error)?.code)) throw error;
+      ownFetch ??= openPool();
+    }
+    return ownFetch(...args);
   };
-  const name = ["HTTPS_PROXY", "ALL_PROXY"].find(readEnv);
-  if (
-    !name ||
-    readEnv("NO_PROXY")
-      .toLowerCase()
-      .split(/[\s,]+/)
-      .filter(Boolean)
-      .some(isExempt)
-  )
-    return null;
-  const value = readEnv(name);
-  try {
-    const url = new URL(value.includes("://") ? value : `http://${value}`);
-    const user = decodeURIComponent(`${url.username}:${url.password}`);
-    const headers = url.username ? { "proxy-authorization": `Basic ${Buffer.from(user).toString("base64")}` } : {};
-    if (["http:", "https:"].includes(url.protocol)) return { url: new URL(url.origin), headers };
-  } catch {
-    // The error below leaves out the value, which may contain a password.
-  }
-  throw new ConfigurationError(
-    `${name} is not a usable proxy URL. Use http://host:port, or pass the fetch option for other kinds of proxy.`,
-  );
+}
+
+/** Return Unreachable with a remedy if a certificate or the proxy caused the error, and otherwise the error. */
+function explainFailure(error, target) {
+  const { code, message, proxyStatus } = (error?.cause?.code ? error.cause : error) ?? {};
+  const build = (cause, remedy, retryable) =>
+    Object.assign(
+      new Unreachable(`No response from ${target} (${cause}). ${remedy}`, { mayHaveHappened: false, cause: error }),
+      { retryable },
+    );
+  // One request gives up at once if a setting is needed. A worker keeps trying, because a captive portal looks the same.
+  const untrusted = `the certificate is not trusted: ${message}`;
+  if (UNKNOWN_CA.test(code))
+    return build(untrusted, "If a private CA issued it, set RESTANTE_CA_FILE to that CA's PEM file.", false);
+  if (UNFIT_CERTIFICATE.test(code))
+    return build(untrusted, "Check the URL, this machine's clock and the server's certificate.", false);
+  // Tinyproxy answers a wrong password with 401.
+  if (proxyStatus === 407 || proxyStatus === 401)
+    return build(message, "Give the proxy's user name and password as http://user:password@host:port.", false);
+  return proxyStatus === undefined ? error : build(message || code, PROXY_REMEDY, true);
 }
 
 /** Opens TLS connections through CONNECT tunnels (RFC 9110 9.3.6), so that the proxy never sees a secret. */
 class TunnelAgent extends https.Agent {
   #proxy;
 
-  constructor(proxy) {
-    super(POOL_OPTIONS);
+  constructor(proxy, options) {
+    super(options);
     this.#proxy = proxy;
   }
 
   createConnection(options, done) {
     const { url, headers } = this.#proxy;
+    const scheme = url.protocol === "https:" ? https : http;
     const target = `${options.host.includes(":") ? `[${options.host}]` : options.host}:${options.port}`;
-    const request = httpModule(url).request(url, {
+    const servername = isIP(stripBrackets(url.hostname)) ? "" : url.hostname;
+    const request = scheme.request(url, {
       method: "CONNECT",
       path: target,
       headers: { ...headers, host: target },
-      agent: new (httpModule(url).Agent)({ servername: /[a-z]/.test(url.hostname) ? url.hostname : "" }),
+      agent: new scheme.Agent({ servername, secureContext: options.secureContext, autoSelectFamily: true }),
       timeout: TUNNEL_TIMEOUT_MS,
     });
-    request.on("timeout", () => request.destroy(new Error(`the proxy ${url.host} did not respond`)));
-    request.on("error", done);
+    // `proxyStatus` marks an error from before the tunnel was open. It is null if the proxy sent no response.
+    const fail = (error, proxyStatus = null) => done(Object.assign(error, { proxyStatus }));
+    request.on("timeout", () => request.destroy(new Error("the proxy did not respond")));
+    request.on("error", fail);
     request.on("connect", ({ statusCode }, socket) => {
       socket.setTimeout(0);
       if (statusCode >= 200 && statusCode < 300) return done(null, super.createConnection({ ...options, socket }));
       socket.destroy();
-      done(
-        new Error(`the proxy rejected the connection: ${statusCode}`),
-      );
+      fail(new Error(`the proxy rejected the connection: ${statusCode}`), statusCode);
     });
     request.end();
   }

@@ -1,3 +1,5 @@
+import { ConfigurationError } from "./errors.js";
+
 /** Everything that differs between browsers and Node. These are the browser's values, and node.js overrides them. */
 export const platform = {
   crypto: globalThis.crypto,
@@ -9,10 +11,12 @@ export const platform = {
   handlerContext: { run: (_delivery, callback) => callback(), getStore: () => undefined },
   environment: () => ({}),
   /** Return the fetch function for an origin. A browser applies its own proxy settings. */
-  createFetch:
-    () =>
-    (...args) =>
-      globalThis.fetch(...args),
+  createFetch(_origin, { proxy, caFile }) {
+    if (proxy || caFile) {
+      throw new ConfigurationError("The proxy and caFile options need Node.js. Use this runtime's own settings instead.");
+    }
+    return (...args) => globalThis.fetch(...args);
+  },
   /** Return whether the tabs of an origin can share one doorbell stream. */
   canShareStream: () => Boolean(globalThis.navigator?.locks && globalThis.BroadcastChannel),
   /** Turn off Node's warning about an AbortSignal with more than ten listeners. */

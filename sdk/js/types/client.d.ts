@@ -98,6 +98,10 @@ export interface CommonOptions {
   readSeconds?: number;
   /** The trace that requests belong to. Default in Node: the trace of the event that is being handled. */
   traceparent?: Traceparent;
+  /** Node only: a proxy's URL, or "" to connect directly. Default: HTTPS_PROXY, unless NO_PROXY lists the server. */
+  proxy?: string;
+  /** Node only: a PEM file of CA certificates to trust, besides the system's and RESTANTE_CA_FILE. */
+  caFile?: string;
   /** Replaces the transport, including its proxy handling. */
   fetch?: typeof fetch;
 }

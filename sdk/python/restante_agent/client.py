@@ -43,6 +43,7 @@ from restante_agent.protocol.messages import (
     Send,
     Sign,
 )
+from restante_agent.protocol.network import find_route
 from restante_agent.protocol.session import ApiSession, SharedState
 from restante_agent.protocol.transport import (
     AsyncDoorbellStream,
@@ -166,6 +167,9 @@ class Client(_BaseClient):
         state_dir: Where to save issued signing keys. The default is the user's state directory.
         retry: The retry policy for each call.
         read_seconds: The read timeout, in addition to the wait of a long poll.
+        proxy: The URL of a proxy, or "" to connect directly. By default, HTTPS_PROXY and NO_PROXY
+            apply. Loopback is always reached directly.
+        ca_file: A PEM file of CA certificates to trust, besides the system's and RESTANTE_CA_FILE.
         transport: Replaces the network in tests.
         random: Replaces the source of jitter in tests.
         monotonic: Replaces the monotonic clock in tests.
@@ -173,7 +177,7 @@ class Client(_BaseClient):
         sleep: Replaces the wait between retries in tests.
 
     Raises:
-        ConfigurationError: The URL, the credentials or a proxy variable is invalid.
+        ConfigurationError: The URL, the credentials, the proxy or a CA file is invalid.
 
     """
 
@@ -190,6 +194,8 @@ class Client(_BaseClient):
         state_dir: Path | None = None,
         retry: RetryPolicy | None = None,
         read_seconds: float = 15.0,
+        proxy: str | None = None,
+        ca_file: Path | str | None = None,
         transport: httpx2.BaseTransport | None = None,
         random: Random | None = None,
         monotonic: Callable[[], float] = clock.elapsed_seconds,
@@ -200,7 +206,8 @@ class Client(_BaseClient):
         self.session = _build_session(
             base_url, credentials, agent_id, sign, retry, read_seconds, random, monotonic=monotonic
         )
-        self._transport = Transport(transport, monotonic, base_url=self.session.base_url)
+        route = find_route(self.session.base_url, proxy, ca_file)
+        self._transport = Transport(transport, monotonic, route=route)
         self._key_file = _open_key_file(self.session, state_dir)
         self._monotonic, self._wall, self._sleep = monotonic, wall, sleep
         self._token_lock, self._key_lock = Lock(), Lock()
@@ -414,6 +421,8 @@ class AsyncClient(AsyncApi):
         state_dir: Path | None = None,
         retry: RetryPolicy | None = None,
         read_seconds: float = 15.0,
+        proxy: str | None = None,
+        ca_file: Path | str | None = None,
         transport: httpx2.AsyncBaseTransport | None = None,
         random: Random | None = None,
         monotonic: Callable[[], float] = clock.elapsed_seconds,
@@ -424,7 +433,8 @@ class AsyncClient(AsyncApi):
         self.session = _build_session(
             base_url, credentials, agent_id, sign, retry, read_seconds, random, monotonic=monotonic
         )
-        self._transport = AsyncTransport(transport, monotonic, base_url=self.session.base_url)
+        route = find_route(self.session.base_url, proxy, ca_file)
+        self._transport = AsyncTransport(transport, monotonic, route=route)
         self._key_file = _open_key_file(self.session, state_dir)
         self._monotonic, self._wall, self._sleep = monotonic, wall, sleep
         self._token_lock, self._key_lock = anyio.Lock(), anyio.Lock()
@@ -590,6 +600,12 @@ def _build_credentials(
     if login is None:
         if not client_id or not client_secret:
             raise ConfigurationError("client_id and client_secret must not be empty.")
+        for name, value in (("ID", client_id), ("secret", client_secret)):
+            if not (value.isascii() and value.isprintable()):
+                raise ConfigurationError(
+                    f"The client {name} (RESTANTE_CLIENT_{name.upper()}) contains "
+                    "a line break or another invalid character. Copy it again."
+                )
         return ClientCredentials(client_id, client_secret, scope)
     if client_secret or scope is not None:
         raise ConfigurationError(

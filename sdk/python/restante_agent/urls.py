@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 import socket
 from urllib.parse import urlsplit
 
+import httpx2
+
 from restante_agent.errors import ConfigurationError
+
+_HOST = re.compile(rb"[\w.:-]+")
 
 
 def is_loopback(host: str) -> bool:
@@ -25,11 +30,16 @@ def is_loopback(host: str) -> bool:
 
 def validate_base_url(url: str) -> str:
     """Return the origin of `url`. Raises ConfigurationError unless it is https or loopback."""
-    parts = urlsplit(url)
-    if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ConfigurationError(f"{url!r} is not a base URL. Use the form https://inbox.example.")
-    if parts.username or parts.password:
+    if "@" in url:  # The message leaves out the URL, which may contain a password.
         raise ConfigurationError("The base URL must not contain a user name or password.")
+    try:
+        parts = urlsplit(url.strip())
+        host = (parts.hostname or "").encode("idna")
+        is_valid = parts.port != 0 and _HOST.fullmatch(host) and httpx2.URL(parts.geturl()).host
+    except (ValueError, httpx2.InvalidURL):
+        is_valid = False
+    if not is_valid or parts.scheme not in ("http", "https") or not parts.hostname:
+        raise ConfigurationError(f"{url!r} is not a base URL. Use the form https://inbox.example.")
     if parts.path.strip("/") or parts.query or parts.fragment:
         raise ConfigurationError(f"The base URL {url!r} must not have a path or query.")
     # Some resolvers send names under localhost to DNS, which may answer with any address.

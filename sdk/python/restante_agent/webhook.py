@@ -17,17 +17,18 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-import httpx2
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from restante_agent.auth.signing import content_digest, signature_base
-from restante_agent.errors import UnexpectedResponse, Unreachable, parse_error
+from restante_agent.errors import UnexpectedResponse, parse_error
 from restante_agent.protocol.messages import Response, parse_json_body
-from restante_agent.protocol.transport import lowercase_headers, open_http
+from restante_agent.protocol.network import find_route
+from restante_agent.protocol.transport import lowercase_headers, open_http, translate_errors
 from restante_agent.urls import validate_base_url
 
 __all__ = ["ChallengeResponse", "Delivery", "Receiver", "VerificationError", "make_key_fetcher"]
@@ -161,24 +162,24 @@ class Receiver:
             self._seen[digest] = now + 2 * _MAX_AGE_SECONDS
 
 
-def make_key_fetcher(server_url: str) -> Callable[[], dict[str, Any]]:
+def make_key_fetcher(
+    server_url: str, *, proxy: str | None = None, ca_file: Path | str | None = None
+) -> Callable[[], dict[str, Any]]:
     """Return a function that fetches a server's key set, for the `jwks` argument of `Receiver`.
 
-    The function uses proxies as `Client` does, and raises a `RestanteError` when it gets no keys.
+    `proxy` and `ca_file` work as in `Client`. The function raises a `RestanteError` when it gets no keys.
 
     Raises:
-        ConfigurationError: `server_url` is not a valid base URL.
+        ConfigurationError: The URL, the proxy or a CA file is invalid.
 
     """
     base_url = validate_base_url(server_url)
     url = f"{base_url}/oauth/jwks.json"
+    route = find_route(base_url, proxy, ca_file)
 
     def fetch() -> dict[str, Any]:
-        try:
-            with open_http(base_url, None) as http:
-                raw = http.get(url, timeout=5.0)
-        except httpx2.RequestError as error:
-            raise Unreachable(f"The keys of {base_url} cannot be fetched ({error}).") from error
+        with translate_errors(route), open_http(route, None) as http:
+            raw = http.get(url, timeout=5.0)
         response = Response(
             status=raw.status_code, headers=lowercase_headers(raw.headers), content=raw.content
         )

@@ -20,6 +20,7 @@ from restante_agent.cli.options import Connection, json_option, pass_connection
 from restante_agent.cli.output import print_json, print_table, print_text
 from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.messages import Exchange
+from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import Transport
 from restante_agent.urls import validate_base_url
 
@@ -77,7 +78,7 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
         agent_name=name,
     )
     try:
-        result = _run(url, exchange)
+        result = _run(connection, url, exchange)
     except KeyboardInterrupt:
         print("\nrestante-agent: The login was cancelled. Nothing was saved.", file=sys.stderr)
         sys.exit(130)
@@ -133,7 +134,7 @@ def logout(connection: Connection, *, local: bool) -> None:
     If the server cannot be reached, the login is not deleted. Use --local to delete it anyway.
     """
     store = connection.find_login()
-    existed = _run(store.base_url, log_out(store, random=SystemRandom(), local=local))
+    existed = _run(connection, store.base_url, log_out(store, random=SystemRandom(), local=local))
     account = store.describe()
     text = f"Logged out {account}."
     if local:
@@ -168,6 +169,7 @@ def whoami(connection: Connection) -> None:
         print_table(["", ""], identity.items())
 
 
-def _run(base_url: str, exchange: Exchange[T]) -> T:
-    with closing(Transport(None, clock.elapsed_seconds, base_url=base_url)) as sender:
+def _run(connection: Connection, base_url: str, exchange: Exchange[T]) -> T:
+    route = find_route(base_url, connection.proxy, connection.ca_file)
+    with closing(Transport(None, clock.elapsed_seconds, route=route)) as sender:
         return sender.run(exchange, sleep=clock.sleep)

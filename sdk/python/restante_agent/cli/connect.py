@@ -13,7 +13,9 @@ import click
 from restante_agent.auth.store import SavedLogin, choose_login, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection, projects_option
 from restante_agent.cli.output import print_json, print_text
+from restante_agent.errors import ConfigurationError
 from restante_agent.harness.configurations import HARNESSES, AgentCommands
+from restante_agent.protocol.network import CA_FILE_VARIABLE, find_route
 from restante_agent.storage import state_root
 from restante_agent.urls import validate_base_url
 
@@ -53,6 +55,7 @@ def connect(
     account = [*(["--url", url] if url else []), *(["--agent", agent_id] if agent_id else [])]
     if connection.state_dir or os.environ.get("XDG_STATE_HOME"):
         account += ["--state-dir", str(state_root(connection.state_dir).absolute())]
+    account += _build_network_options(connection)
     options = [*account, *(word for project in projects for word in ("--project", project))]
     edits = HARNESSES[harness](AgentCommands(_find_program(), options))
 
@@ -85,6 +88,21 @@ def connect(
         print_text("Add --write to merge this into the files.", stderr=True)
     if login is None:
         _print_login_advice(account)
+
+
+def _build_network_options(connection: Connection) -> list[str]:
+    """Return the proxy and CA options for the harness, which may not share this shell's variables."""
+    if "@" in (connection.proxy or ""):
+        raise ConfigurationError(
+            "--proxy contains a password, which must not be saved in the configuration. Set"
+            " HTTPS_PROXY in the harness's environment instead."
+        )
+    ca_file = connection.ca_file or os.environ.get(CA_FILE_VARIABLE)
+    find_route("", connection.proxy, ca_file)  # Report a mistake now, not inside the harness.
+    return [
+        *([] if connection.proxy is None else [f"--proxy={connection.proxy}"]),
+        *(["--ca-file", str(Path(ca_file).expanduser().absolute())] if ca_file else []),
+    ]
 
 
 def _print_changes(files: Sequence[Mapping[str, object]], login: SavedLogin | None) -> None:

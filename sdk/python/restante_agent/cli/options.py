@@ -78,6 +78,8 @@ class Connection:
     secret_file: Path | None
     state_dir: Path | None
     as_json: bool
+    proxy: str | None = field(default=None, repr=False)
+    ca_file: str | None = None
 
     @property
     def has_secret(self) -> bool:
@@ -85,10 +87,10 @@ class Connection:
         return self.secret_file is not None or bool(self.secret)
 
     def client(self, **options: Any) -> Client:
-        return Client(**self._get_credentials(), state_dir=self.state_dir, **options)
+        return Client(**self._get_credentials(), **self._get_options(), **options)
 
     def async_client(self, **options: Any) -> AsyncClient:
-        return AsyncClient(**self._get_credentials(), state_dir=self.state_dir, **options)
+        return AsyncClient(**self._get_credentials(), **self._get_options(), **options)
 
     def find_login(self) -> SavedLogin:
         return find_login(self.url, self.client_id, base=self.state_dir)
@@ -120,6 +122,9 @@ class Connection:
                 f"To add the scope to this login, log in again with --scope {error.required_scope}."
             )
         return ""
+
+    def _get_options(self) -> dict[str, Any]:
+        return {"state_dir": self.state_dir, "proxy": self.proxy, "ca_file": self.ca_file}
 
     def _get_credentials(self) -> dict[str, Any]:
         if not self.has_secret:
@@ -166,6 +171,17 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
         help="Directory for saved logins and the journal of completed events. Default: the user's"
         " state directory.",
     )
+    @click.option(
+        "--proxy",
+        metavar="URL",
+        help="Proxy for a remote server, or '' to connect directly. Default: HTTPS_PROXY, unless"
+        " NO_PROXY lists the server.",
+    )
+    @click.option(
+        "--ca-file",
+        metavar="FILE",
+        help="PEM file of CA certificates to trust, besides the system's and RESTANTE_CA_FILE.",
+    )
     @functools.wraps(command)
     def wrapper(**options: Any) -> None:
         connection = Connection(
@@ -175,6 +191,8 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
             secret_file=options.pop("client_secret_file"),
             state_dir=options.pop("state_dir"),
             as_json=options.pop("as_json", False),
+            proxy=options.pop("proxy"),
+            ca_file=options.pop("ca_file"),
         )
         try:
             command(connection, **options)

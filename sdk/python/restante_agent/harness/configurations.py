@@ -12,6 +12,7 @@ from typing import Any
 
 from restante_agent.auth.encryption import KEY_VARIABLE
 from restante_agent.harness.settings_files import Settings, SettingsEdit, ensure_section
+from restante_agent.protocol.network import CA_VARIABLES, NO_PROXY_VARIABLES, PROXY_VARIABLES
 
 SERVER_NAME = "restante"
 HOOK_TIMEOUT_SECONDS = 24 * 86_400
@@ -23,9 +24,9 @@ _CREDENTIAL_VARIABLES = ("RESTANTE_URL", "RESTANTE_CLIENT_ID", "RESTANTE_CLIENT_
 _CODEX_VARIABLES = (
     KEY_VARIABLE,
     "DBUS_SESSION_BUS_ADDRESS",
-    "HTTPS_PROXY",
-    "NO_PROXY",
-    "SSL_CERT_FILE",
+    *PROXY_VARIABLES,
+    *NO_PROXY_VARIABLES,
+    *CA_VARIABLES,
 )
 _WAKE_HOOK = re.compile(r"restante[-_]agent\S* wake .*--hook ")
 

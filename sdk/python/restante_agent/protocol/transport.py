@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+import re
 import socket
+import ssl
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from threading import Lock
 from typing import Generic, TypeVar
-from urllib.parse import urlsplit
 
 import anyio
 import httpx2
 
 from restante_agent.api_types import Frame, parse_frame
 from restante_agent.auth.signing import signature_headers
-from restante_agent.errors import ConfigurationError, TimedOut, UnexpectedResponse, Unreachable
+from restante_agent.errors import TimedOut, UnexpectedResponse, Unreachable
 from restante_agent.protocol.messages import (
     Exchange,
     NoResponse,
@@ -26,7 +27,7 @@ from restante_agent.protocol.messages import (
     Send,
     is_event_stream,
 )
-from restante_agent.urls import is_loopback
+from restante_agent.protocol.network import CA_FILE_VARIABLE, Route, find_route
 
 T = TypeVar("T")
 Http = TypeVar("Http", httpx2.Client, httpx2.AsyncClient)
@@ -68,16 +69,17 @@ class _Pools(Generic[Http]):
 
 
 class Transport:
-    """A thread-safe connection pool that performs `Send` steps. Without `base_url`, it uses no proxy."""
+    """A thread-safe connection pool that performs `Send` steps. Without `route`, it uses no proxy."""
 
     def __init__(
         self,
         transport: httpx2.BaseTransport | None,
         monotonic: Callable[[], float],
         *,
-        base_url: str = "",
+        route: Route | None = None,
     ) -> None:
-        self._pools = _Pools(partial(open_http, base_url, transport))
+        self._route = route or find_route("")
+        self._pools = _Pools(partial(open_http, self._route, transport))
         self._monotonic = monotonic
 
     def send(
@@ -116,7 +118,7 @@ class Transport:
         http = self._pools.get(step)
         request, sent_at, content = _build_request(http, step), self._monotonic(), b""
         try:
-            with _translate_errors():
+            with translate_errors(self._route):
                 response = http.send(request, stream=step.stream)
                 if streams is not None and _opens_stream(step, response):
                     streams.append(response)
@@ -136,9 +138,10 @@ class AsyncTransport:
         transport: httpx2.AsyncBaseTransport | None,
         monotonic: Callable[[], float],
         *,
-        base_url: str,
+        route: Route,
     ) -> None:
-        self._pools = _Pools(partial(_open_async_http, base_url, transport))
+        self._route = route
+        self._pools = _Pools(partial(_open_async_http, route, transport))
         self._monotonic = monotonic
 
     async def send(
@@ -161,7 +164,7 @@ class AsyncTransport:
         http = self._pools.get(step)
         request, sent_at, content = _build_request(http, step), self._monotonic(), b""
         try:
-            with _translate_errors():
+            with translate_errors(self._route):
                 response = await http.send(request, stream=step.stream)
                 if streams is not None and _opens_stream(step, response):
                     streams.append(response)
@@ -194,7 +197,7 @@ class DoorbellStream(_Stream):
 
     def __iter__(self) -> Iterator[Frame]:
         try:
-            with _translate_errors():
+            with translate_errors():
                 for event in httpx2.EventSource(self._response, max_event_size=MAX_FRAME_BYTES):
                     if (frame := self._parse(event)) is not None:
                         yield frame
@@ -218,7 +221,7 @@ class AsyncDoorbellStream(_Stream):
     _aborted = False
 
     async def __aiter__(self) -> AsyncIterator[Frame]:
-        with _translate_errors():
+        with translate_errors():
             events = aiter(httpx2.EventSource(self._response, max_event_size=MAX_FRAME_BYTES))
             while not self._aborted:
                 event = None
@@ -237,50 +240,31 @@ class AsyncDoorbellStream(_Stream):
 
 
 def open_http(
-    base_url: str, transport: httpx2.BaseTransport | None, limits: httpx2.Limits = LIMITS
+    route: Route, transport: httpx2.BaseTransport | None, limits: httpx2.Limits = LIMITS
 ) -> httpx2.Client:
-    """Return the HTTP client for a server. It uses the environment's proxy, except for loopback.
-
-    Raises:
-        ConfigurationError: A proxy variable cannot be used.
-
-    """
-    if transport is None and _bypasses_proxy(base_url):
-        transport = httpx2.HTTPTransport(limits=limits)  # An explicit transport turns proxies off.
-    with _check_proxy_variables():
-        return httpx2.Client(transport=transport, limits=limits, follow_redirects=False)
+    """Return an HTTP client that follows `route`, unless `transport` replaces the network."""
+    limits = _adjust_limits(limits, route)
+    transport = transport or httpx2.HTTPTransport(route.tls, proxy=route.proxy, limits=limits)
+    return httpx2.Client(transport=transport, trust_env=False, follow_redirects=False)
 
 
 def _open_async_http(
-    base_url: str, transport: httpx2.AsyncBaseTransport | None, limits: httpx2.Limits
+    route: Route, transport: httpx2.AsyncBaseTransport | None, limits: httpx2.Limits
 ) -> httpx2.AsyncClient:
-    if transport is None and _bypasses_proxy(base_url):
-        transport = httpx2.AsyncHTTPTransport(limits=limits)
-    with _check_proxy_variables():
-        return httpx2.AsyncClient(transport=transport, limits=limits, follow_redirects=False)
+    limits = _adjust_limits(limits, route)
+    transport = transport or httpx2.AsyncHTTPTransport(route.tls, proxy=route.proxy, limits=limits)
+    return httpx2.AsyncClient(transport=transport, trust_env=False, follow_redirects=False)
+
+
+def _adjust_limits(limits: httpx2.Limits, route: Route) -> httpx2.Limits:
+    # httpcore2 never frees the slot of a tunnel whose TLS handshake failed. With a limit, a worker
+    # would be unable to connect after a long outage.
+    return limits if route.proxy is None else LONG_POLL_LIMITS
 
 
 def lowercase_headers(headers: httpx2.Headers) -> dict[str, str]:
     """Return the headers as a dict with lower-case names."""
     return {name.lower(): value for name, value in headers.items()}
-
-
-def _bypasses_proxy(base_url: str) -> bool:
-    # A proxy is used only for https, which it tunnels, so it never sees a secret.
-    parts = urlsplit(base_url)
-    return parts.scheme != "https" or is_loopback(parts.hostname or "")
-
-
-@contextmanager
-def _check_proxy_variables() -> Iterator[None]:
-    try:
-        yield
-    except (ImportError, ValueError, httpx2.InvalidURL):
-        # The cause is dropped because it may quote the proxy's password.
-        raise ConfigurationError(
-            "HTTPS_PROXY, HTTP_PROXY, ALL_PROXY or NO_PROXY is invalid. Give a proxy as"
-            " http://host:port, or install httpx2[socks] for a SOCKS proxy."
-        ) from None
 
 
 def _build_request(http: httpx2.Client | httpx2.AsyncClient, step: Send) -> httpx2.Request:
@@ -323,22 +307,49 @@ def _finish(
 
 
 @contextmanager
-def _translate_errors() -> Iterator[None]:
+def translate_errors(route: Route | None = None) -> Iterator[None]:
     """Raise httpx2's errors as the SDK's. Their messages contain no headers or bodies."""
     try:
         yield
     except (httpx2.SSEError, httpx2.DecodingError) as error:
         raise UnexpectedResponse(f"The response cannot be decoded: {error}") from error
     except httpx2.TransportError as error:
-        cause, origin = str(error) or type(error).__name__, "the server"
-        if isinstance(error, httpx2.ProxyError):
-            cause = f"the proxy rejected the connection: {cause}"
-        with suppress(RuntimeError):  # httpx2 raises this if the error has no request.
-            origin = f"{error.request.url.scheme}://{error.request.url.netloc.decode('ascii')}"
-        kind = TimedOut if isinstance(error, httpx2.TimeoutException) else Unreachable
         # The cause is dropped because it refers to the request, which holds the credentials.
-        raise kind(
-            f"No response from {origin} ({cause}). Check that the server is running and that"
-            " the URL is correct.",
-            may_have_happened=not isinstance(error, _NEVER_SENT),
-        ) from None
+        raise _build_connection_error(error, route.describe_proxy() if route else "") from None
+
+
+def _build_connection_error(error: httpx2.TransportError, proxy: str) -> Unreachable:
+    """Return the error for a failed request, with the remedy. `proxy` describes the proxy, if any."""
+    origin = "the server"
+    with suppress(RuntimeError):  # httpx2 raises this if the error has no request.
+        origin = f"{error.request.url.scheme}://{error.request.url.netloc.decode('ascii')}"
+    target = f"{origin} through the proxy {proxy}" if proxy else origin
+    cause, needs_setting = str(error) or type(error).__name__, False
+    remedy = "Check that the server is running and that the URL is correct."
+    if proxy:
+        remedy = "Check the proxy and the server's URL, or add the server to NO_PROXY."
+    if certificate_error := _find_certificate_error(error):
+        reason = getattr(certificate_error, "verify_message", None) or str(certificate_error)
+        cause, needs_setting = f"the certificate is not trusted: {reason.rstrip('.')}", True
+        remedy = f"If a private CA issued it, set {CA_FILE_VARIABLE} to that CA's PEM file."
+        if re.search("mismatch|expired|not yet valid", reason):
+            remedy = "Check the URL, this machine's clock and the server's certificate."
+    elif isinstance(error, httpx2.ProxyError):
+        if cause.startswith(("401", "407")):  # Tinyproxy answers a wrong password with 401.
+            needs_setting = True
+            remedy = "Give the proxy's user name and password as http://user:password@host:port."
+        cause = f"the proxy rejected the connection: {cause.strip()}"
+    kind = TimedOut if isinstance(error, httpx2.TimeoutException) else Unreachable
+    result = kind(
+        f"No response from {target} ({cause}). {remedy}",
+        may_have_happened=not isinstance(error, _NEVER_SENT),
+    )
+    # One call gives up at once. A worker keeps trying, because a captive portal looks the same.
+    result.retryable = not needs_setting
+    return result
+
+
+def _find_certificate_error(error: BaseException | None) -> ssl.SSLCertVerificationError | None:
+    while error is not None and not isinstance(error, ssl.SSLCertVerificationError):
+        error = error.__cause__ or error.__context__
+    return error
