@@ -64,17 +64,9 @@ def subject_key(issuer: str, subject: str) -> bytes:
     return hashlib.sha256(f"{issuer}\0{subject}".encode("utf-8", "surrogatepass")).digest()
 
 
-def needs_userinfo(config: OidcConfig, token: Claims, *, may_verify_email: bool) -> bool:
-    """Return whether the ID token lacks a claim that the UserInfo endpoint may have.
-
-    Args:
-        config: The provider's settings.
-        token: The claims of the verified ID token.
-        may_verify_email: Whether the provider may send `email_verified` at all.
-    """
+def needs_userinfo(config: OidcConfig, token: Claims) -> bool:
+    """Return whether the ID token lacks the address, the groups or a required claim."""
     wanted = list(config.required_claims)
-    if may_verify_email:
-        wanted.append("email_verified")
     if config.groups and not _is_omitted(token, config.groups.claim):
         wanted.append(config.groups.claim)
     has_email = _find_email(config, [token]) is not None

@@ -17,11 +17,12 @@ from sqlalchemy.orm import Session
 
 from restante.audit.entries import AuditContext
 from restante.auth.login.links import sign_in_rate_limit_keys
-from restante.auth.login.oidc_claims import OidcIdentity, needs_userinfo, parse_identity
+from restante.auth.login.oidc_claims import Claims, OidcIdentity, needs_userinfo, parse_identity
 from restante.auth.login.oidc_client import (
     InvalidIdToken,
     OidcProvider,
     ProviderFailed,
+    ProviderTokens,
     get_time_claim,
 )
 from restante.auth.login.oidc_quirks import build_prompt_parameters
@@ -228,9 +229,19 @@ class OidcFlow:
             tokens, nonce_hash=login_state.nonce_hash, now=login_state.now
         )
         auth_time = get_time_claim(claims, "auth_time") if "auth_time" in claims else None
-        incomplete = needs_userinfo(config, claims, may_verify_email=metadata.may_verify_email)
-        userinfo = self.provider.userinfo(tokens, claims["sub"]) if incomplete else {}
-        return parse_identity(config, claims, userinfo), auth_time
+        return parse_identity(config, claims, self._fetch_userinfo(tokens, claims)), auth_time
+
+    def _fetch_userinfo(self, tokens: ProviderTokens, claims: Claims) -> Claims:
+        """Return the UserInfo claims if they can affect the sign-in, and otherwise {}."""
+        config = self.provider.configuration
+        is_needed = needs_userinfo(config, claims)
+        may_verify = "email_verified" not in claims and self.provider.metadata().may_verify_email
+        try:
+            return self.provider.userinfo(tokens, claims["sub"]) if is_needed or may_verify else {}
+        except (ProviderFailed, InvalidIdToken):
+            if is_needed or config.trust_email:  # The response might have denied a trusted address.
+                raise
+            return {}  # The address stays unverified, which does not affect a known operator.
 
     def _complete_login(
         self,
