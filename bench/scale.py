@@ -191,7 +191,7 @@ def format_report(load: Load, costs: Costs, machines: Machines) -> Iterator[str]
     yield _row(
         "Binary log", f"{needed.logged_tb_a_day:.1f}", f"TB/day, kept {load.log_days:g} days"
     )
-    yield _row("Archive", f"{needed.archived_tb_a_day:.2f}", "TB/day, never deleted")
+    yield _row("Archive", f"{needed.archived_tb_a_day:.2f}", "TB/day, until pruned")
     yield "\nMaximum events per day"
     for name, events in limits(load, costs, machines):
         yield _row(name, f"{events:,.0f}")

@@ -43,6 +43,7 @@ class Limits:
     max_payload_bytes: int = 256 * 1024
     retention_seconds: float = 30 * 86_400
     retention_keeps_unsettled: bool = False
+    archive_seconds: float = 365 * 86_400
 
 
 @dataclass(frozen=True, slots=True)

@@ -104,6 +104,13 @@ class Unauthenticated(RestanteError):
         self.bearer = bearer
 
 
+class TenantSuspended(Unauthenticated):
+    """The tenant is suspended. Ask the administrator of this Restante server to resume it."""
+
+    def __init__(self, bearer: str | None = None) -> None:
+        super().__init__("tenant_suspended", presented=bearer is not None, bearer=bearer)
+
+
 class AmbiguousCredentials(RestanteError):
     """The request has more than one set of credentials. Send one Authorization header."""
 

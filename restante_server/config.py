@@ -94,6 +94,7 @@ class Settings(BaseSettings):
     max_delay_days: float = Field(default=366.0, gt=0, le=36_500, allow_inf_nan=False)
     max_in_flight: int = Field(default=1_000, ge=1, le=1_000_000)
     retention_days: float = Field(default=30.0, gt=0, le=36_500, allow_inf_nan=False)
+    archive_days: float = Field(default=365.0, gt=0, le=36_500, allow_inf_nan=False)
     retention_unsettled: Literal["expire", "keep"] = "expire"
     heartbeat_seconds: float = Field(default=30.0, gt=0, le=300, allow_inf_nan=False)
     payload_limit_bytes: int = Field(default=256 * 1024, ge=1024, le=8 * 1024 * 1024)

@@ -60,5 +60,6 @@ def limits_from_settings(settings: Settings) -> Limits:
         max_in_flight=settings.max_in_flight,
         max_payload_bytes=settings.payload_limit_bytes,
         retention_seconds=settings.retention_days * 86_400,
+        archive_seconds=settings.archive_days * 86_400,
         retention_keeps_unsettled=settings.retention_unsettled == "keep",
     )

@@ -30,13 +30,16 @@ from blueprints.oauth.clients import (
     reject_invalid_form,
     verify_credentials,
 )
+from restante.audit.entries import Action
 from restante.auth.audiences import Audience, InvalidTarget, parse_resource
 from restante.auth.denials import (
+    DeniedRequest,
     check_oauth_limits,
     count_invalid_grant,
     record_failed_client,
     record_token_denial,
 )
+from restante.errors import TenantSuspended
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
@@ -164,7 +167,17 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
         except InvalidTarget as error:
             return _handle_oauth_error(InvalidTargetError(error.detail))
 
-    return app_state().database.run(run)
+    try:
+        return app_state().database.run(run)
+    except TenantSuspended as error:
+        # This is not counted as a failure, which would lock out other tenants at the same address.
+        if (client := error.bearer) is not None:
+            reason = "the tenant is suspended"
+            denial = DeniedRequest(
+                attempt.audit, client, reason, client, reason, Action.TOKEN_REFUSE
+            )
+            app_state().denials.record(denial)
+        return oauth_error("invalid_client", error.detail, 401, WWW_Authenticate=BASIC_CHALLENGE)
 
 
 def _handle_oauth_error(error: OAuth2Error) -> Response:

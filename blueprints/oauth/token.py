@@ -41,7 +41,7 @@ from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import get_grants
 from restante.accounts.names import load_client_name
 from restante.accounts.projects import load_projects
-from restante.accounts.tenants import requires_signatures
+from restante.accounts.tenants import require_active_tenant, requires_signatures
 from restante.auth.audiences import Audience, InvalidTarget, check_login_audience
 from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant, poll_device_login
 from restante.auth.oauth.refresh_tokens import RefreshResult, rotate_refresh_token
@@ -108,6 +108,8 @@ class IssueTokenMixin:
     def generate_token(self, *_args: Any, **_kwargs: Any) -> dict[str, Any]:
         """Return the fields of the token response (RFC 6749, section 5.1)."""
         granted = self.granted
+        # Every grant type ends here. The error rolls back, so no code or refresh token is used up.
+        require_active_tenant(current_session(), granted.client.tenant_id, granted.client.public_id)
         issued = app_state().token_keys.issue(
             current_session(), granted.client, granted.scopes, granted.audience
         )

@@ -29,7 +29,7 @@ from restante.inbox.json_text import MAX_DEPTH, NESTED
 from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
 from restante.sources.counts import Outcome
-from restante.sources.manage import Source, load_source
+from restante.sources.manage import Source, load_receiving_source
 from restante.sources.receive import SourceVerifier, load_verifier, receive_delivery
 from restante.sources.schemes import Content, describe_delivery
 from restante.storage.ids import Prefix, decode_id
@@ -60,7 +60,9 @@ def receive_webhook(source_id: str) -> Response:
     try:
         body = _read_body(state.settings.payload_limit_bytes)
     except RestanteError as error:
-        _count_refusal(state.database.run(lambda session: load_source(session, raw_id)), error)
+        _count_refusal(
+            state.database.run(lambda session: load_receiving_source(session, raw_id)), error
+        )
         raise
     verifier = state.database.run(lambda s: load_verifier(s, state.source_secrets, raw_id))
     try:

@@ -16,6 +16,7 @@ from restante.permissions.protocols import AgentProtocol, select_protocols
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import principal, tenant
+from restante.storage.tenant_status import not_suspended
 
 _NOT_FOUND = (
     "No A2A agent has this ID. Check the ID, or ask an administrator to turn on the agent's a2a "
@@ -82,6 +83,7 @@ def find_agent(session: Session, public_id: str) -> A2AAgent:
             principal.c.principal_id == (decode_id(Prefix.AGENT, public_id) or bytes(16)),
             principal.c.a2a,
             principal.c.status != ClientStatus.REMOVED.value,
+            not_suspended(principal),
         )
     )
     row = session.connection().execute(query).first()

@@ -59,6 +59,12 @@ class AuthenticatedClient:
     kind: PrincipalKind
     credential_id: bytes
 
+    @property
+    def public_id(self) -> str:
+        """Return the public id, `agt_…` or `svc_…`."""
+        agent = self.kind is PrincipalKind.AGENT
+        return encode_id(Prefix.AGENT if agent else Prefix.SERVICE, self.principal_id)
+
 
 def add_client_secret(
     session: Session, principal_id: bytes, *, credential_id: bytes | None = None

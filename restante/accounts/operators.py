@@ -37,6 +37,7 @@ from restante.permissions.scopes import Scope, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import operator, operator_session, sign_in_link, tenant
+from restante.storage.tenant_status import TenantStatus
 from restante.storage.transaction import RetryTransaction
 
 MAX_EMAIL_LENGTH = 254
@@ -50,6 +51,7 @@ class OperatorRow(Protocol):
     operator_id: bytes
     tenant_id: bytes | None
     tenant_name: str | None
+    tenant_status: str | None
     email: str
     role: str
     status: str
@@ -76,6 +78,12 @@ class Operator:
     status: OperatorStatus
     subject_key: bytes | None = None
     """The hash of the operator's identity at the OIDC provider, once the account is bound to it."""
+    tenant_suspended: bool = False
+
+    @property
+    def is_locked_out(self) -> bool:
+        """Return whether the operator cannot sign in: it is disabled, or its tenant is suspended."""
+        return self.status is OperatorStatus.DISABLED or self.tenant_suspended
 
     @property
     def public_id(self) -> str:
@@ -271,6 +279,7 @@ def select_operators(*extra_columns: Any) -> Select[Any]:
         operator.c.operator_id,
         operator.c.tenant_id,
         tenant.c.name.label("tenant_name"),
+        tenant.c.status.label("tenant_status"),
         operator.c.email,
         operator.c.role,
         operator.c.status,
@@ -289,6 +298,7 @@ def operator_from_row(row: OperatorRow) -> Operator:
         role=Role(row.role),
         status=OperatorStatus(row.status),
         subject_key=row.oidc_hash,
+        tenant_suspended=row.tenant_id is not None and row.tenant_status != TenantStatus.ACTIVE,
     )
 
 

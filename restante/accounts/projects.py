@@ -32,6 +32,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import granted_scope, principal, project, tenant
+from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
 
 
@@ -137,7 +138,7 @@ def load_escalation_policies(session: Session) -> list[EscalationPolicy]:
     """Return the escalation policies of all projects that have one."""
     rows = session.connection().execute(
         select(project)
-        .where(project.c.unread_after_seconds.is_not(None))
+        .where(project.c.unread_after_seconds.is_not(None), not_suspended(project))
         .order_by(project.c.project_id)
     )
     return [

@@ -5,7 +5,7 @@ Platform operators can see which tenants exist and how large they are, but never
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
@@ -23,13 +23,14 @@ from restante.accounts.redaction import check_rules
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
 from restante.context import context
-from restante.errors import NotFound, ValidationFailed
+from restante.errors import NotFound, TenantSuspended, ValidationFailed
 from restante.permissions.protocols import AgentProtocol, select_protocols
 from restante.permissions.roles import Permission, require, role_allows
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id, not_self_test
 from restante.storage.tables.accounts import principal, project, tenant
+from restante.storage.tenant_status import TenantStatus, load_tenant_status
 from restante.storage.transaction import RetryTransaction
 
 
@@ -40,6 +41,7 @@ class Tenant:
     id: bytes
     name: str
     require_signatures: bool
+    status: TenantStatus = TenantStatus.ACTIVE
 
 
 def create_tenant(
@@ -63,19 +65,27 @@ def create_tenant(
         )
     except IntegrityError:
         raise RetryTransaction from None  # The retry will find the concurrent insert.
-    target, signed = (
-        encode_id(Prefix.TENANT, created.id),
-        "" if require_signatures else ", signatures optional",
-    )
-    record(session, AuditEntry(None, audit, Action.TENANT_CREATE, target, reason=f"{name}{signed}"))
+    # The platform's log outlives the tenant, so it has only the id and never the name.
+    target = encode_id(Prefix.TENANT, created.id)
+    reason = None if require_signatures else "signatures optional"
+    record(session, AuditEntry(None, audit, Action.TENANT_CREATE, target, reason=reason))
     return created
 
 
-def find_tenant(session: Session, text: str) -> Tenant:
-    """Return the tenant with this public id or name, or raise NotFound."""
+def find_tenant(session: Session, text: str, *, even_if_deleting: bool = False) -> Tenant:
+    """Return the tenant with this public id or name.
+
+    Raises:
+        NotFound: There is no such tenant, or it is being deleted.
+    """
     found = lookup_tenant(session, text)
     if found is None:
         raise NotFound(f"No tenant has the ID or name {text!r}.")
+    if found.status is TenantStatus.DELETING and not even_if_deleting:
+        raise NotFound(
+            f"The tenant {text!r} is being deleted, which cannot be undone. Run `restante tenant "
+            "delete` again to finish."
+        )
     return found
 
 
@@ -86,12 +96,30 @@ def lookup_tenant(session: Session, text: str) -> Tenant | None:
     row = (
         session.connection()
         .execute(
-            select(tenant.c.tenant_id, tenant.c.name, tenant.c.require_signatures).where(condition)
+            select(
+                tenant.c.tenant_id, tenant.c.name, tenant.c.require_signatures, tenant.c.status
+            ).where(condition)
         )
         .one_or_none()
     )
     # Compare again, because utf8mb4_bin ignores trailing spaces.
-    return Tenant(*row) if row and (tenant_id or row.name == text) else None
+    if row is None or not (tenant_id or row.name == text):
+        return None
+    return Tenant(row.tenant_id, row.name, row.require_signatures, TenantStatus(row.status))
+
+
+def require_active_tenant(session: Session, tenant_id: bytes, caller_id: str) -> None:
+    """Raise TenantSuspended unless the tenant is active. The error names `caller_id` for the log."""
+    if load_tenant_status(session, tenant_id) is not TenantStatus.ACTIVE:
+        raise TenantSuspended(caller_id)
+
+
+def load_tenant_names(session: Session, public_ids: Iterable[str | None]) -> dict[str, str]:
+    """Return the names of the existing tenants among these ids, by public id."""
+    ids = {raw for text in public_ids if text and (raw := decode_id(Prefix.TENANT, text))}
+    query = select(tenant.c.tenant_id, tenant.c.name).where(tenant.c.tenant_id.in_(ids))
+    rows = session.connection().execute(query)
+    return {encode_id(Prefix.TENANT, row.tenant_id): row.name for row in rows}
 
 
 def load_protocols(session: Session, tenant_id: bytes) -> tuple[AgentProtocol, ...]:
@@ -115,6 +143,7 @@ class TenantSummary:
 
     tenant_id: str
     name: str
+    status: TenantStatus
     require_signatures: bool
     created_at: datetime
     projects: int
@@ -144,7 +173,11 @@ def load_tenant_page(
     query_key = ("tenants",)
     after = pagination.decode(session, query_key, token)
     query = select(
-        tenant.c.tenant_id, tenant.c.name, tenant.c.require_signatures, tenant.c.created_at
+        tenant.c.tenant_id,
+        tenant.c.name,
+        tenant.c.status,
+        tenant.c.require_signatures,
+        tenant.c.created_at,
     ).where(not_self_test(tenant.c.tenant_id))
     if after is not None:
         query = query.where(tenant.c.name > after)
@@ -162,6 +195,7 @@ def load_tenant_page(
         TenantSummary(
             tenant_id=encode_id(Prefix.TENANT, row.tenant_id),
             name=row.name,
+            status=TenantStatus(row.status),
             require_signatures=row.require_signatures,
             created_at=row.created_at,
             projects=project_counts.get(row.tenant_id, 0),

@@ -19,6 +19,7 @@ from restante.notifications.tailer import notify_if_claimable
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
+from restante.storage.tenant_status import not_suspended
 
 HOUR = timedelta(hours=1)
 THROTTLE_COLUMNS = (
@@ -81,7 +82,7 @@ def end_hours(session: Session, *, limit: int) -> int:
     connection, now = session.connection(), database_now(session)
     due = connection.execute(
         select(principal.c.principal_id, principal.c.tenant_id)
-        .where(principal.c.claim_hour_ends_at <= now)
+        .where(principal.c.claim_hour_ends_at <= now, not_suspended(principal))
         .order_by(principal.c.claim_hour_ends_at)
         .limit(limit)
     )

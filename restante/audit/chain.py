@@ -18,10 +18,10 @@ from sqlalchemy import RowMapping, bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.audit.entries import AuditEntry
+from restante.audit.entries import Action, AuditEntry
 from restante.storage.application import join_transaction
 from restante.storage.clock import database_now
-from restante.storage.ids import is_self_test, new_id
+from restante.storage.ids import Prefix, encode_id, is_self_test, new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit_last
 
@@ -72,7 +72,9 @@ def _write_pending(session: Session) -> None:
 
 def _append(session: Session, chain_id: bytes, entries: Sequence[AuditEntry]) -> None:
     connection = session.connection()
-    number, previous = _lock_chain(session, chain_id)
+    if (end := _lock_chain(session, chain_id)) is None:
+        return
+    number, previous = end
     now = database_now(session)  # Read after locking, so that timestamps ascend with entry numbers.
     rows = []
     for entry in entries:
@@ -86,12 +88,17 @@ def _append(session: Session, chain_id: bytes, entries: Sequence[AuditEntry]) ->
     )
 
 
-def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes]:
-    """Lock the chain's row, creating it if needed, and return its last number and hash."""
+def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes] | None:
+    """Lock the chain's row, creating it if needed, and return its last number and hash.
+
+    Returns None if the tenant has just been deleted, because its log must not start again.
+    """
     connection = session.connection()
     row = connection.execute(_LOCK_CHAIN, {"chain": chain_id}).one_or_none()
     if row is not None:
         return row.last_number, row.last_hash
+    if _was_deleted(session, chain_id):
+        return None
     try:
         connection.execute(
             insert(audit_chain).values(chain_id=chain_id, last_number=0, last_hash=GENESIS_HASH)
@@ -99,6 +106,16 @@ def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes]:
     except IntegrityError:
         raise RetryTransaction from None
     return 0, GENESIS_HASH
+
+
+def _was_deleted(session: Session, tenant_id: bytes) -> bool:
+    """Return whether the platform's log records the deletion of this tenant."""
+    query = select(audit_entry.c.number).where(
+        audit_entry.c.chain_id == PLATFORM_CHAIN_ID,
+        audit_entry.c.target == encode_id(Prefix.TENANT, tenant_id),
+        audit_entry.c.action == Action.TENANT_DELETE.value,
+    )
+    return session.connection().execute(query.limit(1)).first() is not None
 
 
 def _build_row(

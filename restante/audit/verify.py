@@ -12,6 +12,7 @@ from restante.audit.chain import GENESIS_HASH, PLATFORM_CHAIN_ID, entry_hash
 from restante.storage.ids import Prefix, encode_id, not_self_test
 from restante.storage.tables.accounts import principal, project, tenant
 from restante.storage.tables.audit import audit_chain, audit_entry
+from restante.storage.tenant_status import TenantStatus, load_tenant_status
 from restante.storage.types import Id
 
 BATCH_SIZE = 500
@@ -86,8 +87,28 @@ def verify_batch(
     """Verify the next `batch` entries and return the new progress.
 
     Run each call in its own transaction, so that other work does not wait for the whole
-    verification.
+    verification. The chain of a tenant that is being deleted is skipped.
     """
+    result = _verify_batch(session, progress, batch)
+    if result.broken is not None and result.in_chain and _is_deleted(session, result.chain_id):
+        return replace(result, in_chain=False, broken=None, finished=False)
+    return result
+
+
+def _is_deleted(session: Session, chain_id: bytes) -> bool:
+    """Return whether the chain's tenant is being deleted, or is gone together with the chain."""
+    if chain_id == PLATFORM_CHAIN_ID:
+        return False
+    status = load_tenant_status(session, chain_id)
+    if status is not None:
+        return status is TenantStatus.DELETING
+    has_entries = select(literal(1)).where(audit_entry.c.chain_id == chain_id).exists()
+    return not session.connection().scalar(select(has_entries | _has_chain(literal(chain_id, Id))))
+
+
+def _verify_batch(
+    session: Session, progress: VerificationProgress, batch: int
+) -> VerificationProgress:
     if not progress.in_chain:
         chain_id = _next_chain(session, progress.chain_id)
         if chain_id is None:

@@ -46,6 +46,7 @@ from restante.auth.signatures.verify import (
 from restante.auth.token_state import (
     KEY_REMOVED,
     PRINCIPAL_GONE,
+    TENANT_SUSPENDED,
     Snapshot,
     TokenLookup,
     TokenState,
@@ -53,7 +54,7 @@ from restante.auth.token_state import (
     load_snapshot,
 )
 from restante.cache import LRUCache
-from restante.errors import Unauthenticated
+from restante.errors import TenantSuspended, Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.protocols import select_protocols
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
@@ -289,7 +290,8 @@ class Authenticator:
     ) -> None:
         token.assumption = None
         is_disabled = state.account is not None and state.account.status == "disabled"
-        if error.reason != ISSUED_LATER and not (error.reason == PRINCIPAL_GONE and is_disabled):
+        may_pass = error.reason in (ISSUED_LATER, TENANT_SUSPENDED)
+        if not may_pass and not (error.reason == PRINCIPAL_GONE and is_disabled):
             token.rejection = partial(
                 Unauthenticated, error.reason, presented=True, bearer=error.bearer
             )
@@ -304,7 +306,10 @@ class Authenticator:
         claims, state = lookup.claims, snapshot.get_state(lookup)
         if snapshot.now is not None:
             check_time(claims, snapshot.now)
-        if (reason := lookup.find_invalid_reason(state)) is not None:
+        reason = lookup.find_invalid_reason(state)
+        if reason == TENANT_SUSPENDED:
+            raise TenantSuspended(claims.public_id)
+        if reason is not None:
             raise Unauthenticated(reason, presented=True, bearer=claims.public_id)
         account, revision = (
             not_null(state.account),
@@ -382,8 +387,8 @@ def reauthorize_streams(
 ) -> dict[Claims, frozenset[bytes]]:
     """Return the ids of the projects that each token may currently read.
 
-    This takes two statements for any number of tokens. A token's set is empty if its agent is not
-    active, its credential or the token itself is revoked, or its signing key has been removed.
+    This takes two statements for any number of tokens. A token's set is empty if its agent or
+    tenant is not active, its credential or the token itself is revoked, or its signing key has been removed.
     """
     if not tokens:
         return {}

@@ -29,9 +29,11 @@ from restante.storage.tables.accounts import (
 )
 from restante.storage.tables.auth import revoked_token, signing_key
 from restante.storage.tables.stats import incarnation
+from restante.storage.tenant_status import TenantStatus
 
 KEY_REMOVED = "key_removed"
 PRINCIPAL_GONE = "principal_gone"
+TENANT_SUSPENDED = "tenant_suspended"
 
 
 class RowKind(IntEnum):
@@ -61,6 +63,7 @@ class Account(NamedTuple):
     require_signatures: bool
     quota_limits: str | None
     protocols: str
+    tenant_status: str
 
 
 class TokenState(NamedTuple):
@@ -99,7 +102,9 @@ class TokenLookup:
             return PRINCIPAL_GONE
         if not account.unrevoked or account.principal_id != claims.principal_id:
             return "credential_revoked"
-        return "token_revoked" if self._revocation in state.rows else None
+        if self._revocation in state.rows:
+            return "token_revoked"
+        return None if account.tenant_status == TenantStatus.ACTIVE else TENANT_SUSPENDED
 
     def find_granted_scopes(self, state: TokenState) -> list[Scope]:
         """Return the token's scopes that the principal's grants still cover."""
@@ -220,6 +225,7 @@ _ACCOUNTS = (
         tenant.c.require_signatures,
         tenant.c.quota_limits,
         tenant.c.protocols,
+        tenant.c.status.label("tenant_status"),
         tenant.c.projects_revision,
         utc_now().label("at"),
     )

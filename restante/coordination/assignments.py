@@ -45,6 +45,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.mysql.statements import not_null
 from restante.storage.tables.coordination import assignment, assignment_event, assignment_routing
+from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
 
 
@@ -411,7 +412,7 @@ def prune_assignments(session: Session) -> int:
     cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
     found = connection.execute(
         select(assignment.c.assignment_id)
-        .where(assignment.c.ended_at < cutoff)
+        .where(assignment.c.ended_at < cutoff, not_suspended(assignment))
         .order_by(assignment.c.ended_at)
         .limit(PRUNE_BATCH_SIZE)
     )

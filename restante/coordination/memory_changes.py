@@ -24,6 +24,7 @@ from restante.permissions.principal import Principal, Project
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.coordination import agent_memory, memory_entry
+from restante.storage.tenant_status import not_suspended
 
 MIN_SCAN_ROWS = 200
 
@@ -181,7 +182,7 @@ def agents_with_old_tombstones(session: Session, *, limit: int) -> list[bytes]:
     """Return agents that have tombstones older than the retention period."""
     rows = session.connection().execute(
         select(memory_entry.c.agent_id)
-        .where(memory_entry.c.deleted_at < _retention_cutoff(session))
+        .where(memory_entry.c.deleted_at < _retention_cutoff(session), not_suspended(memory_entry))
         .order_by(memory_entry.c.deleted_at)
         .limit(limit)
     )

@@ -188,7 +188,9 @@ def _insert_post(
     connection = session.connection()
     last = connection.execute(
         select(room.c.last_number).where(room.c.room_id == target_room.id).with_for_update()
-    ).scalar_one()
+    ).scalar()
+    if last is None:
+        raise NotFound  # The room was empty and has just been pruned.
     number = int(last) + 1
     connection.execute(
         update(room).where(room.c.room_id == target_room.id).values(last_number=number)

@@ -48,6 +48,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import project
 from restante.storage.tables.coordination import assignment, assignment_event
+from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
 
 SERVER_ACTOR = "restante"
@@ -91,7 +92,7 @@ def due_assignments(session: Session, *, limit: int) -> list[bytes]:
     """Return the ids of assignments whose unread timeout has passed, earliest first."""
     query = (
         select(assignment.c.assignment_id)
-        .where(assignment.c.due_at <= database_now(session))
+        .where(assignment.c.due_at <= database_now(session), not_suspended(assignment))
         .order_by(assignment.c.due_at)
         .limit(limit)
     )

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, delete, func, insert, select
+from sqlalchemy import bindparam, delete, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
@@ -26,7 +27,8 @@ from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.coordination import room, room_member
+from restante.storage.tables.coordination import room, room_member, room_post
+from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
 
 MAX_MEMBERS = 1_000
@@ -86,6 +88,7 @@ def create_room(
             "name": name,
             "created_by": creator.public_id,
             "created_at": now,
+            "empty_since": None if agents else now,
         },
     )
     if agents:
@@ -171,7 +174,7 @@ def add_member(session: Session, caller: Principal, room_id: bytes | None, agent
     _check_members(session, caller, found.project.slug, [agent_id])
     connection = session.connection()
     # Lock the room row, so that concurrent requests cannot exceed the member limit.
-    connection.execute(select(room.c.room_id).where(room.c.room_id == found.id).with_for_update())
+    _lock_room(session, found.id)
     if is_member(session, found.id, agent_id):
         return found
     count_query = select(func.count()).where(room_member.c.room_id == found.id)
@@ -184,6 +187,7 @@ def add_member(session: Session, caller: Principal, room_id: bytes | None, agent
         connection.execute(insert(room_member), joined)
     except IntegrityError as error:
         raise RetryTransaction from error
+    connection.execute(update(room).where(room.c.room_id == found.id).values(empty_since=None))
     return found
 
 
@@ -192,12 +196,46 @@ def remove_member(
 ) -> Room:
     """Remove an agent from a room, if it is a member. It receives no further posts."""
     found = find_room(session, caller, room_id, ScopeAction.PUBLISH)
-    session.connection().execute(
+    connection = session.connection()
+    _lock_room(session, found.id)
+    removed = connection.execute(
         delete(room_member).where(
             room_member.c.room_id == found.id, room_member.c.agent_id == agent_id
         )
     )
+    if removed.rowcount and not member_ids(session, found.id):
+        empty = update(room).values(empty_since=database_now(session))
+        connection.execute(empty.where(room.c.room_id == found.id))
     return found
+
+
+def prune_rooms(session: Session) -> int:
+    """Delete up to 100 rooms that had no members and no posts for the retention period.
+
+    Returns:
+        The number of deleted rooms.
+    """
+    connection = session.connection()
+    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    posts = select(room_post.c.number).where(room_post.c.room_id == room.c.room_id)
+    abandoned = (room.c.empty_since < cutoff, not_suspended(room), ~posts.exists())
+    ids = connection.scalars(
+        select(room.c.room_id)
+        .where(*abandoned)
+        .order_by(room.c.empty_since)
+        .limit(100)
+        .with_for_update(skip_locked=True)
+    ).all()
+    if not ids:
+        return 0
+    # Check again, because a post may have been committed just before the rooms were locked.
+    return connection.execute(delete(room).where(room.c.room_id.in_(ids), *abandoned)).rowcount
+
+
+def _lock_room(session: Session, room_id: bytes) -> None:
+    query = select(room.c.room_id).where(room.c.room_id == room_id).with_for_update()
+    if session.connection().execute(query).first() is None:
+        raise NotFound
 
 
 def is_member(session: Session, room_id: bytes, agent_id: bytes) -> bool:

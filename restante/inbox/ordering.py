@@ -25,11 +25,12 @@ from restante.storage.mysql.statements import BulkDelete, BulkInsert, CompiledSt
 from restante.storage.tables.inbox import agent_inbox, blocked_event, inbox, ordering_key
 
 
-class OldestCursorRow(NamedTuple):
-    """The oldest valid cursor of an inbox."""
+class FirstFenceRow(NamedTuple):
+    """The two numbers of an inbox above which the fences of a new key start."""
 
     recipient_id: bytes
     oldest_cursor: int
+    fence_floor: int
 
 
 class BlockedEventRow(NamedTuple):
@@ -91,17 +92,15 @@ def lock_or_create_keys(
 
     The caller must hold the locks of the inbox rows, so that no other transaction creates the same
     keys. A new key's fences start above the inbox's oldest cursor. A restore raises that cursor,
-    because the key may have existed and issued fences in the history that was lost.
+    because the key may have existed and issued fences in the history that was lost. They also start
+    above the fences of every key that was pruned.
     """
     keys = lock_keys(session, key_ids)
     missing = sorted(set(key_ids) - keys.keys())
     if missing:
-        oldest_cursors = dict(
-            _OLDEST_CURSORS.rows(session, {"recipients": list({key_id[0] for key_id in missing})})
-        )
-        created = {
-            key_id: OrderingKey(*key_id, fence=oldest_cursors[key_id[0]]) for key_id in missing
-        }
+        rows = _FIRST_FENCES.rows(session, {"recipients": list({key_id[0] for key_id in missing})})
+        fences = {row.recipient_id: max(row.oldest_cursor, row.fence_floor) for row in rows}
+        created = {key_id: OrderingKey(*key_id, fence=fences[key_id[0]]) for key_id in missing}
         _INSERT_KEYS.defer(session, [(*key_id, key.fence) for key_id, key in created.items()])
         keys |= created
     return keys
@@ -111,9 +110,7 @@ def save_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
     """Save the changes to locked keys."""
     values = [
         {
-            "r": key.recipient_id,
-            "p": key.project_id,
-            "k": key.key_hash,
+            **_identify(key),
             "head": key.head_sequence,
             "new_fence": key.fence,
             "ordering": key.ordering_sequence,
@@ -123,15 +120,15 @@ def save_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
     _SAVE.defer_merged(session, values)
 
 
-def delete_key(session: Session, key: OrderingKey) -> None:
-    """Delete a locked key whose events are all archived. If it is used again, its fences restart."""
-    session.connection().execute(
-        delete(ordering_key).where(
-            ordering_key.c.recipient_id == key.recipient_id,
-            ordering_key.c.project_id == key.project_id,
-            ordering_key.c.key_hash == key.key_hash,
-        )
-    )
+def mark_idle(session: Session, keys: Iterable[OrderingKey], since: datetime | None) -> None:
+    """Record since when the last event of each locked key has been archived. None clears it."""
+    values = [{**_identify(key), "since": since, "ordering": key.ordering_sequence} for key in keys]
+    _MARK_IDLE.defer_merged(session, values)
+
+
+def delete_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
+    """Delete locked keys. The caller must raise the inbox's `fence_floor` to their fences."""
+    _DELETE_KEY.defer_merged(session, [_identify(key) for key in keys])
 
 
 def block_events(session: Session, waiting: Collection[tuple[OrderingKey, int]]) -> None:
@@ -177,6 +174,11 @@ def _promote(session: Session, events: Sequence[tuple[OrderingKey, BlockedEventR
         notify(session, key.recipient_id, key.project_id)
 
 
+def _identify(key: OrderingKey) -> dict[str, Any]:
+    """Return the parameters for `_IS_KEY`."""
+    return {"r": key.recipient_id, "p": key.project_id, "k": key.key_hash}
+
+
 @cache
 def _lock_statement(*, nowait: bool, skip_locked: bool) -> CompiledStatement[tuple[Any, ...]]:
     return CompiledStatement(
@@ -211,22 +213,27 @@ _NEXT_BLOCKED = CompiledStatement(
     .with_for_update(),
     BlockedEventRow,
 )
-_OLDEST_CURSORS = CompiledStatement(
-    select(inbox.c.recipient_id, inbox.c.oldest_cursor).where(
-        inbox.c.recipient_id.in_(bindparam("recipients", expanding=True))
-    ),
-    OldestCursorRow,
+_FIRST_FENCES = CompiledStatement(
+    select(*(inbox.c[name] for name in FirstFenceRow._fields))
+    .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+    # These rows are already locked. A locking read sees their current values under REPEATABLE READ.
+    .with_for_update(skip_locked=True),
+    FirstFenceRow,
 )
+_IS_KEY = (
+    ordering_key.c.recipient_id == bindparam("r"),
+    ordering_key.c.project_id == bindparam("p"),
+    ordering_key.c.key_hash == bindparam("k"),
+)
+_DELETE_KEY = CompiledStatement(delete(ordering_key).where(*_IS_KEY))
+_UPDATE_KEY = update(ordering_key).where(*_IS_KEY)
 _SAVE = CompiledStatement(
-    update(ordering_key)
-    .where(
-        ordering_key.c.recipient_id == bindparam("r"),
-        ordering_key.c.project_id == bindparam("p"),
-        ordering_key.c.key_hash == bindparam("k"),
-    )
-    .values(
+    _UPDATE_KEY.values(
         head_sequence=bindparam("head"),
         fence=bindparam("new_fence"),
         ordering_sequence=bindparam("ordering"),
     )
+)
+_MARK_IDLE = CompiledStatement(
+    _UPDATE_KEY.values(idle_since=bindparam("since"), idle_sequence=bindparam("ordering"))
 )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, delete, insert, or_, select, update
@@ -30,6 +31,7 @@ from restante.inbox.transitions import emit_finished
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, State
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.tables.accounts import tenant
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
@@ -37,9 +39,12 @@ from restante.storage.tables.inbox import (
     inbox,
     scheduled_event,
 )
+from restante.storage.tenant_status import not_suspended
 
 BATCH_SIZE = 500
 REASON = "retention"
+RESUME_GRACE = timedelta(days=1)
+"""How long the agents of a resumed tenant have to claim the events that grew old meanwhile."""
 
 
 class RetentionDueRow(NamedTuple):
@@ -49,10 +54,17 @@ class RetentionDueRow(NamedTuple):
 
 
 def list_used_inboxes(session: Session, *, after: bytes, limit: int) -> list[bytes]:
-    """Return the ids of up to `limit` inboxes that ever had an event, starting after `after`."""
+    """Return the ids of up to `limit` inboxes that ever had an event, starting after `after`.
+
+    The inboxes of suspended tenants are left out.
+    """
     rows = session.connection().execute(
         select(inbox.c.recipient_id)
-        .where(inbox.c.recipient_id > after, inbox.c.head > 0)
+        .where(
+            inbox.c.recipient_id > after,
+            or_(inbox.c.head > 0, inbox.c.scheduled_total > 0),
+            not_suspended(inbox),
+        )
         .order_by(inbox.c.recipient_id)
         .limit(limit)
     )
@@ -78,8 +90,13 @@ def advance_oldest_cursor(session: Session, recipient_id: bytes) -> int | None:
         select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
     ).scalar_one()
     new_cursor = oldest_cursor
-    for event in connection.execute(_select_oldest_events(recipient_id, oldest_cursor)):
-        if event.available_at >= cutoff or _blocks_retention(session, event, now):
+    keeps_pending = cache(
+        partial(_keeps_pending_events, session, recipient_id, max(cutoff, now - RESUME_GRACE))
+    )
+    for event in connection.execute(_select_oldest_events(recipient_id, oldest_cursor)).all():
+        if event.available_at >= cutoff or event.state == State.CLAIMED:
+            break
+        if event.state in _PENDING_VALUES and keeps_pending():
             break
         new_cursor = event.sequence_number
     if new_cursor == oldest_cursor:
@@ -148,7 +165,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     moved = [row.sequence_number for row in rows if row.state in _FINAL_VALUES or row in unsettled]
     if moved:
         _move_to_archive(
-            session, recipient_id, moved, {row.sequence_number for row in unsettled}, now
+            session, recipient_id, moved, {row.sequence_number for row in unsettled}, keys, now
         )
     return len(moved)
 
@@ -160,7 +177,7 @@ def prune_scheduled(session: Session, *, limit: int = BATCH_SIZE) -> int:
     cutoff = now - timedelta(seconds=context(session).limits.retention_seconds)
     rows = connection.execute(
         without_columns(select(scheduled_event), CONTENT_COLUMNS)
-        .where(scheduled_event.c.finished_at < cutoff)
+        .where(scheduled_event.c.finished_at < cutoff, not_suspended(scheduled_event))
         .order_by(scheduled_event.c.finished_at)
         .limit(limit)
         .with_for_update(skip_locked=True)
@@ -235,14 +252,20 @@ def _count_fitting(session: Session, recipient_id: bytes, numbers: Sequence[int]
     return max(1, len(fit_page(rows, lambda row: row.size)))
 
 
-def _blocks_retention(session: Session, event: Any, now: datetime) -> bool:
-    """Return whether the oldest cursor must stop before this event.
+def _keeps_pending_events(session: Session, recipient_id: bytes, resumed_after: datetime) -> bool:
+    """Return whether the oldest cursor must stop before an old event that is still pending.
 
-    It stops at a claimed event and, with `RESTANTE_RETENTION_UNSETTLED=keep`, at a pending one.
+    It does with `RESTANTE_RETENTION_UNSETTLED=keep`, and just after the tenant was resumed.
     """
-    if event.state == State.CLAIMED:
+    if context(session).limits.retention_keeps_unsettled:
         return True
-    return context(session).limits.retention_keeps_unsettled and event.state in _PENDING_VALUES
+    query = (
+        select(tenant.c.status_changed_at)
+        .join(inbox, inbox.c.tenant_id == tenant.c.tenant_id)
+        .where(inbox.c.recipient_id == recipient_id)
+    )
+    changed_at = session.connection().scalar(query)
+    return changed_at is not None and changed_at > resumed_after
 
 
 def _move_to_archive(
@@ -250,6 +273,7 @@ def _move_to_archive(
     recipient_id: bytes,
     numbers: Sequence[int],
     unsettled: set[int],
+    keys: transitions.LockedKeys,
     now: datetime,
 ) -> None:
     connection = session.connection()
@@ -282,6 +306,9 @@ def _move_to_archive(
             for row in rows
         ],
     )
+    with_key = [(r, keys.get(transitions.ordering_key_id(r))) for r in rows if r.key_hash]
+    idle = [key for row, key in with_key if key and key.ordering_sequence == row.ordering_sequence]
+    ordering.mark_idle(session, idle, now)
     indexes.delete_entries(session, rows)
     for table in (event_content, agent_inbox):
         connection.execute(

@@ -76,7 +76,11 @@ def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
     connection = session.connection()
     head = inbox.c.head + offset
     # Use two statements. Within one, only MySQL lets an assignment see an earlier one's result.
-    connection.execute(_update_inbox_rows(inbox, recipient_id).values(head=head, epoch=new_id()))
+    connection.execute(
+        _update_inbox_rows(inbox, recipient_id).values(
+            head=head, epoch=new_id(), fence_floor=inbox.c.fence_floor + offset
+        )
+    )
     connection.execute(_update_inbox_rows(inbox, recipient_id).values(oldest_cursor=inbox.c.head))
     connection.execute(
         _update_inbox_rows(ordering_key, recipient_id).values(fence=ordering_key.c.fence + offset)

@@ -51,6 +51,7 @@ class Permission(StrEnum):
     SETTINGS_WRITE = "settings.write"
     TENANTS_READ = "tenants.read"
     TENANTS_WRITE = "tenants.write"
+    TENANTS_SUSPEND = "tenants.suspend"
     PLATFORM_AUDIT_READ = "platform_audit.read"
 
 
@@ -179,8 +180,9 @@ RULES: Mapping[Permission, PermissionRule] = {
     ),
     Permission.TENANTS_READ: PermissionRule("view the list of tenants and their sizes", _PLATFORM),
     Permission.TENANTS_WRITE: PermissionRule(
-        "create tenants and set their quotas", _PLATFORM, requires_sudo=True
+        "create and resume tenants, and set their quotas", _PLATFORM, requires_sudo=True
     ),
+    Permission.TENANTS_SUSPEND: PermissionRule("suspend tenants", _PLATFORM),
     Permission.PLATFORM_AUDIT_READ: PermissionRule("view the platform's audit log", _PLATFORM),
 }
 

@@ -39,6 +39,7 @@ from restante.storage.clock import database_now
 from restante.storage.mysql.statements import not_null
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
+from restante.storage.tenant_status import not_suspended
 
 CANARY_TIMEOUT = timedelta(minutes=10)
 """How long a job waits for its canary to be completed."""
@@ -131,7 +132,7 @@ def lease_job(session: Session) -> bytes | None:
     connection, now = session.connection(), database_now(session)
     job_id: bytes | None = connection.execute(
         select(triage_job.c.job_id)
-        .where(triage_job.c.due_at <= now)
+        .where(triage_job.c.due_at <= now, not_suspended(triage_job))
         .order_by(triage_job.c.due_at)
         .limit(1)
         .with_for_update(skip_locked=True)

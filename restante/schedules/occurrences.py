@@ -39,6 +39,7 @@ from restante.schedules.manage import record_change
 from restante.schedules.template import load_template
 from restante.storage.clock import database_now
 from restante.storage.tables.schedules import schedule
+from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction, retry_count
 
 MAX_BATCH_SCHEDULES = 50
@@ -249,7 +250,7 @@ def _identify(occurrence: Occurrence) -> dict[str, Any]:
 
 _DUE = (
     select(*(schedule.c[name] for name in Occurrence._fields), schedule.c.occurrence_bytes)
-    .where(schedule.c.due_at <= bindparam("now"))
+    .where(schedule.c.due_at <= bindparam("now"), not_suspended(schedule))
     .order_by(schedule.c.due_at)
     .limit(bindparam("max_rows"))
 )

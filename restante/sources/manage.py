@@ -21,7 +21,13 @@ from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
-from restante.errors import InsufficientScope, NotFound, RecipientRefused, ValidationFailed
+from restante.errors import (
+    InsufficientScope,
+    NotFound,
+    RecipientRefused,
+    TenantSuspended,
+    ValidationFailed,
+)
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
@@ -43,6 +49,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import project as project_table
 from restante.storage.tables.sources import source
+from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
 
 MAX_RECIPIENTS = 100
@@ -287,6 +294,17 @@ def load_source(session: Session, source_id: bytes) -> Source:
     row = session.connection().execute(_SELECT.where(source.c.source_id == source_id)).first()
     if row is None:
         raise NotFound
+    return Source(**_read_row(row))
+
+
+def load_receiving_source(session: Session, source_id: bytes) -> Source:
+    """Return the source that a delivery is addressed to. Raises NotFound or TenantSuspended."""
+    query = _SELECT.add_columns(not_suspended(source).label("may_receive"))
+    row = session.connection().execute(query.where(source.c.source_id == source_id)).first()
+    if row is None:
+        raise NotFound
+    if not row.may_receive:
+        raise TenantSuspended
     return Source(**_read_row(row))
 
 

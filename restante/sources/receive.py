@@ -26,7 +26,7 @@ from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.quotas.limits import QuotaLimits, decode_limits
 from restante.quotas.volume import load_quotas
 from restante.sources.counts import Outcome, add_count
-from restante.sources.manage import Source, load_source
+from restante.sources.manage import Source, load_receiving_source
 from restante.sources.ordering_keys import extract_ordering_key
 from restante.sources.schemes import Delivery, Headers, verify_signature
 from restante.sources.secrets import SourceSecrets, derive_hmac_keys
@@ -55,8 +55,8 @@ class SourceVerifier:
 
 
 def load_verifier(session: Session, secrets: SourceSecrets, source_id: bytes) -> SourceVerifier:
-    """Load a source and its keys, without a lock. Raises NotFound."""
-    source, now = load_source(session, source_id), database_now(session)
+    """Load a source and its keys, without a lock. Raises NotFound or TenantSuspended."""
+    source, now = load_receiving_source(session, source_id), database_now(session)
     valid = secrets.load_valid(session, source_id, now)
     keys = [key for secret in valid for key in derive_hmac_keys(source.scheme, secret)]
     limits = decode_limits(load_quotas(session, source.tenant_id).quota_limits)

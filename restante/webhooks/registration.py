@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 import orjson
-from sqlalchemy import func, insert, select, update
+from sqlalchemy import delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
@@ -32,7 +32,8 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import principal
-from restante.storage.tables.webhooks import callback
+from restante.storage.tables.webhooks import callback, callback_attempt
+from restante.storage.tenant_status import not_suspended
 from restante.webhooks.callbacks import (
     Callback,
     CallbackMode,
@@ -213,12 +214,14 @@ def change_secret(
 def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> None:
     """Remove a callback permanently, or raise NotFound. No delivery starts after the commit."""
     hook = lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    now = database_now(session)
     session.connection().execute(
         update(callback)
         .where(callback.c.callback_id == callback_id)
         .values(
             status=hook.status_after(CallbackTransition.REMOVE).value,
-            changed_at=database_now(session),
+            changed_at=now,
+            removed_at=now,
             challenge_id=None,
             lease_generation=callback.c.lease_generation + 1,
             **UNSCHEDULED_COLUMNS,
@@ -265,6 +268,25 @@ def _config_columns(config: CallbackConfig) -> dict[str, Any]:
         "projects": None if config.projects is None else json.dumps(config.projects),
         "max_in_flight": config.max_in_flight,
     }
+
+
+def prune_callbacks(session: Session) -> int:
+    """Delete up to 100 callbacks that were removed before the retention period. Return how many."""
+    connection = session.connection()
+    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    # The attempts can be many, so the callback waits until their own pruning has caught up.
+    has_attempts = select(callback_attempt.c.attempt_id).where(
+        callback_attempt.c.callback_id == callback.c.callback_id
+    )
+    ids = connection.scalars(
+        select(callback.c.callback_id)
+        .where(callback.c.removed_at < cutoff, not_suspended(callback), ~has_attempts.exists())
+        .order_by(callback.c.removed_at)
+        .limit(100)
+    ).all()
+    if ids:
+        connection.execute(delete(callback).where(callback.c.callback_id.in_(ids)))
+    return len(ids)
 
 
 def _describe_config(config: CallbackConfig) -> str:

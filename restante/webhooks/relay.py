@@ -28,6 +28,7 @@ from restante.egress.url import parse_url
 from restante.errors import CallbackConflict, NotFound, Overloaded, RateLimited
 from restante.storage.clock import database_now
 from restante.storage.tables.webhooks import callback
+from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import Database
 from restante.webhooks.approval import CHALLENGE_RETRY_DELAY, record_challenge
 from restante.webhooks.attempts import end_lease, record_attempt, release_unsent
@@ -319,7 +320,7 @@ def _take_due_challenges(session: Session, limit: int) -> list[tuple[bytes, byte
     connection, now = session.connection(), database_now(session)
     rows = connection.execute(
         select(callback.c.tenant_id, callback.c.callback_id)
-        .where(callback.c.challenge_due_at <= now)
+        .where(callback.c.challenge_due_at <= now, not_suspended(callback))
         .order_by(callback.c.challenge_due_at)
         .limit(limit)
         .with_for_update(skip_locked=True)

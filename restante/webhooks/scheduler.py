@@ -26,6 +26,7 @@ from restante.permissions.token_scopes import effective_scopes
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.webhooks import callback
+from restante.storage.tenant_status import not_suspended
 from restante.webhooks.callbacks import Callback, CallbackMode, Status, callback_from_row
 from restante.webhooks.circuit_breaker import (
     CIRCUIT_TRANSITIONS,
@@ -230,7 +231,7 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
     connection, now = session.connection(), database_now(session)
     locked = connection.execute(
         select(callback.c.callback_id)
-        .where(callback.c.due_at <= now)
+        .where(callback.c.due_at <= now, not_suspended(callback))
         .order_by(callback.c.due_at)
         .limit(SCAN_LIMIT)
         .with_for_update(skip_locked=True)
@@ -278,7 +279,9 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
 def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:
     """Return whether the callback is still active and the lease is still its latest."""
     query = select(callback.c.lease_generation).where(
-        callback.c.callback_id == lease.callback.id, callback.c.status == Status.ACTIVE.value
+        callback.c.callback_id == lease.callback.id,
+        callback.c.status == Status.ACTIVE.value,
+        not_suspended(callback),
     )
     generation = session.connection().execute(query.with_for_update() if locked else query).scalar()
     return generation == lease.generation

@@ -82,7 +82,7 @@ def list_all_tenants(*, limit: int, token: str | None, as_json: bool) -> None:
         tenants, next_token = load_tenant_page(session, limit=limit, token=token)
         return list(map(_serialize_tenant, tenants)), next_token
 
-    print_page("tenants", work, ("tenant_id", "name", "agents"), as_json=as_json)
+    print_page("tenants", work, ("tenant_id", "name", "status", "agents"), as_json=as_json)
 
 
 @click.command("list")
@@ -306,6 +306,7 @@ def _serialize_tenant(tenant: TenantSummary) -> dict[str, Any]:
     return {
         "tenant_id": tenant.tenant_id,
         "name": tenant.name,
+        "status": tenant.status,
         "require_signatures": tenant.require_signatures,
         "created_at": format_timestamp(tenant.created_at),
         "projects": tenant.projects,

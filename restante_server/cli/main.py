@@ -21,6 +21,7 @@ from restante.audit.verify import VerificationProgress, verify_batch
 from restante.permissions.principal import PrincipalKind
 from restante.storage.diagnostics import Severity
 from restante_server.app_root import MIGRATIONS
+from restante_server.cli import tenants
 from restante_server.cli.access import build_access_commands, grant, revoke
 from restante_server.cli.accounts import (
     list_agents,
@@ -89,6 +90,8 @@ def tenant() -> None:
 
 
 tenant.add_command(list_all_tenants)
+for _command in tenants.COMMANDS:
+    tenant.add_command(_command)
 tenant.add_command(tenant_create)
 tenant.add_command(tenant_quota)
 

@@ -9,6 +9,7 @@ from functools import partial
 from restante.a2a import retention as a2a_retention
 from restante.auth.oauth.refresh_tokens import prune_families
 from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignments
+from restante.coordination.rooms import prune_rooms
 from restante.inbox.publishing import supersede
 from restante.inbox.read_marks import prune_marks
 from restante.notifications.registry import prune_nodes
@@ -19,6 +20,7 @@ from restante.storage.mysql.commit_marks import MARK_RETENTION
 from restante.storage.prune import BATCH_SIZE, prune
 from restante.storage.tables.accounts import (
     credential,
+    failed_attempt,
     form_draft,
     oidc_transaction,
     operator_session,
@@ -34,7 +36,7 @@ from restante.storage.tables.auth import (
     signing_key,
     used_assertion,
 )
-from restante.storage.tables.coordination import assignment_sticky, room_post
+from restante.storage.tables.coordination import assignment_sticky, room, room_post
 from restante.storage.tables.inbox import (
     claim_record,
     idempotency_key,
@@ -47,6 +49,7 @@ from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.sources import source_secret
 from restante.storage.tables.stats import commit_mark, inbox_history, sample, tenant_history
 from restante.storage.tables.webhooks import (
+    callback,
     callback_attempt,
     callback_challenge,
     callback_host,
@@ -54,6 +57,7 @@ from restante.storage.tables.webhooks import (
 )
 from restante.storage.transaction import Database
 from restante.storage.types import TABLE_PREFIX
+from restante.webhooks.registration import prune_callbacks
 from restante_server.jobs.base import BackgroundJob
 
 EXPIRY_COLUMNS = (
@@ -79,6 +83,7 @@ EXPIRY_COLUMNS = (
     (authorization_code.c.expires_at, timedelta(days=1)),
     (sign_in_link.c.expires_at, timedelta(days=1)),
     (refresh_token.c.expires_at, timedelta(days=1)),
+    (failed_attempt.c.window_started_at, timedelta(days=1)),
     (sample.c.sampled_at, timedelta(days=3)),
     (commit_mark.c.marked_at, MARK_RETENTION),
     (tenant_history.c.expires_at, timedelta(0)),
@@ -97,7 +102,12 @@ EXPIRY_COLUMNS = (
 EVENT_RETENTION_COLUMNS = (callback_attempt.c.at, room_post.c.created_at)
 """Timestamp columns whose rows are kept for as long as events are."""
 
-_DUE = DueQuery([*(column for column, _ in EXPIRY_COLUMNS), *EVENT_RETENTION_COLUMNS])
+_WITH_DEPENDENT_ROWS = {room.c.empty_since: prune_rooms, callback.c.removed_at: prune_callbacks}
+"""Further such columns, each with a function that also takes care of the rows in other tables."""
+
+_DUE = DueQuery(
+    [*(column for column, _ in EXPIRY_COLUMNS), *EVENT_RETENTION_COLUMNS, *_WITH_DEPENDENT_ROWS]
+)
 
 
 class CleanupJob(BackgroundJob):
@@ -125,6 +135,10 @@ class CleanupJob(BackgroundJob):
         deleted["refresh_family"] = self._database.run(prune_families)
         assignments = deleted["assignment"] = self._database.run(prune_assignments)
         tasks = deleted["a2a_task"] = self._database.run(a2a_retention.prune_tasks)
+        for column, prune_rows in _WITH_DEPENDENT_ROWS.items():
+            is_due = column in ages and ages[column] >= retention
+            name = column.table.name.removeprefix(TABLE_PREFIX)
+            deleted[name] = self._database.run(prune_rows) if is_due else 0
         deleted["notification"] = self._database.run(self._notification_pruner.run)
         deleted["self_test"] = self._database.run(prune_self_tests)
         deleted["node"] = self._database.run(prune_nodes)

@@ -1,8 +1,8 @@
-"""Archive the oldest events of each inbox, and delete old tombstones from agent memory."""
+"""Archive the oldest events of each inbox, prune the archive, and delete old memory tombstones."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from sqlalchemy.exc import SQLAlchemyError
@@ -13,6 +13,7 @@ from restante.coordination.memory_changes import (
     delete_tombstones,
 )
 from restante.errors import RestanteError
+from restante.inbox.archive import BATCH_SIZE, find_idle_keys, prune_archive, prune_keys
 from restante.inbox.retention import (
     advance_oldest_cursor,
     archive,
@@ -27,6 +28,7 @@ INBOXES_PER_PASS = 50
 """The number of inboxes that one pass examines."""
 MAX_BATCHES_PER_INBOX = 20
 """The maximum number of batches per inbox and pass, so that other inboxes are not starved."""
+MAX_PRUNED_PER_PASS = MAX_BATCHES_PER_INBOX * BATCH_SIZE
 
 
 class RetentionJob(BackgroundJob):
@@ -56,14 +58,9 @@ class RetentionJob(BackgroundJob):
                 archived += self._archive_inbox(recipient_id)
             except (RestanteError, SQLAlchemyError) as error:
                 failed += 1
-                log.warning(
-                    "Could not apply retention to an inbox.",
-                    extra={
-                        "verb": "retention_failed",
-                        "recipient": recipient_id.hex(),
-                        "error": type(error).__name__,
-                    },
-                )
+                _log_failure(recipient_id, error)
+        pruned = self._prune_archive(recipients)
+        pruned_keys = self._prune_keys(recipients)
         is_last_page = len(recipients) < INBOXES_PER_PASS
         self._after = b"" if is_last_page else recipients[-1]
         scheduled = self._database.run(prune_scheduled) if is_last_page else 0
@@ -71,11 +68,38 @@ class RetentionJob(BackgroundJob):
         return {
             "inboxes": len(recipients),
             "archived": archived,
+            "pruned": pruned,
+            "ordering_keys": pruned_keys,
             "scheduled": scheduled,
             "tombstones": deleted_tombstones,
             "failed": failed,
-            "more": int(not is_last_page),
+            "more": int(not is_last_page or max(pruned, pruned_keys) >= MAX_PRUNED_PER_PASS),
         }
+
+    def _prune_archive(self, recipients: Sequence[bytes]) -> int:
+        total = 0
+        while recipients and total < MAX_PRUNED_PER_PASS:
+            deleted = self._database.run(partial(prune_archive, recipient_ids=recipients))
+            total += deleted
+            if deleted < BATCH_SIZE:
+                break
+        return total
+
+    def _prune_keys(self, recipients: Sequence[bytes]) -> int:
+        total = 0
+        for _ in range(MAX_BATCHES_PER_INBOX if recipients else 0):
+            found = self._database.run(partial(find_idle_keys, recipient_ids=recipients))
+            for recipient_id, key_ids in found.items():
+                try:
+                    total += self._database.run(
+                        partial(prune_keys, recipient_id=recipient_id, key_ids=key_ids)
+                    )
+                except (RestanteError, SQLAlchemyError) as error:
+                    _log_failure(recipient_id, error)
+                    return total
+            if sum(map(len, found.values())) < BATCH_SIZE:
+                break
+        return total
 
     def _delete_tombstones(self) -> int:
         """Delete the old tombstones of some agents, after committing their oldest valid cursor."""
@@ -97,3 +121,14 @@ class RetentionJob(BackgroundJob):
             if oldest_cursor is None and not moved:
                 break
         return archived
+
+
+def _log_failure(recipient_id: bytes, error: Exception) -> None:
+    log.warning(
+        "Could not apply retention to an inbox.",
+        extra={
+            "verb": "retention_failed",
+            "recipient": recipient_id.hex(),
+            "error": type(error).__name__,
+        },
+    )

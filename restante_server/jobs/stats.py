@@ -11,6 +11,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping
 from datetime import datetime
+from functools import partial
 
 from sqlalchemy.orm import Session
 
@@ -33,6 +34,7 @@ from restante.stats.tenant_history import DepthSnapshot, write_snapshots
 from restante.stats.usage import QuotaUse, list_measured_usage
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.lookups import find_tenant_ids
 from restante.storage.transaction import Database
 from restante_server import metrics
 from restante_server.jobs.base import BackgroundJob
@@ -66,12 +68,13 @@ class SamplerJob(BackgroundJob):
             return {"samples": 0}
         inboxes = self._load_depths()
         now, oldest_timer = self._database.run(_load_now_and_oldest_timer)
-        values = _compute_sample(inboxes, now, oldest_timer)
-        snapshots = _sum_by_tenant(inboxes, now)
-        self._database.run(lambda session: write_samples(session, slot, values))
+        written: list[InboxDepth] = []
         for start in range(0, len(inboxes), INBOXES_PER_BATCH):
             batch = inboxes[start : start + INBOXES_PER_BATCH]
-            self._database.run(lambda session: _write_batch(session, slot, batch))  # noqa: B023 - It is called immediately.
+            written += self._database.run(partial(_write_batch, slot=slot, batch=batch))
+        values = _compute_sample(written, now, oldest_timer)
+        snapshots = _sum_by_tenant(written, now)
+        self._database.run(lambda session: write_samples(session, slot, values))
         # Write the tenant totals last, because they mark the slot's inbox depths as complete.
         self._database.run(lambda session: write_snapshots(session, snapshots, slot))
         return {"samples": len(values), "tenants": len(snapshots)}
@@ -86,9 +89,13 @@ class SamplerJob(BackgroundJob):
         return result
 
 
-def _write_batch(session: Session, slot: datetime, batch: list[InboxDepth]) -> None:
-    write_depth_history(session, slot, batch)
-    write_latest_depths(session, batch)
+def _write_batch(session: Session, slot: datetime, batch: list[InboxDepth]) -> list[InboxDepth]:
+    """Write and return the depths of those inboxes whose tenant has not been deleted meanwhile."""
+    existing = find_tenant_ids(session, [depth.recipient_id for depth in batch])
+    if batch := [depth for depth in batch if depth.recipient_id in existing]:
+        write_depth_history(session, slot, batch)
+        write_latest_depths(session, batch)
+    return batch
 
 
 def _compute_sample(

@@ -205,7 +205,10 @@ _FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
         shows_email=True,
     ),
     UnknownUserReason.DISABLED: FailurePage(
-        403, "Your account is disabled", f"{_ASK_ADMIN} to enable it.", shows_email=True
+        403,
+        "Your account is disabled",
+        f"{_ASK_ADMIN} to enable it. If the whole tenant is suspended, ask your server administrator.",
+        shows_email=True,
     ),
     OidcFailure.DENIED: FailurePage(
         403,

@@ -15,7 +15,8 @@ from blueprints.console.tenant.audit import ACTOR_LABELS, describe_entry
 from blueprints.console.user import current_user
 from restante import __version__
 from restante.accounts.names import display_names
-from restante.accounts.tenants import COUNT_CAP, add_tenant, list_tenants
+from restante.accounts.suspension import change_suspension
+from restante.accounts.tenants import COUNT_CAP, add_tenant, list_tenants, load_tenant_names
 from restante.audit.listing import list_entries
 from restante.auth.server_keys import ServerKey, list_server_keys
 from restante.errors import ValidationFailed
@@ -74,6 +75,20 @@ def create_tenant(session: Session) -> Response:
     return redirect(url_for("console.platform.tenants"))
 
 
+@blueprint.post("/platform/tenants/<tenant_id>/suspend")
+@permission_required(Permission.TENANTS_SUSPEND)
+def suspend_tenant(session: Session, tenant_id: str) -> Response:
+    """Suspend a tenant."""
+    return _change_suspension(session, tenant_id, suspended=True)
+
+
+@blueprint.post("/platform/tenants/<tenant_id>/resume")
+@permission_required(Permission.TENANTS_WRITE, sudo_label="Resume tenant")
+def resume_tenant(session: Session, tenant_id: str) -> Response:
+    """Resume a suspended tenant."""
+    return _change_suspension(session, tenant_id, suspended=False)
+
+
 @blueprint.get("/platform/audit")
 @permission_required(Permission.PLATFORM_AUDIT_READ)
 def audit(session: Session) -> Response:
@@ -90,9 +105,16 @@ def audit(session: Session) -> Response:
             session,
             None,
             [name for entry in page.entries for name in (entry.actor_id, entry.target)],
-        ),
+        )
+        | load_tenant_names(session, [entry.target for entry in page.entries]),
         is_first_page="page" not in request.args,
     )
+
+
+def _change_suspension(session: Session, tenant_id: str, *, suspended: bool) -> Response:
+    operator, audit = current_user.operator, current_user.origin
+    change_suspension(session, operator, tenant_id, suspended=suspended, audit=audit)
+    return redirect(url_for("console.platform.tenants", page=request.form.get("page") or None))
 
 
 def _describe_keys(keys: Sequence[ServerKey], now: datetime) -> list[tuple[ServerKey, str]]:
@@ -121,6 +143,7 @@ def _render_tenants(session: Session, *, error: str | None = None, name: str = "
         tenants=rows,
         count_cap=COUNT_CAP,
         page_token=token,
+        current_page=request.args.get("page", ""),
         is_first_page="page" not in request.args,
         error=error,
         tenant_name=name,

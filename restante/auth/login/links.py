@@ -152,7 +152,7 @@ def _find_rejection_reason(
         return LinkRejectionReason.SPENT
     if expires_at <= now:
         return LinkRejectionReason.EXPIRED
-    return LinkRejectionReason.DISABLED if user.status is OperatorStatus.DISABLED else None
+    return LinkRejectionReason.DISABLED if user.is_locked_out else None
 
 
 def _hash_secret(secret: str) -> bytes:
@@ -163,7 +163,7 @@ _AUDIT_REASONS = {
     LinkRejectionReason.UNKNOWN: "unknown sign-in link",
     LinkRejectionReason.SPENT: "the sign-in link was already used",
     LinkRejectionReason.EXPIRED: "the sign-in link has expired",
-    LinkRejectionReason.DISABLED: "the operator is disabled",
+    LinkRejectionReason.DISABLED: "the operator is disabled, or the tenant is suspended",
 }
 
 

@@ -52,6 +52,7 @@ from restante.errors import NotFound
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, operator_session, sign_in_link
+from restante.storage.tenant_status import TenantStatus, load_tenant_status
 from restante.storage.transaction import RetryTransaction
 
 
@@ -91,16 +92,14 @@ def resolve_by_invitation(
         if candidate.subject_key is None and candidate.tenant_id not in tenants
     ]
     for candidate in unbound:
-        if candidate.status is not OperatorStatus.DISABLED:
+        if not candidate.is_locked_out:
             bind_identity(session, candidate, identity, audit)
     candidates = bound + unbound
     if not candidates:
         if same_email:
             return UnknownUserReason.TAKEN
         return UnknownUserReason.UNKNOWN if address else missing_email_reason(identity)
-    active = [
-        candidate for candidate in candidates if candidate.status is not OperatorStatus.DISABLED
-    ]
+    active = [candidate for candidate in candidates if not candidate.is_locked_out]
     return active or UnknownUserReason.DISABLED
 
 
@@ -171,7 +170,7 @@ def resolve_by_groups(
         )
         if isinstance(user, UnknownUserReason):
             failure = user
-        elif user.status is not OperatorStatus.DISABLED:
+        elif not user.is_locked_out:
             operators.append(
                 user if user.role is role else change_role(session, user, role, audit=audit)
             )
@@ -238,7 +237,8 @@ def _provision_operator(
     ]
     if same_email and same_email[0].subject_key is not None:
         return UnknownUserReason.TAKEN
-    if same_email and same_email[0].status is OperatorStatus.DISABLED:
+    is_suspended = tenant_id and load_tenant_status(session, tenant_id) is not TenantStatus.ACTIVE
+    if is_suspended or (same_email and same_email[0].is_locked_out):
         return UnknownUserReason.DISABLED
     candidate = (
         same_email[0]
@@ -273,7 +273,7 @@ _AUDIT_REASONS: dict[LoginFailureReason, str] = {
         "the operator with this email address is linked to another account at the identity provider"
     ),
     UnknownUserReason.NO_GROUP: "the user is not in a group that has a role",
-    UnknownUserReason.DISABLED: "the operator is disabled",
+    UnknownUserReason.DISABLED: "the operator is disabled, or the tenant is suspended",
     UnknownUserReason.TOO_MANY_GROUPS: (
         "the user has too many groups for a token, so the identity provider sent none. Send only "
         "the groups that are assigned to the application, or use app roles with "
@@ -436,7 +436,9 @@ def list_other_operators(session: Session, signed_in: SignedIn) -> list[Operator
     return [
         candidate
         for candidate in operators
-        if candidate.id != signed_in.operator.id and candidate.status is OperatorStatus.ACTIVE
+        if candidate.id != signed_in.operator.id
+        and candidate.status is OperatorStatus.ACTIVE
+        and not candidate.tenant_suspended
     ]
 
 

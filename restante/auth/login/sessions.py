@@ -33,6 +33,7 @@ from restante.errors import NotFound
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import operator, operator_session
+from restante.storage.tenant_status import not_suspended
 
 IDLE_TIMEOUT = timedelta(minutes=30)
 MAX_SESSION_AGE = timedelta(hours=12)
@@ -134,7 +135,7 @@ def resume_session(session: Session, token: str, *, extend: bool = True) -> Sign
     """
     connection = session.connection()
     row = connection.execute(_select_sessions().where(_matches_token(token))).one_or_none()
-    if row is None or row.status != OperatorStatus.ACTIVE.value:
+    if row is None or not _may_use_session(row):
         return None
     now = database_now(session)
     if row.expires_at <= now:
@@ -155,7 +156,7 @@ def find_timed_out_operator(session: Session, token: str) -> Operator | None:
     row = (
         session.connection().execute(_select_sessions().where(_matches_token(token))).one_or_none()
     )
-    if row is None or row.status != OperatorStatus.ACTIVE.value:
+    if row is None or not _may_use_session(row):
         return None
     return operator_from_row(row) if row.expires_at <= database_now(session) else None
 
@@ -298,6 +299,11 @@ def _select_sessions() -> Any:
     ).join(operator_session, columns.operator_id == operator.c.operator_id)
 
 
+def _may_use_session(row: Any) -> bool:
+    user = operator_from_row(row)
+    return user.status is OperatorStatus.ACTIVE and not user.tenant_suspended
+
+
 def _matches_token(token: str) -> Any:
     return operator_session.c.token_hash == hash_session_token(token)
 
@@ -419,5 +425,6 @@ _LIVE_SESSIONS = (
         operator_session.c.session_id.in_(bindparam("sessions", expanding=True)),
         operator_session.c.expires_at > bindparam("now"),
         operator.c.status == OperatorStatus.ACTIVE.value,
+        not_suspended(operator),
     )
 )

@@ -29,6 +29,7 @@ from restante.permissions.token_scopes import expand_grants
 from restante.storage.application import join_transaction
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import granted_scope, principal
+from restante.storage.tenant_status import not_suspended
 
 PAYLOAD_BYTES = 256 * 1024
 _REPORTABLE_STATUSES = frozenset({"completed", "quarantined", "expired", "cancelled"})
@@ -93,7 +94,7 @@ def producer_of(session: Session, public_id: str) -> Principal:
         public_id: The id of a service (`svc_…`) or an agent (`agt_…`).
 
     Raises:
-        NotFound: The producer is unknown, disabled or removed.
+        NotFound: The producer is unknown, disabled or removed, or its tenant is suspended.
     """
     session = join_transaction(session, writes=False)
     connection = session.connection()
@@ -106,6 +107,7 @@ def producer_of(session: Session, public_id: str) -> Principal:
                 principal.c.principal_id == principal_id,
                 principal.c.kind == kind.value,
                 principal.c.status == "active",
+                not_suspended(principal),
             )
         ).one_or_none()
         if row is None:
@@ -118,7 +120,8 @@ def producer_of(session: Session, public_id: str) -> Principal:
         expanded = frozenset(expand_grants(scopes, projects.keys()))
         return Principal(row.tenant_id, kind, principal_id, row.name, expanded, projects)
     raise NotFound(
-        "The producer was not found. Pass the ID of an active service (svc_…) or agent (agt_…)."
+        "The producer was not found. Pass the ID of an active service (svc_…) or agent (agt_…) "
+        "whose tenant is not suspended."
     )
 
 

@@ -1,0 +1,77 @@
+"""Suspend and resume a tenant.
+
+Only the tenant's status changes. Requests and background jobs read it, so resuming loses nothing.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Operator
+from restante.accounts.tenants import Tenant, find_tenant
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.permissions.roles import Permission, require
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.accounts import tenant
+from restante.storage.tenant_status import TenantStatus
+
+
+def set_suspended(
+    session: Session, id_or_name: str, *, suspended: bool, audit: AuditContext
+) -> tuple[Tenant, bool]:
+    """Suspend or resume a tenant, without a permission check.
+
+    Returns:
+        The tenant, and whether its status changed. Only a change is audited.
+
+    Raises:
+        NotFound: There is no such tenant, or it is being deleted.
+    """
+    found = lock_tenant(session, id_or_name)
+    status = TenantStatus.SUSPENDED if suspended else TenantStatus.ACTIVE
+    if found.status is status:
+        return found, False
+    save_status(session, found.id, status)
+    action = Action.TENANT_SUSPEND if suspended else Action.TENANT_RESUME
+    record_tenant_action(session, found.id, action, audit)
+    return replace(found, status=status), True
+
+
+def change_suspension(
+    session: Session, operator: Operator, id_or_name: str, *, suspended: bool, audit: AuditContext
+) -> Tenant:
+    """Suspend or resume a tenant for a platform operator. Raises PermissionDenied or NotFound."""
+    require(operator.role, Permission.TENANTS_SUSPEND if suspended else Permission.TENANTS_WRITE)
+    return set_suspended(session, id_or_name, suspended=suspended, audit=audit)[0]
+
+
+def lock_tenant(session: Session, id_or_name: str, *, even_if_deleting: bool = False) -> Tenant:
+    """Lock a tenant's row and return its current state. Raises NotFound like `find_tenant`."""
+    tenant_id = find_tenant(session, id_or_name, even_if_deleting=even_if_deleting).id
+    session.connection().execute(
+        select(tenant.c.status).where(tenant.c.tenant_id == tenant_id).with_for_update()
+    )
+    public_id = encode_id(Prefix.TENANT, tenant_id)
+    return find_tenant(session, public_id, even_if_deleting=even_if_deleting)
+
+
+def save_status(session: Session, tenant_id: bytes, status: TenantStatus) -> None:
+    """Change the status of a locked tenant."""
+    session.connection().execute(
+        update(tenant)
+        .where(tenant.c.tenant_id == tenant_id)
+        .values(status=status.value, status_changed_at=database_now(session))
+    )
+
+
+def record_tenant_action(
+    session: Session, tenant_id: bytes, action: Action, audit: AuditContext
+) -> None:
+    """Audit an action of the platform on a tenant, in the logs of both."""
+    target = encode_id(Prefix.TENANT, tenant_id)
+    record(session, *(AuditEntry(chain, audit, action, target) for chain in (None, tenant_id)))

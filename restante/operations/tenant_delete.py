@@ -1,0 +1,143 @@
+"""Delete a suspended tenant with all of its data, in small transactions.
+
+A row is deleted only after the rows that belong to it, and the tenant's own row goes last. Whatever
+remains after an interruption can therefore still be found, and running the deletion again finishes
+it. This is the only code that deletes quarantined events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import cache, partial
+from typing import Any
+
+from sqlalchemy import RowMapping, Table, bindparam, delete, select
+from sqlalchemy.orm import Session
+
+from restante.accounts.suspension import lock_tenant, save_status
+from restante.accounts.tenants import Tenant
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.errors import RestanteError
+from restante.operations.tenant_rows import Link, list_paths, run_batch, scan, walk
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.tables.accounts import tenant
+from restante.storage.tables.audit import audit_chain, audit_entry
+from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event, timer_entry
+from restante.storage.tables.policies import POLICIES
+from restante.storage.tenant_status import TenantStatus
+from restante.storage.transaction import Database
+
+ProgressReporter = Callable[[Table, int], None]
+"""Receives a table and the number of its rows that were just deleted."""
+
+_DELETED_FIRST = (lease_entry, timer_entry, scheduled_event, inbox)
+"""Without these rows, no timer fires, no event is published and no statistics are sampled."""
+
+
+class TenantNotSuspended(RestanteError):
+    """The tenant must be suspended before it can be deleted."""
+
+
+def start_deletion(session: Session, id_or_name: str, *, audit: AuditContext) -> Tenant:
+    """Mark a suspended tenant as deleting, after which it cannot be resumed. Repeating this is safe.
+
+    Raises:
+        NotFound: There is no such tenant.
+        TenantNotSuspended: The tenant is active.
+    """
+    found = lock_tenant(session, id_or_name, even_if_deleting=True)
+    if found.status is TenantStatus.ACTIVE:
+        raise TenantNotSuspended(
+            f"The tenant {found.name!r} is active, so nothing was deleted. Suspend it first with "
+            f"`restante tenant suspend {encode_id(Prefix.TENANT, found.id)}`."
+        )
+    if found.status is TenantStatus.SUSPENDED:
+        save_status(session, found.id, TenantStatus.DELETING)
+        _record_deletion(session, found.id, audit, "started")
+    return found
+
+
+def delete_tenant(
+    database: Database, tenant_id: bytes, *, audit: AuditContext, report: ProgressReporter
+) -> None:
+    """Delete every row of a tenant that `start_deletion` has marked."""
+    for table in _DELETED_FIRST:
+        for path in list_paths(table):
+            for rows, _ in walk(database, path, tenant_id, _list_id_columns(table)):
+                _delete_batch(database, table, rows, report)
+    # Transactions that began before the suspension may still add rows, so repeat until none did.
+    while _delete_children(database, tenant, [{tenant.c.tenant_id: tenant_id}], report):
+        pass
+    if database.run(partial(_delete_tenant_row, tenant_id=tenant_id, audit=audit)):
+        report(tenant, 1)
+
+
+def _delete_batch(
+    database: Database, table: Table, rows: Sequence[RowMapping], report: ProgressReporter
+) -> None:
+    _delete_children(database, table, rows, report)
+    run_batch(database, partial(_delete_rows, table=table, rows=rows))
+    report(table, len(rows))
+    # These ids are the last way to find a child that was added in the meantime.
+    _delete_children(database, table, rows, report)
+
+
+def _delete_children(
+    database: Database, table: Table, parents: Sequence[Any], report: ProgressReporter
+) -> bool:
+    """Delete everything that belongs to some rows of a table. Return whether there was anything."""
+    found = False
+    for link in _list_child_links(table):
+        owner_ids = [row[link.owner.parent] for row in parents]
+        for rows, _ in scan(database, link, owner_ids, _list_id_columns(link.table)):
+            _delete_batch(database, link.table, rows, report)
+            found = True
+    return found
+
+
+def _delete_rows(session: Session, table: Table, rows: Sequence[RowMapping]) -> None:
+    keys = [{column.name: row[column] for column in table.primary_key} for row in rows]
+    _compile_delete(table).defer_merged(session, keys)
+
+
+def _delete_tenant_row(session: Session, tenant_id: bytes, audit: AuditContext) -> bool:
+    """Delete the tenant's row and the end of its audit log. Return False if it is already gone."""
+    connection = session.connection()
+    if not connection.execute(delete(tenant).where(tenant.c.tenant_id == tenant_id)).rowcount:
+        return False
+    # A writer that gets this lock next finds neither the chain nor the tenant, and writes nothing.
+    is_chain = audit_chain.c.chain_id == tenant_id
+    connection.execute(select(audit_chain.c.chain_id).where(is_chain).with_for_update())
+    connection.execute(delete(audit_entry).where(audit_entry.c.chain_id == tenant_id))
+    connection.execute(delete(audit_chain).where(is_chain))
+    _record_deletion(session, tenant_id, audit, "finished")
+    return True
+
+
+def _record_deletion(session: Session, tenant_id: bytes, audit: AuditContext, step: str) -> None:
+    target = encode_id(Prefix.TENANT, tenant_id)
+    record(session, AuditEntry(None, audit, Action.TENANT_DELETE, target, reason=step))
+
+
+@cache
+def _list_child_links(parent: Table) -> list[Link]:
+    """Return the links that lead to a table, except the one of the audit chain, which goes last."""
+    return [
+        Link(table, owner)
+        for table, policy in POLICIES.items()
+        for owner in policy.owners
+        if owner.parent.table is parent and table is not audit_chain
+    ]
+
+
+def _list_id_columns(table: Table) -> list[Any]:
+    """Return the primary key, and the columns that other tables refer to."""
+    return [*table.primary_key, *(link.owner.parent for link in _list_child_links(table))]
+
+
+@cache
+def _compile_delete(table: Table) -> CompiledStatement[tuple[Any, ...]]:
+    by_key = (column == bindparam(column.name) for column in table.primary_key)
+    return CompiledStatement(delete(table).where(*by_key))
