@@ -34,7 +34,12 @@ def test_roles_have_expected_permissions() -> None:
         *(Permission.GRANTS_READ, Permission.QUARANTINE_READ, Permission.ASSIGNMENTS_REASSIGN),
     }
     assert of[Role.PLATFORM_ADMIN] == {
-        *(Permission.TENANTS_READ, Permission.TENANTS_WRITE, Permission.PLATFORM_AUDIT_READ)
+        *(
+            Permission.TENANTS_READ,
+            Permission.TENANTS_WRITE,
+            Permission.TENANTS_SUSPEND,
+            Permission.PLATFORM_AUDIT_READ,
+        )
     }
     # Approving webhooks and devices and assigning scopes require reauthentication.
     assert RULES[Permission.CALLBACKS_WRITE].requires_sudo

@@ -75,6 +75,7 @@ def test_settings_come_from_the_environment(
         ("max_attempts", 101, "RESTANTE_MAX_ATTEMPTS"),
         ("retention_days", 0, "greater than 0"),
         ("retention_days", "inf", "RESTANTE_RETENTION_DAYS"),
+        ("archive_days", 0, "RESTANTE_ARCHIVE_DAYS"),
         ("retention_unsettled", "drop", "keep"),
         ("maintenance", "maybe", "RESTANTE_MAINTENANCE"),
         ("heartbeat_seconds", -1, "RESTANTE_HEARTBEAT_SECONDS"),

@@ -36,6 +36,7 @@ FITTING: dict[str, dict[str, Any]] = {
     "restante_scheduled_event": {"state": State.SCHEDULED, "finished_at": None},
     "restante_sign_in_link": {"purpose": "invite"},
     "restante_signing_key": {"public_jwk": None},
+    "restante_tenant": {"status": "active"},
     "restante_triage_job": {"state": "running", "finished_at": None},
 }
 

@@ -1,0 +1,80 @@
+"""Test the pruning of the archive and of idle ordering keys."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from restante.accounts.suspension import set_suspended
+from restante.audit.entries import IN_PROCESS
+from restante.inbox.archive import find_idle_keys, prune_keys
+from restante_server.jobs.retention import RetentionJob
+from tests.factories import Event, Mailbox, pass_time, set_rules
+
+
+def run_retention(mail: Mailbox, *, after_days: float) -> Mapping[str, int]:
+    pass_time(mail.database, days=after_days)
+    return RetentionJob(mail.database).run_once()
+
+
+def complete(mail: Mailbox, *, failures: int = 0) -> Event:
+    """Publish an event with the ordering key `k`, complete it and return its last claim."""
+    mail.publish(ordering_key="k")
+    for _ in range(failures):
+        mail.fail(mail.take_one())
+    event = mail.take_one()
+    mail.ack(event)
+    return event
+
+
+def test_archived_event_is_kept_for_the_archive_period(mail: Mailbox) -> None:
+    set_rules(mail.database, archive_seconds=10 * 86_400)
+    complete(mail)
+    assert run_retention(mail, after_days=31)["archived"] == 1
+    early, late = run_retention(mail, after_days=9), run_retention(mail, after_days=2)
+    assert (early["pruned"], early["ordering_keys"]) == (0, 0)
+    assert (late["pruned"], late["ordering_keys"]) == (1, 1)
+
+
+def test_fences_of_a_pruned_key_keep_rising(mail: Mailbox) -> None:
+    old = complete(mail, failures=4)
+    run_retention(mail, after_days=31)
+    assert run_retention(mail, after_days=366)["ordering_keys"] == 1
+    assert complete(mail).told["fence"] > old.told["fence"]
+
+
+def test_key_that_is_used_just_before_its_pruning_stays(mail: Mailbox) -> None:
+    complete(mail)
+    run_retention(mail, after_days=31)
+    pass_time(mail.database, days=366)
+    found = mail.run(lambda session: find_idle_keys(session, [mail.id]))
+    mail.publish(ordering_key="k")
+    assert mail.run(lambda session: prune_keys(session, mail.id, found[mail.id])) == 0
+    assert not mail.run(lambda session: find_idle_keys(session, [mail.id]))
+    event = mail.take_one()
+    assert event.told["ordering_sequence"] == 2
+    mail.ack(event)
+    run_retention(mail, after_days=31)
+    assert run_retention(mail, after_days=366)["ordering_keys"] == 1
+
+
+def test_key_stays_while_an_earlier_event_is_quarantined(mail: Mailbox) -> None:
+    quarantined = mail.publish(ordering_key="k")
+    mail.reject(mail.take_one())
+    last = complete(mail)
+    run_retention(mail, after_days=31)
+    assert run_retention(mail, after_days=366)["ordering_keys"] == 0
+    mail.redrive(quarantined.event_id, force=True)
+    event = mail.take_one()
+    assert event.told["fence"] > last.told["fence"]
+    mail.ack(event)
+    assert run_retention(mail, after_days=366)["ordering_keys"] == 1
+
+
+def test_pending_event_outlasts_a_long_suspension_by_a_day(mail: Mailbox) -> None:
+    mail.publish()
+    name = mail.tenant.id.hex()
+    mail.run(lambda session: set_suspended(session, name, suspended=True, audit=IN_PROCESS))
+    assert run_retention(mail, after_days=90)["archived"] == 0
+    mail.run(lambda session: set_suspended(session, name, suspended=False, audit=IN_PROCESS))
+    assert run_retention(mail, after_days=0.9)["archived"] == 0
+    assert run_retention(mail, after_days=0.2)["archived"] == 1

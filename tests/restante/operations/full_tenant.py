@@ -1,0 +1,168 @@
+"""A tenant that has rows in every table that can belong to a tenant."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import Column, Table, insert, select, update
+
+from restante.accounts.suspension import set_suspended
+from restante.audit.chain import record
+from restante.audit.entries import IN_PROCESS, Action, AuditEntry
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables import metadata
+from restante.storage.tables.accounts import tenant
+from restante.storage.tables.notifications import node, open_stream
+from restante.storage.tables.policies import POLICIES, Owner
+from restante.storage.transaction import Database
+from tests.factories import Mailbox, make_tenant, pass_time
+
+SECRET = b"do-not-export"
+BIG_NUMBERS = b"[123456789012345678901234567890,\n0.10000000000000000000001, 1e999]"
+Dump = dict[Table, set[tuple[Any, ...]]]
+
+# The tables that `_add_events` and the factories fill through the engine.
+_REAL_TABLES = {
+    f"restante_{name}"
+    for name in (
+        *("tenant", "project", "principal", "granted_scope", "inbox", "audit_chain", "audit_entry"),
+        *("agent_inbox", "event_content", "scheduled_event", "archived_event", "event_failure"),
+        *("queue_entry", "lease_entry", "timer_entry", "ordering_key", "blocked_event"),
+        *("event_correlation", "notification"),
+    )
+}
+# Every other table gets one generated row for each entry here, or else one.
+_VARIANTS: dict[str, list[dict[str, Any]]] = {
+    "assignment": [{"state": "failed", "due_at": None}, {"state": "assigned", "ended_at": None}],
+    "callback": [
+        {"mode": "notify", "status": "active", "removed_at": None, "projects": None},
+        {"mode": "notify", "status": "removed", "due_at": None, "challenge_due_at": None},
+    ],
+    "device_authorization": [{"status": "approved"}],
+    "memory_entry": [{"deleted_at": None}, {"value": None}],
+    "operator": [{"role": "tenant_admin", "status": "active"}],
+    "operator_session": [{"method": "link"}],
+    "schedule": [{"delayed_reason": None}],
+    "sign_in_link": [{"purpose": "invite"}],
+    "signing_key": [{"public_jwk": None}],
+    "triage_job": [
+        {"action": "discard", "state": "running", "actor_kind": "command"}
+        | dict.fromkeys(("finished_at", "canary_until", "canary_id", "merge_patch"))
+    ],
+}
+
+
+def dump(database: Database) -> Dump:
+    """Return all rows of all tables."""
+    return database.run(
+        lambda session: {
+            table: set(map(tuple, session.connection().execute(select(table))))
+            for table in metadata.sorted_tables
+        }
+    )
+
+
+@dataclass
+class FullTenant:
+    """A tenant whose names and content contain `marker`, and whose secrets contain `SECRET`."""
+
+    database: Database
+    marker: str
+    mail: Mailbox
+    quarantined_id: bytes = b""
+    ids: dict[Column[Any], Any] = field(default_factory=dict)
+    _filled: set[Table] = field(default_factory=set)
+
+    @property
+    def id(self) -> bytes:
+        return self.mail.tenant.id
+
+    @property
+    def public_id(self) -> str:
+        return encode_id(Prefix.TENANT, self.id)
+
+    def set_suspended(self, *, suspended: bool) -> None:
+        self.database.run(
+            lambda s: set_suspended(s, self.public_id, suspended=suspended, audit=IN_PROCESS)
+        )
+
+    def fill(self, table: Table) -> None:
+        """Add generated rows to a table, for each way in which a row can be owned."""
+        if table in self._filled or table.name in _REAL_TABLES:
+            return
+        self._filled.add(table)
+        now = self.database.run(database_now)
+        for owner in POLICIES[table].owners or (None,):
+            for variant in _VARIANTS.get(table.name.removeprefix("restante_"), [{}]):
+                row = {column.name: self._generate(column, now) for column in table.c} | variant
+                if owner is not None:
+                    row[owner.column] = self._find_owner(owner)
+                self.database.run(lambda s, row=row: s.connection().execute(insert(table), row))
+                for column in table.c:
+                    self.ids.setdefault(column, row[column.name])
+
+    def _find_owner(self, owner: Owner) -> Any:
+        self.fill(owner.parent.table)
+        found = self.ids[owner.parent]
+        return found if owner.prefix is None else encode_id(owner.prefix, found)
+
+    def _generate(self, column: Column[Any], now: datetime) -> Any:
+        kind, length = column.type.python_type, getattr(column.type, "length", None)
+        known = {"tenant_id": self.id, "agent_id": self.mail.id, "principal_id": self.mail.id}
+        if column.name in known and not (column.primary_key and len(column.table.primary_key) == 1):
+            return known[column.name]
+        if column is open_stream.c.node_id:
+            return self._find_owner(Owner("node_id", node.c.node_id))
+        if column.name == "url":
+            return f"https://u:{SECRET.decode()}@{self.marker}.example/{SECRET.decode()}?a=b"
+        if kind is bytes:
+            if "secret" in column.name or "encrypted" in column.name or "token" in column.name:
+                return SECRET if length is None else SECRET + os.urandom(length - len(SECRET))
+            return b'{"a":"%s"}' % self.marker.encode() if length is None else os.urandom(length)
+        if kind is str:
+            return self.marker[:length]
+        return {datetime: now, bool: False}.get(kind, 0)
+
+
+def make_full_tenant(database: Database, marker: str) -> FullTenant:
+    """Create a tenant with rows in all of its tables. This advances the clock by 31 days."""
+    full = FullTenant(database, marker, make_tenant(database).agent())
+    rename = update(tenant).where(tenant.c.tenant_id == full.id).values(name=marker)
+    database.run(lambda session: session.connection().execute(rename))
+    created = AuditEntry(full.id, IN_PROCESS, Action.AGENT_CREATE, reason=marker)
+    database.run(lambda session: record(session, created))
+    _add_events(full)
+    for table, policy in POLICIES.items():
+        if policy.owners:
+            full.fill(table)
+    return full
+
+
+def _add_events(full: FullTenant) -> None:
+    mail, marker = full.mail, full.marker
+    fields: dict[str, Any] = {"payload": b'"%s"' % marker.encode(), "correlation_id": marker}
+    archived = mail.publish(ordering_key="old", **fields)
+    mail.fail(mail.take_one())
+    mail.ack(mail.take_one(), result=fields["payload"])
+    pass_time(full.database, days=31)
+    mail.retain()
+    full.quarantined_id = mail.publish(ordering_key="quarantined", **fields).event_id
+    mail.reject(mail.take_one(), marker)
+    leased = mail.publish(ordering_key=marker, **fields)
+    mail.take_one()
+    mail.publish(ordering_key=marker, payload=BIG_NUMBERS)
+    mail.publish(expires_in_seconds=3_600, **fields)
+    scheduled = mail.publish(delay_seconds=3_600, **fields)
+    for name, column, value in (
+        ("tenant", "tenant_id", full.id),
+        ("project", "project_id", mail.tenant.projects["p"].id),
+        ("principal", "principal_id", mail.id),
+        ("agent_inbox", "event_id", leased.event_id),
+        ("scheduled_event", "event_id", scheduled.event_id),
+        ("archived_event", "event_id", archived.event_id),
+    ):
+        full.ids[metadata.tables[f"restante_{name}"].c[column]] = value

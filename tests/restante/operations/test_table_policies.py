@@ -1,0 +1,113 @@
+"""Walk the schema, and check that every table is pruned or says why not."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from pathlib import Path
+
+import pytest
+from sqlalchemy import Table, func, select
+
+from restante.notifications import tailer
+from restante.operations.export_records import list_exported_columns
+from restante.storage.tables import metadata
+from restante.storage.tables.inbox import agent_inbox, archived_event, ordering_key
+from restante.storage.tables.policies import POLICIES, Job, NotPruned
+from restante.storage.tables.quarantine import event_failure, event_history
+from restante.webhooks.scheduler import Capacity, lease_callbacks
+from restante_server.jobs.runtime import make_maintenance_jobs
+from tests.factories import pass_time
+from tests.restante.operations.full_tenant import dump, make_full_tenant
+from tests.support.databases import TestDatabase
+
+REFERENCE = Path(__file__).parents[3] / "docs" / "reference" / "data-retention.md"
+COUNTS = select(*(select(func.count()).select_from(t).scalar_subquery() for t in POLICIES))
+SECRET_NAME = re.compile("secret_hash|encrypted|password|(token|code|link|ticket)_hash")
+
+
+def count_rows(database: TestDatabase) -> dict[Table, int]:
+    counts = database.run(lambda session: session.connection().execute(COUNTS).one())
+    return dict(zip(POLICIES, counts, strict=True))
+
+
+def test_every_table_has_a_job_that_prunes_it_or_a_reason() -> None:
+    assert {table.name for table in metadata.sorted_tables if table not in POLICIES} == set()
+    for policy in POLICIES.values():
+        assert isinstance(policy.pruning, Job) or len(policy.pruning.reason.split()) >= 5
+
+
+def test_every_table_is_in_the_reference() -> None:
+    listed = set(re.findall(r"`(\w+)`", REFERENCE.read_text()))
+    assert {table.name.removeprefix("restante_") for table in POLICIES} - listed == set()
+
+
+def test_a_table_that_refers_to_a_tenants_data_has_an_owner() -> None:
+    parents = {owner.parent.name for policy in POLICIES.values() for owner in policy.owners}
+    references = parents | {"recipient_id", "agent_id"}
+    for table, policy in POLICIES.items():
+        if not policy.owners and table.name != "restante_tenant":
+            assert references.isdisjoint(table.c.keys()), table.name
+
+
+def test_no_column_that_looks_secret_is_exported() -> None:
+    for table, policy in POLICIES.items():
+        assert {*policy.secrets, *policy.secret_urls, *policy.json_texts} <= set(table.c.keys())
+        if policy.exported:
+            names = [column.name for column in list_exported_columns(table)]
+            assert [name for name in names if SECRET_NAME.search(name)] == [], table.name
+            assert {name for name in names if "url" in name} <= set(policy.secret_urls)
+
+
+def test_the_job_that_a_policy_names_deletes_the_tables_rows(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tailer, "RETENTION_SECONDS", 0)  # It does not use the database's clock.
+    full = make_full_tenant(database, "pruned")
+    for table, policy in POLICIES.items():
+        if not isinstance(policy.pruning, NotPruned):
+            full.fill(table)
+    jobs = [job for job in make_maintenance_jobs(database) if job.name in set(Job)]
+    deleted_by: dict[Table, set[str]] = defaultdict(set)
+    before = count_rows(database)
+    for _ in range(3):
+        pass_time(database, days=400)
+        for job in jobs:
+            job.run_once()
+            after = count_rows(database)
+            for table in POLICIES:
+                if after[table] < before[table]:
+                    deleted_by[table].add(job.name)
+            before = after
+    assert {
+        table.name: deleted_by[table]
+        for table, policy in POLICIES.items()
+        if isinstance(policy.pruning, Job) and policy.pruning not in deleted_by[table]
+    } == {}
+    for table in (agent_inbox, event_failure, event_history):
+        query = select(table.c.event_id)
+        left = database.run(lambda s, query=query: set(s.connection().scalars(query)))
+        assert left == {full.quarantined_id}, table.name
+    assert before[ordering_key] == 1
+
+
+def test_jobs_leave_a_suspended_tenant_alone_until_it_is_resumed(database: TestDatabase) -> None:
+    full = make_full_tenant(database, "suspended")
+    full.set_suspended(suspended=True)
+    before = dump(database)
+    pass_time(database, days=400)
+    jobs = make_maintenance_jobs(database)
+    for _ in range(2):
+        results = {job.name: job.run_once() for job in jobs}
+        database.run(lambda session: lease_callbacks(session, Capacity()))
+    after = dump(database)
+    frozen = [archived_event, *(table for table, policy in POLICIES.items() if policy.suspends)]
+    # Deadlines still pass: the scheduled event has entered its inbox.
+    changed = {table.name for table in frozen if after[table] != before[table]}
+    assert changed == {"restante_inbox"}
+    assert len(after[agent_inbox]) == len(before[agent_inbox]) + 1
+    assert [name for name, result in results.items() if result.get("more")] == []
+    assert results["due_work"] == {"woken": 0}
+    full.set_suspended(suspended=False)
+    assert jobs[-1].run_once()["woken"] >= 3
+    assert next(job for job in jobs if job.name == "retention").run_once()["pruned"] == 1

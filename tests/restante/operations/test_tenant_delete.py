@@ -1,0 +1,138 @@
+"""Test that deleting a tenant removes all of its rows and no others, even if it is interrupted."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from sqlalchemy import Table, insert
+
+from restante.accounts.tenants import create_tenant
+from restante.audit.chain import PLATFORM_CHAIN_ID, record
+from restante.audit.entries import IN_PROCESS, Action, AuditEntry
+from restante.audit.verify import verify
+from restante.errors import NotFound
+from restante.operations import tenant_rows
+from restante.operations.tenant_delete import TenantNotSuspended, delete_tenant, start_deletion
+from restante.storage.clock import database_now
+from restante.storage.ids import new_id
+from restante.storage.tables.audit import audit_chain, audit_entry
+from restante.storage.tables.inbox import agent_inbox
+from restante.storage.tables.policies import POLICIES
+from restante.storage.tables.quarantine import event_history
+from restante_server.jobs import stats
+from tests.factories import make_tenant
+from tests.restante.operations.full_tenant import Dump, FullTenant, dump, make_full_tenant
+from tests.support.databases import TestDatabase
+
+
+class Killed(BaseException):
+    """The process ended after a commit."""
+
+
+def start(full: FullTenant) -> None:
+    full.database.run(lambda session: start_deletion(session, full.public_id, audit=IN_PROCESS))
+
+
+def delete(full: FullTenant, report: Any = lambda *_: None) -> None:
+    start(full)
+    delete_tenant(full.database, full.id, audit=IN_PROCESS, report=report)
+
+
+def dump_tenants(database: TestDatabase) -> Dump:
+    """Return the rows of all tenants, without those that belong to the platform."""
+    rows = {t: r for t, r in dump(database).items() if POLICIES[t].owners or POLICIES[t].exported}
+    for table in (audit_chain, audit_entry):
+        rows[table] = {row for row in rows[table] if row[0] != PLATFORM_CHAIN_ID}
+    return rows
+
+
+def prepare(database: TestDatabase) -> tuple[FullTenant, Dump]:
+    """Return a suspended tenant, and the rows of another tenant that must stay."""
+    make_full_tenant(database, "bystander")
+    others = dump_tenants(database)
+    full = make_full_tenant(database, "doomed")
+    full.set_suspended(suspended=True)
+    assert [t.name for t, rows in dump_tenants(database).items() if rows == others[t]] == []
+    return full, others
+
+
+def check_deleted(database: TestDatabase, full: FullTenant, others: Dump) -> None:
+    assert dump_tenants(database) == others
+    everything = repr(dump(database).values())
+    assert full.marker not in everything
+    assert full.mail.id.hex() not in everything
+    assert database.run(verify) is None
+
+
+def test_delete_removes_every_row_of_the_tenant_and_no_other(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tenant_rows, "BATCH_SIZE", 2)
+    full, others = prepare(database)
+    delete(full)
+    check_deleted(database, full, others)
+    database.run(lambda session: create_tenant(session, full.marker, require_signatures=True))
+
+
+def test_delete_that_is_killed_after_every_batch_has_the_same_result(
+    sqlite_database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+    full, others = prepare(sqlite_database)
+    killed: list[Table] = []
+
+    def kill(table: Table, _count: int) -> None:
+        killed.append(table)
+        raise Killed
+
+    while not killed or killed[-1].name != "restante_tenant":
+        with suppress(Killed):
+            delete(full, kill)
+        assert sqlite_database.run(verify) is None
+    assert set(killed) == others.keys() - {audit_chain}
+    check_deleted(sqlite_database, full, others)
+
+
+def test_rows_that_are_written_during_or_after_the_deletion_do_not_stay(
+    sqlite_database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    full = make_full_tenant(sqlite_database, "doomed")
+    full.set_suspended(suspended=True)
+    refusal = AuditEntry(full.id, IN_PROCESS, Action.TOKEN_REFUSE, reason=full.marker)
+
+    def write_late(table: Table, _count: int) -> None:
+        if table is not audit_entry:
+            sqlite_database.run(lambda session: record(session, refusal))
+        if table is agent_inbox:
+            row = {"event_id": full.quarantined_id, "entry_id": new_id(), "generation": 1}
+            row |= {"kind": "released", "at": sqlite_database.run(database_now)}
+            sqlite_database.run(lambda s: s.connection().execute(insert(event_history), row))
+
+    def delete_after_measuring() -> Any:
+        depths = measure()
+        delete(full, write_late)
+        return depths
+
+    sampler = stats.SamplerJob(sqlite_database)
+    measure = sampler._load_depths
+    monkeypatch.setattr(sampler, "_load_depths", delete_after_measuring)
+    sampler.run_once()
+    sqlite_database.run(lambda session: record(session, refusal))
+    left = {table.name for table, rows in dump_tenants(sqlite_database).items() if rows}
+    assert left == {"restante_sample"}  # These are the totals of the installation.
+    assert full.mail.id.hex() not in repr(dump(sqlite_database).values())
+
+
+def test_delete_needs_a_suspended_tenant_which_then_cannot_be_resumed(
+    database: TestDatabase,
+) -> None:
+    full = FullTenant(database, "", make_tenant(database).agent())
+    with pytest.raises(TenantNotSuspended):
+        start(full)
+    full.set_suspended(suspended=True)
+    start(full)
+    with pytest.raises(NotFound, match="is being deleted"):
+        full.set_suspended(suspended=False)
