@@ -7,10 +7,12 @@ contradictory setting prevents startup, with one sentence that names the setting
 from __future__ import annotations
 
 import ipaddress
+import os
+import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, get_args, get_origin
 from urllib.parse import urlsplit
 
 from pydantic import (
@@ -21,8 +23,14 @@ from pydantic import (
     field_validator,
     model_validator,
 )
-from pydantic_settings import BaseSettings, SettingsConfigDict
+from pydantic_settings import (
+    BaseSettings,
+    InitSettingsSource,
+    PydanticBaseSettingsSource,
+    SettingsConfigDict,
+)
 
+from restante.accounts.tenants import MAX_PENDING
 from restante.auth.login import oidc_settings
 from restante.egress.connection import create_tls_context, parse_proxy
 from restante.egress.policy import (
@@ -32,13 +40,21 @@ from restante.egress.policy import (
     parse_own_hosts,
     parse_ports,
 )
-from restante.operations.instance_dir import InstanceError, load_or_create_secret
+from restante.operations.instance_dir import (
+    InstanceError,
+    describe_unusable_folder,
+    load_or_create_secret,
+)
 from restante.storage.url import check_database_url, parse_database_url
 from restante_server.app_root import APP_ROOT, IS_CHECKOUT
+from restante_server.environment import PREFIX, SettingsError, read_settings
 
-PREFIX = "RESTANTE_"
+__all__ = ["PREFIX", "SettingsError"]  # Callers import these together with the settings.
+
 MIN_SECRET_LENGTH = 32
 DATABASE_FILE = "restante.db"
+MIN_RATE_PER_SECOND = 0.001
+MAX_SHOWN_CHARACTERS = 40
 GENERATE_SECRET_COMMAND = "python3 -c 'import secrets; print(secrets.token_urlsafe(48))'"
 DEFAULT_PUBLIC_URL = "http://127.0.0.1:8000"
 
@@ -48,13 +64,11 @@ def default_instance_folder() -> Path:
     return (APP_ROOT if IS_CHECKOUT else Path.cwd()) / "instance"
 
 
-class SettingsError(Exception):
-    """The settings are invalid. `errors` holds one sentence for each problem."""
-
-    def __init__(self, errors: list[str]) -> None:
-        self.errors = errors
-        super().__init__("\n".join(errors))
-
+_SWITCH_WORDS = dict.fromkeys(("true", "yes", "1"), "on") | dict.fromkeys(
+    ("false", "no", "0"), "off"
+)
+_HOST = re.compile(r"([\w-]{1,63}\.){0,20}[\w-]{1,63}\.?|[0-9a-f:.]*:[0-9a-f:.]*")
+_BOUND_WORDS = {"gt": "greater than", "ge": "at least", "lt": "less than", "le": "at most"}
 
 _PARSERS: dict[str, Callable[[str], object]] = {
     "oidc_groups": oidc_settings.parse_groups,
@@ -71,9 +85,7 @@ _PARSERS: dict[str, Callable[[str], object]] = {
 class Settings(BaseSettings):
     """The server's settings. Durations are in seconds and sizes in bytes, unless named otherwise."""
 
-    model_config = SettingsConfigDict(
-        env_prefix=PREFIX, frozen=True, extra="ignore", validate_default=False
-    )
+    model_config = SettingsConfigDict(frozen=True, extra="ignore", validate_default=False)
 
     instance: Path = Field(default_factory=default_instance_folder)
     database_url: str = ""
@@ -90,20 +102,20 @@ class Settings(BaseSettings):
     lease_seconds: int = Field(default=60, ge=1, le=43_200)
     max_attempts: int = Field(default=5, ge=1, le=100)
     max_releases: int = Field(default=100, ge=1, le=30_000)
-    max_pending: int = Field(default=100_000, ge=1)
+    max_pending: int = Field(default=100_000, ge=1, le=MAX_PENDING)
     max_delay_days: float = Field(default=366.0, gt=0, le=36_500, allow_inf_nan=False)
     max_in_flight: int = Field(default=1_000, ge=1, le=1_000_000)
     retention_days: float = Field(default=30.0, gt=0, le=36_500, allow_inf_nan=False)
     archive_days: float = Field(default=365.0, gt=0, le=36_500, allow_inf_nan=False)
     retention_unsettled: Literal["expire", "keep"] = "expire"
-    heartbeat_seconds: float = Field(default=30.0, gt=0, le=300, allow_inf_nan=False)
+    heartbeat_seconds: float = Field(default=30.0, ge=0.1, le=300, allow_inf_nan=False)
     payload_limit_bytes: int = Field(default=256 * 1024, ge=1024, le=8 * 1024 * 1024)
     body_limit_bytes: int = Field(default=8 * 1024 * 1024, ge=64 * 1024, le=64 * 1024 * 1024)
     key_rotation_days: float = Field(default=30.0, ge=1, le=36_500, allow_inf_nan=False)
     rate_limit_per_second: float = Field(
-        default=0.0, ge=0, allow_inf_nan=False
+        default=0.0, ge=0, le=1_000_000_000, allow_inf_nan=False
     )  # Per principal. 0 means no limit.
-    max_streams: int = Field(default=10_000, ge=1)
+    max_streams: int = Field(default=10_000, ge=1, le=1_000_000)
 
     oidc_issuer: str = ""
     oidc_client_id: str = ""
@@ -181,10 +193,48 @@ class Settings(BaseSettings):
             skew_seconds=self.oidc_clock_skew_seconds,
         )
 
+    @classmethod
+    def settings_customise_sources(
+        cls,
+        settings_cls: type[BaseSettings],
+        init_settings: PydanticBaseSettingsSource,
+        *_: PydanticBaseSettingsSource,
+        **__: PydanticBaseSettingsSource,
+    ) -> tuple[PydanticBaseSettingsSource, ...]:
+        """Read keyword arguments first, and then the environment through `read_settings`."""
+        values = read_settings(os.environ, cls.model_fields)
+        return init_settings, InitSettingsSource(settings_cls, values)
+
+    @field_validator("*", mode="before")
+    @classmethod
+    def _normalize_choice(cls, value: object, info: ValidationInfo) -> object:
+        """Accept a choice in any case, and the usual words for on and off."""
+        choices = _get_choices(str(info.field_name))
+        if not choices or not isinstance(value, str):
+            return value
+        word = value.lower()
+        return _SWITCH_WORDS.get(word, word) if "on" in choices else word
+
     @field_validator("instance")
     @classmethod
-    def _make_absolute(cls, folder: Path) -> Path:
-        return folder.expanduser().absolute()
+    def _validate_instance(cls, folder: Path) -> Path:
+        try:
+            folder = folder.expanduser().absolute()
+            is_usable = folder.is_dir() or not folder.exists()
+        except RuntimeError:
+            raise ValueError("starts with a home folder that does not exist") from None
+        except OSError as error:
+            raise ValueError(f"cannot be used: {error.strerror}") from None
+        if not is_usable or not str(folder).isprintable():
+            raise ValueError(f"is {str(folder)!r}, but must be the path of a folder")
+        return folder
+
+    @field_validator("rate_limit_per_second")
+    @classmethod
+    def _validate_rate_limit(cls, rate: float) -> float:
+        if 0 < rate < MIN_RATE_PER_SECOND:
+            raise ValueError(f"is {rate}, but must be 0 or at least {MIN_RATE_PER_SECOND}")
+        return rate
 
     @field_validator("database_url")
     @classmethod
@@ -226,9 +276,10 @@ class Settings(BaseSettings):
     @field_validator("egress_ca_file")
     @classmethod
     def _validate_ca_file(cls, file: Path | None) -> Path | None:
-        if file is not None and not file.is_file():
+        if file is not None and not os.path.isfile(file):  # noqa: PTH113 - Path.is_file can raise.
             raise ValueError(
-                f"is {file}, which is not a file. Set it to a PEM file of CA certificates"
+                f"is {_quote(str(file), 200)}, which is not a file. Set it to the path of a PEM "
+                "file of CA certificates"
             )
         try:
             create_tls_context(file)
@@ -242,6 +293,11 @@ class Settings(BaseSettings):
     def _apply_defaults_and_validate(self) -> Settings:
         if not self.database_url:
             object.__setattr__(self, "database_url", f"sqlite:///{self.instance / DATABASE_FILE}")
+            if not self.uses_default_database:
+                raise ValueError(
+                    "RESTANTE_INSTANCE has a character that a database URL cannot contain, such as "
+                    "? or %, so choose another folder."
+                )
         if self.payload_limit_bytes > self.body_limit_bytes:
             raise ValueError(
                 f"RESTANTE_PAYLOAD_LIMIT_BYTES ({self.payload_limit_bytes}) must not be larger "
@@ -264,8 +320,10 @@ class Settings(BaseSettings):
                 object.__setattr__(
                     self, "secret_key", SecretStr(load_or_create_secret(self.instance))
                 )
-            except (InstanceError, OSError) as error:
-                raise ValueError(f"{error}") from None
+            except InstanceError as error:
+                raise ValueError(error.detail) from None
+            except OSError as error:
+                raise ValueError(describe_unusable_folder(self.instance, error)) from None
         return self
 
 
@@ -293,7 +351,7 @@ def check_origin(text: str) -> str:
         host, port = url.hostname or "", url.port
     except ValueError:
         raise ValueError(f"is not a valid URL. {remedy}") from None
-    if url.scheme not in ("https", "http") or not host:
+    if url.scheme not in ("https", "http") or not _HOST.fullmatch(host) or port == 0:
         raise ValueError(f"is not a valid URL. {remedy}")
     if url.scheme == "http" and not is_loopback(host):
         raise ValueError(
@@ -311,12 +369,46 @@ def check_origin(text: str) -> str:
 
 
 def _format_errors(error: ValidationError) -> Iterator[str]:
-    for field_error in error.errors(include_url=False, include_input=False):
+    for field_error in error.errors(include_url=False):
         text = field_error["msg"].removeprefix("Value error, ")
-        name = PREFIX + str(field_error["loc"][0]).upper() if field_error["loc"] else ""
+        field = str(field_error["loc"][0]) if field_error["loc"] else ""
         if field_error["type"] != "value_error":
-            text = f"is invalid: {text[:1].lower()}{text[1:]}"
-        yield f"{name} {text}".strip().removesuffix(".") + "."
+            # Only numbers and choices are shown, because they are never secrets.
+            expected = _describe_expected(field)
+            text = (
+                f"is {_quote(str(field_error['input']))}, but must be {expected}"
+                if expected
+                else f"is invalid: {text[:1].lower()}{text[1:]}"
+            )
+        name = PREFIX + field.upper() if field else ""
+        yield " ".join(f"{name} {text}".split()).removesuffix(".") + "."
+
+
+def _describe_expected(field: str) -> str | None:
+    """Describe the values of a number or a choice. Return None for other fields."""
+    if choices := _get_choices(field):
+        return " or ".join(choices)
+    info = Settings.model_fields[field]
+    if info.annotation not in (int, float):
+        return None
+    bounds = " and ".join(
+        f"{words} {getattr(constraint, bound)}"
+        for constraint in info.metadata
+        for bound, words in _BOUND_WORDS.items()
+        if hasattr(constraint, bound)
+    )
+    kind = "an integer" if info.annotation is int else "a number"
+    unit = re.search(r"_(seconds|days|bytes)$", field)
+    return f"{kind} that is {bounds}" + (f", in {unit[1]} and without a unit" if unit else "")
+
+
+def _get_choices(field: str) -> tuple[str, ...]:
+    annotation = Settings.model_fields[field].annotation
+    return get_args(annotation) if get_origin(annotation) is Literal else ()
+
+
+def _quote(text: str, limit: int = MAX_SHOWN_CHARACTERS) -> str:
+    return repr(text if len(text) <= limit else f"{text[:limit]}…")
 
 
 def is_loopback(host: str) -> bool:

@@ -34,7 +34,7 @@ def run_folder(database_url: str) -> Path:
     """
     name = parse_database_url(database_url).identity
     digest = hashlib.sha256(name.encode()).hexdigest()[:12]
-    bases = filter(None, (os.environ.get("XDG_RUNTIME_DIR"), tempfile.gettempdir(), "/tmp"))  # noqa: S108 - The owner and mode are checked below.
+    bases = filter(None, (os.environ.get("XDG_RUNTIME_DIR"), _find_temporary_folder(), "/tmp"))  # noqa: S108 - The owner and mode are checked below.
     folders = (Path(base) / f"restante-{os.geteuid()}-{digest}" for base in bases)
     folder = next(f for f in folders if len(os.fsencode(f)) <= MAX_PATH_BYTES)
     try:
@@ -51,6 +51,13 @@ def run_folder(database_url: str) -> Path:
             "(mode 700). Delete the folder, or set XDG_RUNTIME_DIR to a private folder."
         )
     return folder
+
+
+def _find_temporary_folder() -> str | None:
+    try:
+        return tempfile.gettempdir()
+    except FileNotFoundError:  # No candidate is writable, as in a read-only container.
+        return None
 
 
 def metrics_folder(folder: Path) -> Path:

@@ -30,7 +30,10 @@ SUCCESSFUL_OUTCOMES = (DeliveryOutcome.DELIVERED, DeliveryOutcome.ACCEPTED)
 
 def is_tracing_configured(environ: Mapping[str, str]) -> bool:
     """Return whether the environment names a collector and does not disable tracing."""
-    is_disabled = environ.get("OTEL_SDK_DISABLED", "").lower() == "true"
+    is_disabled = (
+        environ.get("OTEL_SDK_DISABLED", "").strip().lower() == "true"
+        or environ.get("OTEL_TRACES_EXPORTER", "").strip().lower() == "none"
+    )
     return not is_disabled and any(environ.get(name) for name in ENDPOINT_VARIABLES)
 
 

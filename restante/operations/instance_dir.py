@@ -24,6 +24,22 @@ def make_folder(folder: Path) -> Path:
     return folder
 
 
+def require_writable(folder: Path) -> None:
+    """Create the folder if necessary, and raise InstanceError unless files can be written in it."""
+    try:
+        _write_temporary(make_folder(folder) / "probe", "").unlink()
+    except OSError as error:
+        raise InstanceError(describe_unusable_folder(folder, error)) from None
+
+
+def describe_unusable_folder(folder: Path, error: OSError) -> str:
+    """Return the message for an instance folder that cannot be read or written."""
+    return (
+        f"RESTANTE_INSTANCE is {folder}, but must be a folder that user {os.geteuid()} can read and "
+        f"write ({error.strerror})."
+    )
+
+
 def make_database_file(file: Path) -> None:
     """Create an SQLite file with mode 0600, which SQLite also gives to its journal files.
 
@@ -40,7 +56,7 @@ def load_or_create_secret(folder: Path) -> str:
     """Return the secret key stored in the folder, creating it with mode 0600 on first use.
 
     Processes that start at the same time all get the same key. Raises InstanceError if other users
-    can read the file.
+    can read the file, or if it is damaged.
     """
     file = make_folder(folder) / SECRET_FILE
     if not file.exists():
@@ -56,7 +72,10 @@ def load_or_create_secret(folder: Path) -> str:
             f"Other users can access {file}. Run `chmod 600` on it, and replace the key if it may "
             "have leaked."
         )
-    return file.read_text().strip()
+    secret = file.read_text(errors="replace").strip()
+    if not secret or "\N{REPLACEMENT CHARACTER}" in secret:
+        raise InstanceError(f"{file} contains no key, so restore it from a backup.")
+    return secret
 
 
 def write_private(file: Path, content: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import sys
 from importlib import import_module
 from importlib.util import find_spec
@@ -28,6 +29,8 @@ def main() -> None:
             f"The restante command needs the server extra ({missing[0]} is missing). "
             'Run pip install ".[server]" in the Restante checkout.'
         )
+    # This would belong to another application. `serve` and `maintain` choose their own folder.
+    os.environ.pop("PROMETHEUS_MULTIPROC_DIR", None)
     # Imported objects live until exit. Hiding them from the garbage collector cuts start-up by 40%.
     gc.disable()
     cli = import_module("restante_server.cli.main")

@@ -17,7 +17,7 @@ from restante.notifications.registry import count_live_nodes
 from restante.operations import copy, incarnation
 from restante.operations.copy import CopyError
 from restante.operations.incarnation import RestoreLog
-from restante.operations.instance_dir import lock_for_serving, make_database_file
+from restante.operations.instance_dir import lock_for_serving, make_database_file, require_writable
 from restante.operations.restore import (
     delete_stream_records,
     end_logins,
@@ -98,6 +98,7 @@ def db_restored(*, as_json: bool) -> None:
     """
     settings = load_settings()
     warn_if_default_database(settings)
+    require_writable(settings.instance)
     with open_database() as database, Progress("Recovering", unit="inboxes") as progress:
         if settings.embedded:
             lock_for_serving(settings.database_file)  # Held until the command exits.

@@ -6,13 +6,11 @@ each other, the host or the database. docs/reference/doctor.md lists every findi
 
 from __future__ import annotations
 
-import difflib
 import resource
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import partial
-from itertools import takewhile
 from pathlib import Path
 from typing import Literal
 from urllib.parse import urlsplit
@@ -28,6 +26,7 @@ from restante.egress.policy import parse_allowlist
 from restante.errors import NotFound, Overloaded
 from restante.inbox.timers import oldest_due
 from restante.operations import incarnation
+from restante.operations.instance_dir import InstanceError, require_writable
 from restante.sources.secrets import SourceSecrets
 from restante.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante.storage import migrate
@@ -39,10 +38,11 @@ from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database, Session
 from restante_server.cli.proxy_check import check_proxy
 from restante_server.cli.self_test import RoundTrip, explain_error, permission_remedy
-from restante_server.config import PREFIX, Settings, SettingsError, is_loopback, load_settings
-from restante_server.extensions import make_egress
+from restante_server.config import Settings, SettingsError, is_loopback, load_settings
+from restante_server.environment import find_unknown_variables
 from restante_server.run_dir import RunFolderError, run_folder
 from restante_server.tracing import is_exporter_installed, is_tracing_configured
+from restante_server.tracing_settings import MISSING_EXPORTER, find_tracing_error
 
 REQUEST_CONNECTIONS = 1_000
 JOB_DATABASE_SLOTS = 8
@@ -50,13 +50,6 @@ TYPICAL_PROXY_TIMEOUT_SECONDS = 60
 MAX_TIMER_LAG_SECONDS = 30.0
 _EMPTY_GRANT = "GRANT USAGE ON "
 MAX_CLOCK_SKEW_SECONDS = 5.0
-# These variables belong to agents and to the test suite.
-_NON_SERVER_PREFIXES = (
-    "RESTANTE_URL",
-    "RESTANTE_CLIENT_",
-    "RESTANTE_SOURCE_SECRET",
-    "RESTANTE_TEST_",
-)
 
 
 def check_settings(settings: Settings) -> Iterator[Finding]:
@@ -118,11 +111,13 @@ def check_host(settings: Settings, environ: Mapping[str, str], *, files: int) ->
             "LimitNOFILE=; Docker: --ulimit nofile=), or lower the setting.",
         )
     if is_tracing_configured(environ) and not is_exporter_installed():
-        yield _warning(
-            "tracing",
-            "OTEL_EXPORTER_OTLP_ENDPOINT is set, but the OpenTelemetry exporter is not installed. "
-            "Run `pip install '.[server,otel]'` in your clone, or unset the variable.",
-        )
+        yield _warning("tracing", MISSING_EXPORTER)
+    if message := find_tracing_error(environ):
+        yield _fatal("tracing", message)
+    try:
+        require_writable(settings.instance)
+    except InstanceError as error:
+        yield _fatal("instance", error.detail)
     try:
         run_folder(settings.database_url)
     except RunFolderError as error:
@@ -290,31 +285,8 @@ class Doctor:
 
 def check_unknown_settings(environ: Mapping[str, str]) -> Iterator[Finding]:
     """Report `RESTANTE_*` variables that are not settings."""
-    known = {name.upper() for name in Settings.model_fields}
-    for name in sorted(environ):
-        suffix = name.removeprefix(PREFIX)
-        if (
-            name.startswith(PREFIX)
-            and suffix not in known
-            and not name.startswith(_NON_SERVER_PREFIXES)
-        ):
-            suggestion = _suggest_name(suffix, known)
-            hint = f" Did you mean {PREFIX}{suggestion}?" if suggestion else ""
-            yield Finding(
-                Severity.WARNING, name, f"{name} is not a known setting and has no effect.{hint}"
-            )
-
-
-def _suggest_name(name: str, known: Collection[str]) -> str | None:
-    """Suggest a known name, preferring one that shares a prefix of at least half of `name`."""
-
-    def common_prefix_length(other: str) -> int:
-        return len(list(takewhile(lambda pair: pair[0] == pair[1], zip(name, other, strict=False))))
-
-    best = max(sorted(known), key=common_prefix_length)
-    if common_prefix_length(best) >= len(name) / 2:
-        return best
-    return next(iter(difflib.get_close_matches(name, known, n=1)), None)
+    for name, message in find_unknown_variables(environ, Settings.model_fields):
+        yield Finding(Severity.WARNING, name, message)
 
 
 def check_clock(database: Database) -> Iterator[Finding]:
@@ -384,6 +356,8 @@ def check_identity_provider(settings: Settings, database: Database) -> Iterator[
     """
     if (oidc_config := settings.oidc) is None:
         return
+    from restante_server.extensions import make_egress  # noqa: PLC0415 - It loads Flask and the metrics.
+
     provider = OidcProvider(oidc_config, make_egress(settings))
     try:
         provider.check()

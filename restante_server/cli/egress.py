@@ -10,7 +10,6 @@ from restante.egress.explain import UrlExplanation, explain_url
 from restante.egress.policy import Purpose
 from restante_server.cli.base import format_examples, handle_errors, json_option, print_result
 from restante_server.config import load_settings
-from restante_server.extensions import system_resolver
 
 DNS_TIMEOUT_SECONDS = 5.0
 MAX_LISTED_ADDRESSES = 10
@@ -39,6 +38,8 @@ def egress_check(context: click.Context, url: str, *, oidc: bool, as_json: bool)
     The command resolves the host name but sends no request. It exits with status 1 if the URL is
     blocked.
     """
+    from restante_server.extensions import system_resolver  # noqa: PLC0415 - It loads Flask and the metrics.
+
     explanation = explain_url(
         url,
         load_settings().egress_policy,

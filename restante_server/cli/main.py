@@ -55,6 +55,7 @@ from restante_server.cli.serve import start_server
 from restante_server.cli.sources import source
 from restante_server.config import load_settings
 from restante_server.jobs.maintain import run_maintenance
+from restante_server.startup import warn_about_unknown_variables
 
 
 @click.group(
@@ -71,6 +72,9 @@ def main() -> None:
     instance/).
     """
     logging.getLogger("alembic").setLevel(logging.WARNING)
+    # These three report unknown variables in their own format.
+    if click.get_current_context().invoked_subcommand not in ("serve", "maintain", "doctor"):
+        warn_about_unknown_variables()
 
 
 main.add_command(client)
@@ -247,9 +251,6 @@ def serve(host: str, port: int, *, workers: int | None, demo: bool, as_json: boo
 
     The server also runs background maintenance, unless RESTANTE_MAINTENANCE is off.
     """
-    from restante_server.logs import configure_logging  # noqa: PLC0415 - Keeps other commands fast.
-
-    configure_logging("text")
     start_server(
         host,
         port,

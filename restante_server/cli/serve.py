@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import logging
 import os
+import re
 import socket
 import sys
 import tempfile
@@ -19,7 +20,7 @@ from typing import Any
 
 from restante.auth.server_keys import TokenKeys
 from restante.operations import incarnation
-from restante.operations.instance_dir import lock_for_serving, make_database_file
+from restante.operations.instance_dir import lock_for_serving, make_database_file, require_writable
 from restante.storage import migrate as schema
 from restante.storage.diagnostics import Severity, check_server
 from restante.storage.engine import make_engine
@@ -28,7 +29,10 @@ from restante_server import migrate
 from restante_server.cli.demo import create_demo_link, format_demo_banner, make_demo
 from restante_server.cli.public_url import save_public_url
 from restante_server.config import PREFIX, Settings, SettingsError, is_loopback, load_settings
+from restante_server.environment import FILE_SUFFIX, read_settings
+from restante_server.logs import configure_logging
 from restante_server.run_dir import RunFolderError, run_folder
+from restante_server.startup import check_environment
 
 PORT_WAIT_SECONDS = 5.0
 """How long to wait for the port. The workers of a killed server hold it for a moment."""
@@ -38,10 +42,7 @@ DEFAULT_WORKERS = 2
 
 
 def require_free_port(host: str, port: int) -> None:
-    """Raise `SettingsError` if another program is listening on the port.
-
-    gunicorn reports any other reason why it cannot listen.
-    """
+    """Raise `SettingsError` unless this process can listen on the address."""
     deadline = time.monotonic() + PORT_WAIT_SECONDS
     while _is_port_in_use(host, port):
         if time.monotonic() > deadline:
@@ -54,20 +55,43 @@ def require_free_port(host: str, port: int) -> None:
 
 
 def _is_port_in_use(host: str, port: int) -> bool:
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    with socket.socket(family, socket.SOCK_STREAM) as probe:
-        # Like gunicorn, ignore connections that are still closing.
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
+    """Return whether the port is in use. Raise `SettingsError` for any other obstacle."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            # Like gunicorn, ignore connections that are still closing.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind((host, port))
-        except OSError as error:
-            return error.errno == errno.EADDRINUSE
+    except PermissionError:
+        message = f"This user may not listen on port {port}, so pass a --port above 1023."
+        raise SettingsError([message]) from None
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            return True
+        raise _build_host_error(host) from None
     return False
+
+
+def normalize_host(text: str) -> str:
+    """Return the host of `--host` without the brackets of an IPv6 address, or raise SettingsError."""
+    host = text.strip().lower()
+    if host.startswith("[") and host.endswith("]"):
+        host = host[1:-1]
+    if not re.fullmatch(r"[a-z0-9_.:-]{1,253}", host):
+        raise _build_host_error(text)
+    return host
+
+
+def _build_host_error(host: str) -> SettingsError:
+    message = (
+        f"--host is {host!r}, but must be an address of this machine without a port, such as "
+        "127.0.0.1, or 0.0.0.0 for all addresses."
+    )
+    return SettingsError([message])
 
 
 def load_serve_settings(host: str, port: int) -> Settings:
     """Load the settings. On loopback, the public URL defaults to the address being served."""
-    if os.environ.get(f"{PREFIX}PUBLIC_URL"):
+    if read_settings(os.environ, ["public_url"]):
         return load_settings()
     if not is_loopback(host):
         raise SettingsError(
@@ -96,7 +120,12 @@ def start_server(
     `format_banner` receives the startup message as data and as text, and returns what to print once
     the server is ready.
     """
+    host = normalize_host(host)
     settings = load_serve_settings(host, port)
+    configure_logging(settings.log_format)
+    check_environment()
+    workers = _count_workers(settings, workers)
+    require_writable(settings.instance)
     banner_data: dict[str, Any] = {"url": settings.public_url}
     text = f"Restante is running at {settings.public_url}"
     if settings.embedded:
@@ -161,40 +190,37 @@ def start_server(
     )
 
 
-def exec_gunicorn(
-    settings: Settings, *, host: str, port: int, workers: int | None, banner: str
-) -> None:
+def _count_workers(settings: Settings, requested: int | None) -> int:
+    if not settings.embedded:
+        return requested or DEFAULT_WORKERS
+    if requested not in (None, 1):
+        message = (
+            f"--workers {requested} is not supported with SQLite, which allows only one worker. "
+            "Omit --workers, or use MySQL or MariaDB."
+        )
+        raise SettingsError([message])
+    return 1
+
+
+def exec_gunicorn(settings: Settings, *, host: str, port: int, workers: int, banner: str) -> None:
     """Replace this process with gunicorn. This function does not return.
 
     The caller has checked the settings and, for SQLite, taken the lock that allows only one server.
     `banner` is printed once the server is ready.
     """
-    if settings.embedded:
-        if workers not in (None, 1):
-            message = (
-                f"--workers {workers} is not supported with SQLite, which allows only one worker. "
-                "Omit --workers, or use MySQL or MariaDB."
-            )
-            raise SettingsError([message])
-        workers = 1
     try:
-        run_folder(settings.database_url)
+        folder = run_folder(settings.database_url)
     except RunFolderError as error:
         raise SettingsError([str(error)]) from None
-    options = ["--host", host, "--port", str(port), "--workers", str(workers or DEFAULT_WORKERS)]
-    options += ["--banner-fd", str(_write_banner_file(banner))]
-    overrides = {
-        "INSTANCE": str(settings.instance),
-        "DATABASE_URL": settings.database_url,
-        "PUBLIC_URL": settings.public_url,
-        "MAINTENANCE": settings.maintenance,
-    }
+    options = ["--host", host, "--port", str(port), "--workers", str(workers)]
+    options += ["--banner-fd", str(_write_banner_file(banner, folder))]
     # These belong to some other gunicorn application, and gunicorn would act on them.
-    ignored_prefixes = ("GUNICORN_", "WEB_CONCURRENCY")
+    ignored_prefixes = ("GUNICORN_", "WEB_CONCURRENCY", "FORWARDED_ALLOW_IPS", "SCRIPT_NAME")
     environment = {
         name: text for name, text in os.environ.items() if not name.startswith(ignored_prefixes)
     }
-    environment |= {PREFIX + name: text for name, text in overrides.items()}
+    environment.pop(f"{PREFIX}PUBLIC_URL{FILE_SUFFIX}", None)
+    environment[f"{PREFIX}PUBLIC_URL"] = settings.public_url  # Its default depends on the options.
     # -P keeps the current directory, which may hold a config.py or app.py, out of sys.path.
     program = [sys.executable, "-P", "-m", "restante_server.serving.application"]
     sys.stdout.flush()
@@ -204,12 +230,12 @@ def exec_gunicorn(
     )
 
 
-def _write_banner_file(banner: str) -> int:
+def _write_banner_file(banner: str, folder: Path) -> int:
     """Write the banner to a temporary file, and return a descriptor that survives exec.
 
     The banner can contain a sign-in link, so it must not be passed in the environment.
     """
-    with tempfile.TemporaryFile() as file:
+    with tempfile.TemporaryFile(dir=folder) as file:
         file.write(banner.encode())
         file.flush()
         descriptor = os.dup(file.fileno())

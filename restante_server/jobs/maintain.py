@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from restante_server.config import Settings, SettingsError
 from restante_server.logs import configure_logging
 from restante_server.run_dir import RunFolderError, metrics_folder, run_folder
+from restante_server.startup import check_environment
 
 
 def run_maintenance(settings: Settings, *, once: bool) -> Mapping[str, Mapping[str, int]]:
@@ -17,6 +18,7 @@ def run_maintenance(settings: Settings, *, once: bool) -> Mapping[str, Mapping[s
     except RunFolderError as error:
         raise SettingsError([str(error)]) from None
     configure_logging(settings.log_format)
+    check_environment()
     # The web processes on this host serve this process's metrics. prometheus_client reads the
     # variable on import, so it must be set first.
     os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(folder))

@@ -1,0 +1,32 @@
+"""The checks of the environment that `restante serve` and `restante maintain` run first."""
+
+from __future__ import annotations
+
+import logging
+import os
+
+from restante_server.config import Settings, SettingsError
+from restante_server.environment import find_unknown_variables
+from restante_server.tracing import is_exporter_installed, is_tracing_configured
+from restante_server.tracing_settings import MISSING_EXPORTER, find_tracing_error
+
+log = logging.getLogger("restante.start")
+
+
+def check_environment() -> None:
+    """Log the variables that have no effect, and raise SettingsError if tracing cannot work."""
+    warn_about_unknown_variables()
+    for name in [
+        name for name, text in os.environ.items() if name.startswith("OTEL_") and not text
+    ]:
+        del os.environ[name]  # The specification treats these as unset, but the SDK does not.
+    if is_tracing_configured(os.environ) and not is_exporter_installed():
+        log.warning(MISSING_EXPORTER, extra={"verb": "tracing_off"})
+    if error := find_tracing_error(os.environ):
+        raise SettingsError([error])
+
+
+def warn_about_unknown_variables() -> None:
+    """Log each `RESTANTE_*` variable that is not a setting, because it is probably misspelt."""
+    for _, message in find_unknown_variables(os.environ, Settings.model_fields):
+        log.warning(message, extra={"verb": "unknown_setting"})
