@@ -12,6 +12,7 @@ import pytest
 from click.testing import CliRunner, Result
 from sqlalchemy import select
 
+from restante.operations import incarnation
 from restante.storage.tables.audit import audit_entry
 from restante_server.cli.main import main
 from tests.blueprints.support.world import World, open_world
@@ -58,4 +59,5 @@ def cli(
     monkeypatch.setenv("RESTANTE_INSTANCE", str(tmp_path))
     monkeypatch.setenv("RESTANTE_SECRET_KEY", SECRET_KEY)
     with open_world(migrated_database_url, {}) as world:
+        world.house.database.run(incarnation.current)  # Emptying the tables deleted this row.
         yield Cli(world)
