@@ -6,11 +6,11 @@ traceback, or would be replaced by a default. So the SDK is tried once in advanc
 
 from __future__ import annotations
 
+import io
 import logging
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from logging.handlers import BufferingHandler
 from urllib.parse import urlsplit
 
 from restante_server.tracing import (
@@ -85,7 +85,7 @@ def _is_accepted_by_sdk(variables: Mapping[str, str]) -> bool:
             return False
         if provider is not None:
             provider.shutdown()
-        return not warnings
+        return not warnings.getvalue()
 
 
 @contextmanager
@@ -101,13 +101,14 @@ def _replace_variables(variables: Mapping[str, str]) -> Iterator[None]:
 
 
 @contextmanager
-def _capture_sdk_warnings() -> Iterator[list[logging.LogRecord]]:
-    logger, handler = logging.getLogger("opentelemetry"), BufferingHandler(capacity=1_000)
+def _capture_sdk_warnings() -> Iterator[io.StringIO]:
+    logger, output = logging.getLogger("opentelemetry"), io.StringIO()
+    handler = logging.StreamHandler(output)
     handler.setLevel(logging.WARNING)
     propagate, logger.propagate = logger.propagate, False
     logger.addHandler(handler)
     try:
-        yield handler.buffer
+        yield output
     finally:
         logger.removeHandler(handler)
         logger.propagate = propagate
