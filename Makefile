@@ -112,6 +112,10 @@ fuzz: venv ## Send hostile input to every endpoint (options: BACKEND=sqlite/mari
 	@exec $(BIN)/python -m tests.fuzz.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED))
 
+.PHONY: image-test
+image-test: venv ## Build the container image, and run it and the Compose file in a private Docker engine (as root)
+	@exec $(BIN)/python -m tests.image.run
+
 .PHONY: screenshots
 screenshots: venv ## Save a screenshot of every console page in screenshots/
 	@exec $(BIN)/python -m tests.browser.screenshots
