@@ -288,3 +288,20 @@ def inflict(house: House, name: str, draw: random.Random, *, pace: float = 1.0) 
     time.sleep(draw.uniform(SHORTEST_SECONDS, LONGEST_SECONDS) * pace)
     for _ in steps:
         raise AssertionError(f"{name} yields more than once")
+
+
+def repair(house: House) -> None:
+    """Heal the network and start whatever has stopped, after a fault failed halfway."""
+    cellar = house.cellar
+    for proxy in (*house.streets, *cellar.wires, *cellar.between):
+        proxy.heal()
+    if cellar.group is not None:
+        for member in cellar.group.members:
+            cellar.group.bring_back(member)
+    elif cellar.server is not None:
+        if not cellar.server.process.is_running():
+            cellar.server.launch()
+        cellar.server.execute(f"SET GLOBAL read_only = 0, max_connections = {USUAL_CONNECTIONS}")
+    for node in house.nodes:
+        if not node.process.is_running():
+            node.restart()

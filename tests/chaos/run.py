@@ -1,7 +1,7 @@
 """Inject faults under load, let the clients finish, and check the guarantees.
 
 Run `python -m tests.chaos.run mariadb --seconds 60 --seed 7`. It exits with 1 after a violation,
-and with 3 if the run could not finish.
+and with 3 if the run or one of its faults could not finish.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos import clocks
-from tests.chaos.breaking_off import folder_of_run
+from tests.chaos.breaking_off import ABORTED, folder_of_run
 from tests.chaos.checker import Violation, violations
 from tests.chaos.disk import begin_again_with_mounts
 from tests.chaos.failover import run_failovers
-from tests.chaos.faults import OF_BACKENDS, ON_SMALL_DISKS, inflict
+from tests.chaos.faults import OF_BACKENDS, ON_SMALL_DISKS, inflict, repair
 from tests.chaos.history import Call
 from tests.chaos.house import Crew, House, house
 from tests.chaos.service import format_downtime, seconds_without, served_at
@@ -36,6 +36,7 @@ LONGEST_PAUSE_SECONDS = 1.5
 SHOWN = 10
 REPLICATED_BACKENDS = ("mariadb", "mysql")
 SECONDS_PER_FAILOVER_ROUND = 600
+REWOUND = "SELECT COUNT(rewound_at) FROM restante_incarnation"
 UNSETTLED = (
     "SELECT (SELECT COUNT(*) FROM restante_agent_inbox WHERE state < 5)"
     " + (SELECT COUNT(*) FROM restante_scheduled_event WHERE state = 0)"
@@ -59,6 +60,8 @@ class Report:
     faults: list[InjectedFault]
     events: int
     found: list[Violation] = field(default_factory=list)
+    unfinished: list[str] = field(default_factory=list)
+    """The faults that failed to start or to end by themselves, each with its error."""
 
     def lines(self) -> list[str]:
         """Return the report as lines of text."""
@@ -72,6 +75,7 @@ class Report:
             ),
             f"Faults injected: {_format_counts(Counter(f.name for f in self.faults))}",
             *self._outages(),
+            *(f"Unfinished fault: {fault}" for fault in self.unfinished),
             f"Events: {self.events}",
             f"Violations: {_format_counts(Counter(v.rule for v in self.found))}",
             *(f"  {v.rule}: {v.detail}" for v in self.found[:SHOWN]),
@@ -91,17 +95,30 @@ def _format_counts(numbers: Counter[str]) -> str:
     return ", ".join(f"{name} {number}" for name, number in sorted(numbers.items())) or "none"
 
 
-def run_faults(deployment: House, names: Iterable[str], *, pace: float = 1.0) -> Report:
-    """Inject the faults in turn and check the run. `pace` scales durations and pauses."""
+def run_faults(
+    deployment: House, names: Iterable[str], *, pace: float = 1.0, keep_going: bool = False
+) -> Report:
+    """Inject the faults in turn and check the run. `pace` scales durations and pauses.
+
+    With `keep_going`, a fault that fails, such as by a timeout on a busy machine, is repaired and
+    reported instead of aborting the run.
+    """
     draw = random.Random(deployment.seed)
-    done = []
+    done, unfinished = [], []
     for name in names:
         time.sleep(draw.uniform(0, LONGEST_PAUSE_SECONDS) * pace)
         began_at = time.monotonic_ns()
-        inflict(deployment, name, draw, pace=pace)
+        try:
+            inflict(deployment, name, draw, pace=pace)
+        except Exception as error:
+            if not keep_going:
+                raise
+            unfinished.append(f"{name} ({type(error).__name__}: {error})")
+            say(f"Repairing after an unfinished fault: {unfinished[-1]}")
+            repair(deployment)
         done.append(InjectedFault(name, began_at, time.monotonic_ns()))
         deployment.assert_clients_running()
-    return check_run(deployment, faults=done)
+    return replace(check_run(deployment, faults=done), unfinished=unfinished)
 
 
 def check_run(deployment: House, *, faults: list[InjectedFault]) -> Report:
@@ -109,6 +126,8 @@ def check_run(deployment: House, *, faults: list[InjectedFault]) -> Report:
     unsettled = _drain(deployment)
     calls, (books, *others) = deployment.calls(), deployment.books()
     found = [*violations(calls, books), *unsettled]
+    if deployment.number(REWOUND):
+        found.append(Violation("no_false_alarm", "The servers reported lost commits."))
     if any(set(other.rows) != set(books.rows) or other.heads != books.heads for other in others):
         found.append(
             Violation("members_agree", "The members of the cluster have different events.")
@@ -226,13 +245,13 @@ def special(backend: str, seed: int) -> dict[str, Any]:
 def main(argv: Sequence[str] | None = None) -> None:
     args = arguments(argv)
     seed = drawn_seed() if args.seed is None else args.seed
-    found = [] if args.only_failover else _run_fault_phase(args, seed)
+    report = Report([], [], 0) if args.only_failover else _run_fault_phase(args, seed)
     if args.backend in REPLICATED_BACKENDS and not args.fault:
-        found += _run_failover_phase(args, seed)
-    sys.exit(1 if found else 0)
+        report.found += _run_failover_phase(args, seed)
+    sys.exit(1 if report.found else ABORTED if report.unfinished else 0)
 
 
-def _run_fault_phase(args: argparse.Namespace, seed: int) -> list[Violation]:
+def _run_fault_phase(args: argparse.Namespace, seed: int) -> Report:
     more = special(args.backend, seed)
     length = f"{args.times} faults" if args.times else f"{args.seconds:.0f} s"
     say(f"Running the chaos test on {args.backend} for {length} (seed {seed}).")
@@ -255,10 +274,11 @@ def _run_fault_phase(args: argparse.Namespace, seed: int) -> list[Violation]:
             for_times(names, args.times, seed)
             if args.times
             else for_seconds(names, args.seconds, seed),
+            keep_going=True,
         )
     for line in report.lines():
         say(line)
-    return report.found
+    return report
 
 
 def _run_failover_phase(args: argparse.Namespace, seed: int) -> list[Violation]:
