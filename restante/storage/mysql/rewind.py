@@ -195,9 +195,10 @@ class RewindCheck:
     @property
     def sql(self) -> str:
         """The query, which reads one row for each mark and two more."""
+        # With fixed column names, `protocol` parses the column definitions only once.
         return (
-            f"SELECT started_at, rewound_at, {_has_marks_sql(self.known.marks)}, ({_NEWEST}),"
-            " UTC_TIMESTAMP(6) FROM restante_incarnation"
+            f"SELECT started_at, rewound_at, {_has_marks_sql(self.known.marks)} AS has_marks,"
+            f" ({_NEWEST}) AS newest, UTC_TIMESTAMP(6) FROM restante_incarnation"
         )
 
     def verify(self, rows: Sequence[Row]) -> None:
