@@ -37,11 +37,7 @@ STOPSIGNAL SIGTERM
 # The readiness check returns 503 during shutdown and while the database is unreachable.
 # It ignores http_proxy, which Docker adds to every container behind a corporate proxy.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
-<<<<<<< Updated upstream
     CMD ["python", "-P", "-c", "from urllib.request import ProxyHandler, build_opener; build_opener(ProxyHandler({})).open('http://127.0.0.1:8000/health/ready', timeout=4)"]
-=======
-    CMD ["python", "-P", "-c", "import urllib.request; urllib.request.build_opener(urllib.request.ProxyHandler({})).open('http://127.0.0.1:8000/health/ready', timeout=4)"]
->>>>>>> Stashed changes
 # Use the exec form, so that signals reach the server instead of a shell.
 ENTRYPOINT ["restante"]
 CMD ["serve", "--host", "0.0.0.0", "--port", "8000"]
