@@ -6,7 +6,8 @@ to copy. An erased event keeps its row, which lets a repeated publish or ack fin
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections import Counter
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -24,7 +25,8 @@ from restante.coordination.assignments import AssignmentState
 from restante.coordination.reassign import OPEN_STATES
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
-from restante.inbox import failures, reports, rows
+from restante.inbox import failures, ordering, reports, rows
+from restante.inbox.archive import retire_keys
 from restante.inbox.cancel import cancel_at_once
 from restante.inbox.failures import Failure, TimelineKind
 from restante.inbox.page_size import CONTENT_COLUMNS
@@ -108,7 +110,20 @@ def erase(
     erased = sorted(copies.events)
     for event_id in erased:
         _erase_event(session, tenant_id, copies.events[event_id], actor)
+    _delete_ordering_keys(session, copies.events.values())
     return erased
+
+
+def _delete_ordering_keys(session: Session, erased: Iterable[rows.LocatedEvent]) -> None:
+    """Delete the ordering keys that only the erased events have used."""
+    uses = Counter(
+        (event.recipient_id, event.project_id, event.row.key_hash)
+        for event in erased
+        if event.table == "agent_inbox" and event.row.key_hash is not None
+    )
+    for key in ordering.lock_keys(session, uses).values():
+        if key.ordering_sequence == uses[key.id]:
+            retire_keys(session, key.recipient_id, [key])
 
 
 def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, actor: str) -> None:

@@ -104,15 +104,23 @@ def prune_keys(session: Session, recipient_id: bytes, key_ids: Collection[Orderi
             unused.append(key)
     ordering.mark_idle(session, reused, None)
     ordering.mark_idle(session, held, now)  # They are examined again after another period.
-    if unused:
-        floor = max(key.fence for key in unused)
-        connection.execute(
-            update(inbox)
-            .where(inbox.c.recipient_id == recipient_id, inbox.c.fence_floor < floor)
-            .values(fence_floor=floor)
-        )
-        ordering.delete_keys(session, unused)
+    retire_keys(session, recipient_id, unused)
     return len(unused)
+
+
+def retire_keys(
+    session: Session, recipient_id: bytes, keys: Sequence[ordering.OrderingKey]
+) -> None:
+    """Delete locked keys of a locked inbox, which keeps their highest fence."""
+    if not keys:
+        return
+    floor = max(key.fence for key in keys)
+    session.connection().execute(
+        update(inbox)
+        .where(inbox.c.recipient_id == recipient_id, inbox.c.fence_floor < floor)
+        .values(fence_floor=floor)
+    )
+    ordering.delete_keys(session, keys)
 
 
 def _find_keys_below_cursor(

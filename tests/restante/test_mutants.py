@@ -91,6 +91,8 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     timers._fire_timer: (test_timers, test_release),
     cancel._cancel_scheduled: (test_cancel, test_rechecks_under_lock),
     cancel._cancel_in_inbox: (test_cancel, test_rechecks_under_lock),
+    cancel._lock_event: (test_cancel, test_rechecks_under_lock),
+    cancel._cancel_locked: (test_cancel,),
     cancel.check_visible: (test_cancel,),
     cancel.check_producer: (test_cancel,),
     claim._fit_page: (test_claim,),

@@ -175,7 +175,7 @@ def test_update_changes_limits_and_capabilities(world: World, admin: Caller, ali
     )
     entries = audited(world, by=admin)
     assert [entry[:2] for entry in entries] == [("agent.update", alice.id)] * 2
-    assert 'capabilities ["a","b"]' in entries[0][2]
+    assert "capabilities changed" in entries[0][2]
     assert "max_pending 3" in entries[0][2]
 
 

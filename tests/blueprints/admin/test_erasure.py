@@ -280,6 +280,17 @@ def test_erasing_a_claimed_event_fences_its_holder_and_promotes_the_next(
     assert audited(world, by=admin) == [("event.erase", event["event_id"], WHY["reason"])] * 2
 
 
+def test_ordering_key_of_one_erased_event_is_deleted_without_reusing_its_fences(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    bob.publish(alice, ordering_key="k")
+    first = claim_one(alice)
+    erase(admin, first)
+    assert dump_tables(world.house.database)["ordering_key"] == []
+    bob.publish(alice, ordering_key="k")
+    assert claim_one(alice)["fence"] > first["fence"]
+
+
 def test_erasing_a_completed_event_keeps_its_report_its_ack_and_other_recipients(
     world: World, admin: Caller, alice: Caller, bob: Caller
 ) -> None:

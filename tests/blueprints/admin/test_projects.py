@@ -37,6 +37,7 @@ def test_created_project_is_listed_and_usable(world: World, admin: Caller) -> No
         "unread_after_seconds": None,
         "unread_escalate_to": "operators",
         "max_hops": 50,
+        "keep_payload_seconds": 0,
         "created_at": created.json["created_at"],
     }
     assert created.json["project_id"].startswith("prj_")

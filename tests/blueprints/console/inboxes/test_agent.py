@@ -208,7 +208,7 @@ def test_memory_lists_keys_and_shows_values_on_request(
     assert '"secret": "plum"' in admin.page.one("pre").raw
     entry = audit_entries(world)[-1]
     assert (entry.action, entry.target) == ("payload.read", alice.id)
-    assert entry.reason == "memory of main: k03"
+    assert entry.reason == "memory of main: key with SHA-256 75aa400b318df54b"
     for none in ({"of": "main", "shown": "k07"}, {"of": "main", "shown": "x"}, {"of": "x"}):
         form = {"csrf": admin.token(), **none}
         assert admin.post(f"/inboxes/{alice.id}/memory", form).status_code == 404, none
