@@ -654,6 +654,6 @@ def _open_key_file(session: ApiSession, state_dir: Path | None) -> SigningKeyFil
         return None
     directory = state_directory(session.base_url, session.credentials.principal_id, state_dir)
     key_file = SigningKeyFile(directory / "signing-key.json")
-    if signing.enabled is None and key_file.path.exists():
+    if signing.enabled is None and os.path.exists(key_file.path):  # noqa: PTH110 - Path.exists raises for an unreadable directory
         signing.enabled = True
     return key_file

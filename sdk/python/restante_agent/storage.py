@@ -84,13 +84,35 @@ def consumer_name(directory: Path, requested: str | None = None) -> Iterator[str
     worker therefore gets the same name and can find the leases of its predecessor.
 
     Raises:
-        ConfigurationError: Another local process uses the requested name, or no slot is free.
+        ConfigurationError: The directory cannot be written, the name is in use, or no slot is free.
 
     """
-    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    with check_state_directory(directory):
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        name, handle = _reserve_name(directory, requested)
+    try:
+        yield name
+    finally:
+        if handle is not None:
+            os.close(handle)
+
+
+@contextmanager
+def check_state_directory(directory: Path) -> Iterator[None]:
+    """Raise the block's file system errors as a ConfigurationError that names the setting."""
+    try:
+        yield
+    except OSError as error:
+        raise ConfigurationError(
+            f"The state directory {directory} cannot be used ({error.strerror}). Set"
+            " RESTANTE_STATE_DIR to a writable directory."
+        ) from error
+
+
+def _reserve_name(directory: Path, requested: str | None) -> tuple[str, int | None]:
+    """Return a consumer name, and the descriptor that holds its lock if the platform has locks."""
     if fcntl is None:
-        yield requested or f"{_get_host_name()}-{secrets.token_hex(6)}"
-        return
+        return requested or f"{_get_host_name()}-{secrets.token_hex(6)}", None
     if requested is not None:
         digest = hashlib.sha256(requested.encode()).hexdigest()[:16]
         handle = _try_lock(directory / f"consumer-{digest}.lock")
@@ -98,23 +120,16 @@ def consumer_name(directory: Path, requested: str | None = None) -> Iterator[str
             raise ConfigurationError(
                 f"Another process already uses the consumer name {requested!r}. Choose another."
             )
-        name = requested
-    else:
-        installation = _get_installation_id(directory)
-        for slot in range(MAX_CONSUMERS):
-            handle = _try_lock(directory / f"slot-{slot}.lock")
-            if handle is not None:
-                break
-        else:
-            raise ConfigurationError(
-                f"This agent already runs {MAX_CONSUMERS} workers on this machine. Stop"
-                " one before starting another."
-            )
-        name = f"{_get_host_name()}-{installation}-{slot}"
-    try:
-        yield name
-    finally:
-        os.close(handle)
+        return requested, handle
+    installation = _get_installation_id(directory)
+    for slot in range(MAX_CONSUMERS):
+        handle = _try_lock(directory / f"slot-{slot}.lock")
+        if handle is not None:
+            return f"{_get_host_name()}-{installation}-{slot}", handle
+    raise ConfigurationError(
+        f"This agent already runs {MAX_CONSUMERS} workers on this machine. Stop one before starting"
+        " another."
+    )
 
 
 def _try_lock(path: Path) -> int | None:

@@ -127,6 +127,15 @@ def test_good_proxy_has_no_findings() -> None:
     assert run_check(Behaviour()) == []
 
 
+def test_loopback_is_checked_without_the_forward_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("http_proxy", "https_proxy"):
+        monkeypatch.setenv(name, "http://proxy.invalid:3128")
+    monkeypatch.setenv("no_proxy", "other.invalid")
+    assert run_check(Behaviour()) == []
+    (finding,) = check_proxy("https://127.0.0.1:9", {})
+    assert "Connection refused" in finding.message
+
+
 def merged(path: str) -> str:
     return re.sub("//+", "/", path)
 

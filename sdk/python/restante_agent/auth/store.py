@@ -24,7 +24,7 @@ from restante_agent.auth.files import (
     write_private,
 )
 from restante_agent.errors import ConfigurationError
-from restante_agent.storage import state_directory, state_root
+from restante_agent.storage import check_state_directory, state_directory, state_root
 from restante_agent.urls import validate_base_url
 
 ANY_AGENT = "restante-agent"
@@ -209,7 +209,9 @@ def list_logins(
 ) -> list[SavedLogin]:
     """Return the saved logins for a validated base URL and an agent's name or ID. None is any."""
     matches = []
-    for path in sorted(state_root(base).glob(f"*/{_FILE_NAME}")):
+    with check_state_directory(root := state_root(base)):
+        paths = sorted(root.glob(f"*/{_FILE_NAME}"))
+    for path in paths:
         if (document := _read_login_file(path)) is None:
             continue
         login = SavedLogin(

@@ -107,7 +107,7 @@ def build_form_post(
         method="POST",
         url=url,
         headers=headers,
-        content=urlencode(fields).encode(),
+        content=urlencode(fields, errors="replace").encode(),
         read_seconds=read_seconds,
         on_response=on_response,
     )
