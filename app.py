@@ -14,7 +14,8 @@ from blueprints.a2a import endpoint as a2a
 from blueprints.admin import admin
 from blueprints.agents import EventConverter, KeyConverter, agents
 from blueprints.api import middleware, problems
-from blueprints.api.auth import public, requires
+from blueprints.api.admission import install_admission
+from blueprints.api.auth import needs_token, public, requires
 from blueprints.api.body_limits import SMALL_BODY_BYTES
 from blueprints.api.call import REQUEST_ID_HEADER, request_id
 from blueprints.api.endpoint import LATENCY_START_KEY
@@ -78,6 +79,7 @@ def create_app(settings: Settings | None = None) -> Flask:
     app.jinja_env.policies["json.dumps_kwargs"] = {"sort_keys": False, "ensure_ascii": False}
     app.jinja_env.add_extension(StripIndentation)
     state = extensions.install(app, settings)
+    install_admission(app, needs_token)
     problems.install(app)
     problems.install_raw_problems(app)
     for blueprint in BLUEPRINTS:

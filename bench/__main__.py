@@ -28,6 +28,7 @@ from bench.scenarios import (
     growth,
     herd,
     idle,
+    noisy_neighbor,
     outbox,
     polls,
     streams,
@@ -50,6 +51,7 @@ SCENARIOS = {
     "outbox": outbox.run,
     "polls": polls.run,
     "herd": herd.run,
+    "noisy_neighbor": noisy_neighbor.run,
     "webhooks": webhooks.run,
     "console": console.run,
 }
@@ -139,6 +141,10 @@ def _parse_arguments() -> argparse.Namespace:
         type=int,
         default=console_data.AGENTS,
         help="number of agents in the console scenario (default: %(default)s)",
+    )
+    add(
+        "--noise",
+        help="comma-separated kinds of request for the noisy_neighbor scenario (default: all)",
     )
     add(
         "--quiet-seconds",

@@ -33,6 +33,8 @@ from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
 from restante.auth.tenant_limiter import TenantLimiter
+from restante.cache import LRUCache
+from restante.cooperation import set_checkpoint_handler
 from restante.egress.client import Egress
 from restante.egress.connection import (
     RESOLVER_THREADS,
@@ -60,6 +62,8 @@ from restante.webhooks.challenger import Challenger
 from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
+from restante_server.fairness.scheduler import Scheduler, join_group, use_connection
+from restante_server.fairness.semaphore import Owner
 from restante_server.metrics import Metrics
 from restante_server.tracing import make_tracer_provider
 
@@ -70,6 +74,8 @@ T = TypeVar("T")
 
 MAX_CONSOLE_STREAMS = 500
 """The maximum number of console streams per process. Each browser opens one."""
+
+MAX_KNOWN_CLIENTS = 20_000
 
 MAX_YIELD_SECONDS = 0.01
 """The longest time for which a busy process delays a group commit to read more requests."""
@@ -127,6 +133,8 @@ class AppState:
         presence: The agents seen since the last write to the database.
         read_marks: Read marks that have not been written yet.
         counters: Event counts that have not been added to the tenants' history yet.
+        scheduler: Shares the process fairly between tenants.
+        known_clients: The tenants of the client secrets and webhook sources that were accepted.
         oidc_flow: Sign-in through the identity provider, or None if none is configured.
         egress: The client for outbound HTTP requests.
         challenger: Sends verification challenges to callback URLs.
@@ -154,6 +162,8 @@ class AppState:
     metrics: Metrics
     counters: CounterBuffer
     group_committer: GroupCommitter
+    scheduler: Scheduler
+    known_clients: LRUCache[bytes, Owner]
     oidc_flow: OidcFlow | None
     egress: Egress
     challenger: Challenger
@@ -174,7 +184,7 @@ def install(app: Flask, settings: Settings) -> AppState:
         on_metrics=combine_listeners(metrics.observe, counters.observe),
     )
     with app.app_context():
-        database = Database(db.engine, context=engine_context)
+        database = Database(db.engine, context=engine_context, gate=use_connection)
     token_keys = TokenKeys(settings.public_url, settings.secret_keys)
     signing_keys = SigningKeys(settings.secret_keys)
     egress = make_egress(settings)
@@ -206,7 +216,9 @@ def install(app: Flask, settings: Settings) -> AppState:
         reachability=ReachabilityCache(),
         metrics=metrics,
         counters=counters,
-        group_committer=GroupCommitter(database, _yield_until_idle),
+        group_committer=GroupCommitter(database, _yield_until_idle, join_group),
+        scheduler=_make_scheduler(settings, database, metrics),
+        known_clients=LRUCache(MAX_KNOWN_CLIENTS),
         oidc_flow=_make_oidc_flow(settings, database, egress),
         egress=egress,
         challenger=Challenger(database, egress, CallbackSecrets(settings.secret_keys)),
@@ -216,6 +228,25 @@ def install(app: Flask, settings: Settings) -> AppState:
     )
     app.extensions["restante"] = state
     return state
+
+
+def _make_scheduler(settings: Settings, database: Database, metrics: Metrics) -> Scheduler:
+    scheduler = Scheduler(
+        connections=settings.database_slots,
+        max_body_bytes=settings.body_limit_bytes,
+        share=settings.heavy_tenant_percent / 100,
+        on_wait=metrics.record_wait,
+        is_exclusive=settings.embedded,
+    )
+
+    def give_way() -> None:
+        if not database.is_locked:  # Otherwise the others could only wait for the lock.
+            scheduler.give_way(_yield_until_idle)
+
+    if monkey.is_module_patched("socket"):
+        scheduler.cpu.trace_greenlets()
+        set_checkpoint_handler(give_way)
+    return scheduler
 
 
 def _install_database(app: Flask, settings: Settings) -> None:

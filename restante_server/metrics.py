@@ -160,6 +160,19 @@ RETRIES = _counter(
     "statement",
 )
 RETRIES.labels("COMMIT")
+QUEUE_SECONDS = _counter(
+    "request_queue_seconds_total",
+    "Seconds that requests waited for their tenant's share of the server, by queue.",
+    "queue",
+)
+QUEUE_TIMEOUTS = _counter(
+    "request_queue_timeouts_total",
+    "Requests that got 503 because they waited too long for their tenant's share, by queue.",
+    "queue",
+)
+for _value in ("settle", "normal", "bulk", "token", "memory", "connection"):
+    QUEUE_SECONDS.labels(_value)
+    QUEUE_TIMEOUTS.labels(_value)
 STREAMS = Gauge(
     "streams_open",
     "Open server-sent event streams.",
@@ -321,6 +334,7 @@ class Metrics:
         self._lock = threading.Lock()
         self._counts: Counts[tuple[EngineMetric, tuple[str, ...]]] = Counts()
         self._durations: dict[tuple[str, ...], _BucketCounts] = {}
+        self._waited: dict[str, float] = {}
 
     @property
     def sample(self) -> SampleValues:
@@ -360,11 +374,21 @@ class Metrics:
         with self._lock:
             self._get_buckets("request", method, route, str(status)).add((seconds,))
 
+    def record_wait(self, queue: str, seconds: float, granted: bool) -> None:  # noqa: FBT001 - This is `Scheduler.on_wait`.
+        """Record a request's wait in one of the scheduler's queues."""
+        with self._lock:
+            self._waited[queue] = self._waited.get(queue, 0.0) + seconds
+        if not granted:
+            QUEUE_TIMEOUTS.labels(queue).inc()
+
     def flush(self) -> None:
         """Move the sums from memory into the Prometheus metrics."""
         with self._lock:
             counts, self._counts = self._counts, Counts()
             durations, self._durations = self._durations, {}
+            waited, self._waited = self._waited, {}
+        for queue, seconds in waited.items():
+            QUEUE_SECONDS.labels(queue).inc(seconds)
         for (metric, labels), count in counts.items():
             (COUNTERS[metric].labels(*labels) if labels else COUNTERS[metric]).inc(count)
             if metric is EngineMetric.LEASE_EXPIRED:

@@ -1,7 +1,7 @@
 """The run folder, which is shared by the processes on one host that use the same database.
 
-It holds the notification sockets, the Prometheus files and the host locks. Nothing in it needs to
-be backed up.
+It holds the notification sockets, the Prometheus files, the tenants' loads and the host locks.
+Nothing in it needs to be backed up.
 """
 
 from __future__ import annotations

@@ -69,11 +69,11 @@ class RestanteServer:
         agents = self.database.run(
             lambda s: [create_agent(s, self.tenant_id, name=n, grants=AGENT_SCOPES) for n in names]
         )
-        producer_token = self._fetch_token(Prefix.SERVICE, self.producer, PRODUCER_SCOPES)
+        producer_token = self.fetch_token(Prefix.SERVICE, self.producer, PRODUCER_SCOPES)
         return [
             Agent(
                 agent.id,
-                self._fetch_token(Prefix.AGENT, agent, AGENT_SCOPES),
+                self.fetch_token(Prefix.AGENT, agent, AGENT_SCOPES),
                 producer_token,
                 agent.client_secret,
             )
@@ -109,7 +109,8 @@ class RestanteServer:
     def _count_statements(self) -> int:
         return int(self._server.execute("SHOW GLOBAL STATUS LIKE 'Questions'")[0][1])
 
-    def _fetch_token(self, prefix: Prefix, client: EnrolledClient, scopes: tuple[str, ...]) -> str:
+    def fetch_token(self, prefix: Prefix, client: EnrolledClient, scopes: tuple[str, ...]) -> str:
+        """Return an access token for a client of any tenant."""
         credentials = f"{encode_id(prefix, client.id)}:{client.client_secret}"
         form = urlencode({"grant_type": "client_credentials", "scope": " ".join(scopes)})
         headers = {

@@ -65,6 +65,12 @@ def rss_kib(*pids: int) -> int:
     return sum(int(line.split()[1]) for line in lines if line.startswith("VmRSS:"))
 
 
+def peak_rss_kib(pid: int) -> int:
+    """Return the most resident memory that a process has had."""
+    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:"))
+
+
 def _cpu_ticks() -> tuple[int, int, int]:
     """Return the busy, stolen and total ticks of all CPUs since boot."""
     user, nice, system, idle, wait, irq, soft, stolen = map(

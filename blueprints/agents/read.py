@@ -28,6 +28,7 @@ from blueprints.api.fields import (
     ResponseModel,
 )
 from blueprints.api.schemas import Event, LastError, LastProgress, StoredResult, TimestampText
+from restante.cooperation import cooperative
 from restante.errors import CursorGone
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.read import ReadRequest, read_event, read_page
@@ -257,7 +258,9 @@ def read_inbox(session: Session, call: ApiRequest) -> ApiResponse:
 
 
 def _compute_etag(events: list[bytes], *, has_more: bool, claimable: int) -> str:
-    digest = hashlib.blake2b(b"\n".join(events), digest_size=16)
+    digest = hashlib.blake2b(digest_size=16)
+    for index, event in enumerate(cooperative(events)):
+        digest.update(b"\n" + event if index else event)
     digest.update(b"%d %d" % (has_more, claimable))
     return f'"{digest.hexdigest()}"'
 

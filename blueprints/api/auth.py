@@ -18,6 +18,7 @@ from urllib.parse import quote
 
 from flask import Request
 
+from blueprints.api.admission import admit_caller
 from blueprints.api.call import build_audit_context, read_form, request_id
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import EXPIRED, Claims
@@ -153,6 +154,12 @@ def get_access(view: Callable[..., Any]) -> Access | None:
     return access
 
 
+def needs_token(view: Callable[..., Any]) -> bool:
+    """Return whether a view authenticates its caller with an access token."""
+    access = get_access(view)
+    return access is not None and not access.public_reason and not access.session
+
+
 def identify(request: Request, audience: Audience = Audience.API) -> Caller:
     """Return the caller that the request's token names, which may still be unconfirmed.
 
@@ -163,14 +170,18 @@ def identify(request: Request, audience: Audience = Audience.API) -> Caller:
         AmbiguousCredentials: The request has more than one token.
     """
     request.environ[_AUDIENCE_KEY] = audience
-    caller = app_state().authenticator.identify(read_bearer_token(request), audience)
+    authenticator = app_state().authenticator
+    caller = admit_caller(
+        request, lambda: authenticator.identify(read_bearer_token(request), audience)
+    )
     request.environ[_CALLER_KEY] = caller
     return caller
 
 
 def authenticate_claims(request: Request, claims: Claims) -> Caller:
     """Return the confirmed caller of a stream ticket or a push token. Raises Unauthenticated."""
-    caller = request.environ[_CALLER_KEY] = app_state().authenticator.load_caller(claims)
+    load = partial(app_state().authenticator.load_caller, claims)
+    caller = request.environ[_CALLER_KEY] = admit_caller(request, load)
     return caller
 
 

@@ -18,11 +18,12 @@ from orjson import dumps
 from werkzeug.datastructures import ImmutableMultiDict
 from werkzeug.exceptions import BadRequest, HTTPException, RequestEntityTooLarge
 
+from blueprints.api.admission import read_admitted
 from blueprints.api.body_limits import SMALL_BODY_BYTES
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Caller
-from restante.errors import NotFound
+from restante.errors import NotFound, Overloaded
 from restante.notifications.console_feed import Topic
 from restante.permissions.principal import Principal
 from restante.storage.ids import Prefix, decode_id
@@ -39,6 +40,7 @@ _REQUEST_ID_KEY = "restante.request_id"
 _VALID_REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=@-]{1,128}")
 
 MAX_FORM_FIELDS = 10_000
+_FORM_READ_KEY = "restante.form_read"
 
 
 class ApiRequest:
@@ -199,11 +201,15 @@ def read_form(request: Request, limit: int = SMALL_BODY_BYTES) -> ImmutableMulti
     # Werkzeug cuts a chunked body at the limit without an error, so ask for one byte more.
     request.max_content_length = request.max_form_memory_size = limit + 1
     try:
-        body = request.get_data()
+        if _FORM_READ_KEY in request.environ:
+            body = request.get_data()
+        else:
+            request.environ[_FORM_READ_KEY] = True
+            body = read_admitted(request.get_data, min(request.content_length or limit, limit))
         if len(body) > limit or body.count(b"&") > MAX_FORM_FIELDS:
             raise RequestEntityTooLarge
         return request.form
-    except HTTPException:
+    except (HTTPException, Overloaded):
         raise
     # Each WSGI server has its own errors for bad chunks and disconnects.
     except Exception as error:

@@ -11,7 +11,7 @@ This module also implements long polling and the Idempotency-Key header.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 from flask import Blueprint, Response, request
 from pydantic import BaseModel, ValidationError
 
+from blueprints.api.admission import end_turn, share_cost
 from blueprints.api.agent_path import resolve_own_agent
 from blueprints.api.auth import (
     SAFE_METHODS,
@@ -402,6 +403,7 @@ def grouped(operation: Operation[Item, Result]) -> Callable[[ApiRequest, Item, i
     def confirm_and_run(
         session: Session, group: Sequence[tuple[Caller, Item]]
     ) -> Sequence[Result | RestanteError | Postponed]:
+        share_cost(len(group))
         app_state().authenticator.confirm(session, [caller for caller, _ in group])
         return operation(session, [item for _, item in group])
 
@@ -441,22 +443,45 @@ def long_poll(
         response = attempt()
         if not response.empty or time.monotonic() >= deadline or hub.draining:
             return response
-        with hold_request(req) as slot:
+        attempted_at = time.monotonic()
+        with hold_request(req) as slot, hub.polls.join(_build_poll_key(req)) as equal_polls:
             slot.on_evict = subscription.request_recheck
-            while response.empty and (remaining := deadline - time.monotonic()) > 0:
+            while response.empty and time.monotonic() < deadline:
                 project_ids = frozenset(_covered_project_ids(req, access))
+                notified = False
                 if project_ids == subscription.project_ids:
-                    subscription.wait(min(remaining, heartbeat_seconds))
+                    end_turn()
+                    until = min(deadline, attempted_at + heartbeat_seconds)
+                    notified = subscription.wait(until - time.monotonic())
                 else:  # Notifications for a project that the caller has just regained were missed.
                     subscription.project_ids = project_ids
                 if hub.draining or slot.is_released:
                     break
                 req.caller.confirmed = False
                 try:
-                    response = attempt()
+                    result = (
+                        equal_polls.attempt(attempt, subscription.notified_at)
+                        if notified
+                        else attempt()
+                    )
                 except InsufficientScope:
                     raise Unauthenticated("withdrawn", presented=True) from None
+                if result is not None:
+                    response, attempted_at = result, time.monotonic()
         return response
+
+
+def _build_poll_key(req: ApiRequest) -> Hashable:
+    """Return a key that is equal for long polls that would find the same events."""
+    projects = getattr(getattr(req, "body", None), "projects", None) or ()
+    http_request = req.http_request
+    return (
+        req.principal.id,
+        req.claims.scopes,
+        http_request.endpoint,
+        http_request.query_string,
+        *projects,
+    )
 
 
 def wait_for_outcome(
@@ -498,6 +523,7 @@ def wait_for_outcome(
                 pause = min(deadline - time.monotonic(), heartbeat_seconds)
                 if response.recheck_seconds is not None:
                     pause = min(pause, response.recheck_seconds)
+                end_turn()
                 subscription.wait(pause)
                 req.may_wait = time.monotonic() < deadline and not (
                     hub.draining or slot.is_released

@@ -6,7 +6,6 @@ A protocol adapter such as MCP uses this, so that it shares the API's rules inst
 from __future__ import annotations
 
 from collections.abc import Mapping
-from io import BytesIO
 from typing import Any
 from urllib.parse import urlencode
 
@@ -16,6 +15,7 @@ from flask import Request, current_app
 from blueprints.api.call import JSON, ApiRequest, ApiResponse, request_id
 from blueprints.api.endpoint import run_view
 from blueprints.api.middleware import PUBLISHED_KEY, get_event_traceparent, record_published
+from blueprints.api.parsing import CONTENT_KEY
 
 
 def call_endpoint(
@@ -54,7 +54,7 @@ def call_endpoint(
         "REMOTE_ADDR": outer.http_request.remote_addr,
         "HTTP_X_REQUEST_ID": request_id(outer.http_request),
         "HTTP_TRACEPARENT": get_event_traceparent(outer.http_request),
-        "wsgi.input": BytesIO(content),
+        CONTENT_KEY: content,
         **{f"HTTP_{key.upper().replace('-', '_')}": value for key, value in headers.items()},
     }
     req = ApiRequest(Request(environ), outer.caller, dict(path))

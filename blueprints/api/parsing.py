@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container
+from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import parse_qsl
 
@@ -14,6 +15,7 @@ from flask import Request
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
+from blueprints.api.admission import read_admitted
 from blueprints.api.auth import get_header_lines
 from blueprints.api.problems import BodyTooLarge, MalformedJson, UnsupportedMediaType
 from blueprints.api.raw_json import (
@@ -29,6 +31,7 @@ from restante.accounts.names import (
     REASON_MESSAGE,
     REASON_PATTERN,
 )
+from restante.cooperation import checkpoint
 from restante.coordination.memory import Precondition
 from restante.errors import RestanteError, ValidationFailed
 from restante.instrumentation import read_traceparent
@@ -38,7 +41,8 @@ RAW_FIELDS = frozenset({"payload", "result", "progress"})
 """Fields that are preserved byte for byte at any level of a body. A model can set `raw_members`."""
 
 MAX_FIELD_ERRORS = 100
-_CONTENT_KEY = "restante.content"
+CONTENT_KEY = "restante.content"
+"""The WSGI environ key for a body that is in memory already."""
 _JSON_CONTENT_TYPE = re.compile(
     r'application/json(\s*+;\s*+charset="?utf-?8"?)?\s*+;?\s*+', re.IGNORECASE
 )
@@ -87,7 +91,7 @@ def read_content(request: Request, limit: int) -> bytes:
     Raises BodyTooLarge, or MalformedJson if the body cannot be read to its end.
     """
     environ = request.environ
-    content = environ[_CONTENT_KEY] = _read_or_reject(
+    content = environ[CONTENT_KEY] = _read_or_reject(
         environ, _check_content_length(environ, limit), limit
     )
     return content
@@ -142,7 +146,7 @@ def read_bytes(request: Request, limit: int, other_media_types: Container[str] =
         raise UnsupportedMediaType(
             "Compressed request bodies are not supported. Send the body without a Content-Encoding."
         )
-    text: bytes | None = environ.get(_CONTENT_KEY)
+    text: bytes | None = environ.get(CONTENT_KEY)
     if text is None:
         text = _read_or_reject(environ, length, limit)
     if len(text) > limit:  # The signature check may have read it under a higher limit.
@@ -178,7 +182,8 @@ def _too_large(limit: int, length: int | None = None) -> BodyTooLarge:
 
 def _read_or_reject(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
     try:
-        return _read_input(environ, length, limit)
+        read = partial(_read_input, environ, length, limit)
+        return read_admitted(read, limit if length is None else length)
     except RestanteError:
         raise
     # Each WSGI server has its own errors for bad chunks and disconnects.
@@ -241,9 +246,11 @@ def parse_json_object(
 
 def validate_object(value: dict[str, Any], model: type[BaseModel]) -> Any:
     """Validate a parsed object and return an instance of the model. Raises ValidationFailed."""
+    checkpoint()
     try:
         return model.__pydantic_validator__.validate_python(value)
     except ValidationError as error:
+        checkpoint()
         raise ValidationFailed(errors=_convert_errors(error, "")) from None
 
 

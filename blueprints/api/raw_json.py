@@ -16,7 +16,8 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from restante.inbox.json_text import MAX_DEPTH, NESTED, STRING
+from restante.cooperation import checkpoint, cooperative
+from restante.inbox.json_text import MAX_DEPTH, STRING, WINDOW_BYTES, find_end
 
 # All quantifiers are possessive. The text is valid JSON, so backtracking is never needed.
 _FIELD = re.compile(
@@ -86,7 +87,7 @@ def read_object(
         if (
             largest_raw is not None
             and len(text) > DENSE_VALUES
-            and _estimate_values(text) > DENSE_VALUES
+            and _has_more_values(text, DENSE_VALUES)
         ):
             value = orjson.loads(_outline(text, raw, largest_raw, ends))
         else:
@@ -96,6 +97,7 @@ def read_object(
         raise InvalidJsonObject(
             f"The request body is not valid JSON: {error.msg if ends else error}."
         ) from None
+    checkpoint()
     if type(value) is not dict:
         raise InvalidJsonObject(
             "The request body must be a JSON object, not an array or a single value."
@@ -117,9 +119,14 @@ def read_object(
     return value
 
 
-def _estimate_values(text: bytes) -> int:
-    """Return an upper bound for the number of values in the arrays and objects of a text."""
-    return text.count(b",") + text.count(b"[") + text.count(b"{")
+def _has_more_values(text: bytes, limit: int) -> bool:
+    """Return whether the arrays and objects of a text may have more than `limit` values."""
+    count = 0
+    for start in cooperative(range(0, len(text), WINDOW_BYTES)):
+        count += sum(text.count(mark, start, start + WINDOW_BYTES) for mark in b",[{")
+        if count > limit:
+            return True
+    return False
 
 
 def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int, int]) -> bytes:
@@ -133,25 +140,23 @@ def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int,
     while (quote := text.find(b'"', offset)) >= 0 and (
         string := _STRING_OR_NAME.match(text, quote)
     ):
+        checkpoint()
         between_strings.append(text[offset:quote])
         if len(between_strings) > 2 * MAX_ENVELOPE_PARTS:  # A field has at most two strings.
             raise EnvelopeTooComplex
         offset = string.end()
         if string[2] is None or orjson.loads(string[1]) not in raw:
             continue
-        nested = NESTED.match(text, offset)
-        if nested is None:
+        end = find_end(text, offset)
+        if end is None:
             raise InvalidJsonObject(
                 f"The value of {string[1].decode()} is incomplete or nested deeper than "
                 f"{MAX_DEPTH} levels. Check its brackets, or reduce the nesting."
             )
-        ends[offset] = end = nested.end()
+        ends[offset] = end
         outline += text[copied:offset], _validate_and_empty(text[offset:end], largest_raw)
         offset = copied = end
-    if (
-        _estimate_values(b"".join(between_strings)) + _estimate_values(text[offset:])
-        > 2 * MAX_ENVELOPE_PARTS
-    ):
+    if _has_more_values(b"".join([*between_strings, text[offset:]]), 2 * MAX_ENVELOPE_PARTS):
         raise EnvelopeTooComplex
     return b"".join(outline) + text[copied:]
 
@@ -168,6 +173,7 @@ def _has_too_many_parts(value: dict[str, Any], raw: frozenset[str]) -> bool:
     """Return whether there are too many fields and items outside the raw fields."""
     parts, stack = 0, [value]
     while stack and parts <= MAX_ENVELOPE_PARTS:
+        checkpoint()
         container: Any = stack.pop()
         parts += len(container)
         if parts <= MAX_ENVELOPE_PARTS:
@@ -195,6 +201,7 @@ def _count_keys(value: Any, depth: int) -> int:
         count, nested = len(value), value.values()
     for item in nested:
         if type(item) in (dict, list):
+            checkpoint()
             nested_count = _count_keys(item, depth + 1)
             if nested_count < 0:
                 return -1
@@ -245,7 +252,7 @@ class _Scanner:
         """Scan an array from just after its `[`, and return the offset after its `]`."""
         text = self.text
         template: ItemTemplate | None = None
-        for item in value:
+        for item in cooperative(value):
             offset = _SPACE.match(text, offset).end()
             if template is not None and (item_end := self.match_template(template, offset, item)):
                 offset = item_end
@@ -312,10 +319,10 @@ class _Scanner:
             and (_ESCAPE not in inner or b'\\"' not in inner)
         ):
             return end
-        nested = NESTED.match(text, offset)
-        if nested is None:
+        nested_end = find_end(text, offset)
+        if nested_end is None:
             raise InvalidJsonObject(
                 f"The request body is nested deeper than {MAX_DEPTH} levels. Reduce the "
                 "nesting, or encode the deeper part as a string."
             )
-        return nested.end()
+        return nested_end

@@ -19,6 +19,7 @@ from authlib.oauth2.rfc6749 import ClientMixin
 from flask import Blueprint, Request, Response, request
 from werkzeug.exceptions import HTTPException, InternalServerError
 
+from blueprints.api.admission import remember_client
 from blueprints.api.auth import REALM
 from blueprints.api.call import read_form, request_id
 from restante.accounts.enrollment import AuthenticatedClient, authenticate_client
@@ -286,6 +287,8 @@ def verify_credentials(
         method = ClientAuthMethod.BASIC
         basic = credentials.basic
         authenticated = authenticate_client(session, basic.client_id, basic.client_secret)
+        if authenticated is not None:
+            remember_client(authenticated.tenant_id, authenticated.principal_id)
     elif credentials.assertion is not None:
         method = ClientAuthMethod.ASSERTION
         authenticated = authenticate_by_assertion(

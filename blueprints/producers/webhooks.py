@@ -11,6 +11,7 @@ from typing import Any
 import orjson
 from flask import Blueprint, Response, request
 
+from blueprints.api.admission import remember_client
 from blueprints.api.auth import public, requires
 from blueprints.api.call import Affects, ApiResponse
 from blueprints.api.middleware import record_published
@@ -25,7 +26,7 @@ from restante.errors import (
     ValidationFailed,
     WebhookSignatureInvalid,
 )
-from restante.inbox.json_text import MAX_DEPTH, NESTED
+from restante.inbox.json_text import MAX_DEPTH, find_end
 from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
 from restante.sources.counts import Outcome
@@ -91,6 +92,7 @@ def _receive(verifier: SourceVerifier, body: bytes) -> dict[str, Any]:
     verifier.verify(headers, body)
     # Only now, so that forged requests cannot use up the tenant's rate.
     app_state().tenant_limiter.count_request(source.tenant_id, verifier.quota_limits)
+    remember_client(source.tenant_id, source.id)
     delivery = describe_delivery(source.scheme, headers, _parse_body(body))
     outcome, events = app_state().database.run(
         lambda session: receive_delivery(session, source, delivery, body)
@@ -117,7 +119,7 @@ def _parse_body(body: bytes) -> Content:
         raise MalformedJson(
             "The request body must be a JSON object, not an array or a single value."
         )
-    if NESTED.match(body.lstrip()) is None:
+    if find_end(body.lstrip()) is None:
         raise MalformedJson(
             f"The request body is nested deeper than {MAX_DEPTH} levels. Reduce the nesting."
         )

@@ -27,7 +27,7 @@ from restante.a2a.tasks import (
 from restante.accounts.names import NO_CONTROLS_PATTERN
 from restante.context import context
 from restante.errors import PayloadTooLarge
-from restante.inbox.json_text import MAX_DEPTH, NESTED
+from restante.inbox.json_text import MAX_DEPTH, find_end
 from restante.inbox.provenance import A2A_REQUEST
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, Published, hash_key
@@ -171,7 +171,7 @@ def _serialize_payload(session: Session, payload: dict[str, Any]) -> bytes:
             pointer="/params/message",
             limit_bytes=limit,
         )
-    if not NESTED.match(text):
+    if find_end(text) is None:
         raise InvalidParams(
             f"The message is nested deeper than {MAX_DEPTH - 1} levels. Reduce the nesting, or "
             "encode the deeper part as a string."

@@ -88,15 +88,19 @@ def handle_finished_events(session: Session, finished_events: Sequence[FinishedE
                 end_assignment(session, row, AssignmentState.EXPIRED, reason=finished.reason)
 
 
-def due_assignments(session: Session, *, limit: int) -> list[bytes]:
-    """Return the ids of assignments whose unread timeout has passed, earliest first."""
+def due_assignments(
+    session: Session, *, limit: int, skip_tenants: Sequence[bytes] = ()
+) -> dict[bytes, bytes]:
+    """Return the tenant by id of each assignment whose unread timeout has passed, earliest first."""
     query = (
-        select(assignment.c.assignment_id)
+        select(assignment.c.assignment_id, assignment.c.tenant_id)
         .where(assignment.c.due_at <= database_now(session), not_suspended(assignment))
         .order_by(assignment.c.due_at)
         .limit(limit)
     )
-    return list(session.connection().execute(query).scalars())
+    if skip_tenants:
+        query = query.where(assignment.c.tenant_id.not_in(skip_tenants))
+    return {row.assignment_id: row.tenant_id for row in session.connection().execute(query)}
 
 
 def run_timer(session: Session, assignment_id: bytes) -> bool:

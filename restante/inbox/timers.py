@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
-from sqlalchemy import Select, Table, delete, func, select, union_all
+from sqlalchemy import ColumnElement, Select, Table, delete, func, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.inbox import failures, indexes, ordering, transitions
@@ -23,7 +23,13 @@ from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.group_commit import RunSeparately
-from restante.storage.tables.inbox import agent_inbox, lease_entry, scheduled_event, timer_entry
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    inbox,
+    lease_entry,
+    scheduled_event,
+    timer_entry,
+)
 from restante.storage.transaction import may_wait
 
 BATCH_SIZE = 200
@@ -49,15 +55,26 @@ def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> i
     return moved
 
 
-def due_inboxes(session: Session, *, limit: int, after: bytes = b"") -> list[bytes]:
+def due_inboxes(
+    session: Session, *, limit: int, after: bytes = b"", skip_tenants: Sequence[bytes] = ()
+) -> list[bytes]:
     """Return the ids of up to `limit` inboxes with due timers, in order, starting after `after`."""
     now = database_now(session)
     leases = _select_due_leases(now).where(lease_entry.c.recipient_id > after)
+    leases = leases.where(*_outside_tenants(lease_entry, skip_tenants))
     rows = session.connection().execute(leases.order_by(lease_entry.c.recipient_id).limit(limit))
     found = {row.recipient_id for row in rows}
     for table in (timer_entry, scheduled_event):
-        found |= _find_due_inboxes(session, table, now, limit)
+        found |= _find_due_inboxes(session, table, now, limit, skip_tenants)
     return sorted(r for r in found if r > after)[:limit]
+
+
+def _outside_tenants(table: Table, tenant_ids: Sequence[bytes]) -> list[ColumnElement[bool]]:
+    """Return the conditions that leave out the inboxes of some tenants."""
+    if not tenant_ids:
+        return []
+    tenant_id = select(inbox.c.tenant_id).where(inbox.c.recipient_id == table.c.recipient_id)
+    return [tenant_id.scalar_subquery().not_in(tenant_ids)]
 
 
 def _select_due_leases(now: datetime) -> Select[bytes, datetime]:
@@ -74,11 +91,14 @@ def _select_due_leases(now: datetime) -> Select[bytes, datetime]:
     )
 
 
-def _find_due_inboxes(session: Session, table: Table, now: datetime, limit: int) -> set[bytes]:
+def _find_due_inboxes(
+    session: Session, table: Table, now: datetime, limit: int, skip_tenants: Sequence[bytes]
+) -> set[bytes]:
     """Find inboxes by their oldest due timers. Each round skips the inboxes found so far."""
     found: set[bytes] = set()
     for _ in range(MAX_ROUNDS):
         due = select(table.c.recipient_id).where(table.c.due_at <= now)
+        due = due.where(*_outside_tenants(table, skip_tenants))
         if found:
             due = due.where(table.c.recipient_id.not_in(sorted(found)))
         rows = session.connection().execute(due.order_by(table.c.due_at).limit(limit * 10)).all()

@@ -14,15 +14,17 @@ from types import TracebackType
 from typing import Self
 
 from restante.notifications.notify import Notification
+from restante.notifications.polls import PollGroups
 
 
 class Subscription:
     """One subscriber that waits for notifications about some projects of an inbox.
 
     `head` is the highest sequence number in any notification for the inbox so far.
+    `notified_at` is the monotonic time of the latest notification.
     """
 
-    __slots__ = ("_hub", "_woken", "head", "notified", "project_ids", "recipient_id")
+    __slots__ = ("_hub", "_woken", "head", "notified", "notified_at", "project_ids", "recipient_id")
 
     def __init__(
         self, hub: Hub, recipient_id: bytes, project_ids: Iterable[bytes], head: int = 0
@@ -33,6 +35,7 @@ class Subscription:
         self.project_ids = frozenset(project_ids)
         self.head = head
         self.notified = False
+        self.notified_at = 0.0
 
     def __enter__(self) -> Self:
         return self
@@ -49,7 +52,10 @@ class Subscription:
         """Handle a notification for this inbox, and return whether it woke the subscriber."""
         if notification.head is not None and notification.head > self.head:
             self.head = notification.head
-        if notification.project_id not in self.project_ids or self.notified:
+        if notification.project_id not in self.project_ids:
+            return False
+        self.notified_at = time.monotonic()
+        if self.notified:
             return False
         self.notified = True
         self._woken.set()
@@ -71,7 +77,7 @@ class Subscription:
 
     def request_recheck(self) -> None:
         """Make the subscriber check its inbox, because a notification may have been lost."""
-        self.notified = True
+        self.notified, self.notified_at = True, time.monotonic()
         self._woken.set()
 
     def consume(self) -> bool:
@@ -117,6 +123,7 @@ class Hub:
         forward: Called with this process's own notifications, to pass them to other processes.
         on_wake: Called with each subscription that a notification wakes.
         draining: Whether the process is shutting down.
+        polls: The groups of equal long polls.
     """
 
     def __init__(self) -> None:
@@ -125,6 +132,7 @@ class Hub:
         self.forward: Callable[[Sequence[Notification]], None] | None = None
         self.on_wake: Callable[[Subscription], None] | None = None
         self.draining = False
+        self.polls = PollGroups()
         self.wake_count = 0
         """The number of times that a notification has woken a subscriber."""
 

@@ -26,6 +26,7 @@ from restante.accounts.redaction import find_patched_rule
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Actor, ActorKind
 from restante.context import context
+from restante.cooperation import cooperative
 from restante.errors import RestanteError
 from restante.inbox import failures, rows
 from restante.inbox.envelope import EventOptions, format_timestamp
@@ -196,7 +197,7 @@ def _merge(target: Any, patch: Any) -> Any:
     if type(patch) is not dict:
         return patch
     result = dict(target) if type(target) is dict else {}
-    for name, value in patch.items():
+    for name, value in cooperative(patch.items()):
         if value is None:
             result.pop(name, None)
         else:

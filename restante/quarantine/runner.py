@@ -16,7 +16,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Any, NamedTuple
 
-from sqlalchemy import delete, select, update
+from sqlalchemy import delete, select, true, update
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import Actor, ActorKind
@@ -127,12 +127,19 @@ SKIPPED_ERRORS = (
 )
 
 
-def lease_job(session: Session) -> bytes | None:
-    """Lease a job that is due and return its id, or None if no job is available."""
+def tenants_with_due_jobs(session: Session) -> list[bytes]:
+    """Return the ids of the tenants that have a job that is due."""
+    due = select(triage_job.c.tenant_id).where(triage_job.c.due_at <= database_now(session))
+    return list(set(session.connection().execute(due).scalars()))
+
+
+def lease_job(session: Session, tenant_id: bytes | None = None) -> bytes | None:
+    """Lease a due job of one tenant or of any, and return its id, or None if no job is available."""
     connection, now = session.connection(), database_now(session)
     job_id: bytes | None = connection.execute(
         select(triage_job.c.job_id)
         .where(triage_job.c.due_at <= now, not_suspended(triage_job))
+        .where(true() if tenant_id is None else triage_job.c.tenant_id == tenant_id)
         .order_by(triage_job.c.due_at)
         .limit(1)
         .with_for_update(skip_locked=True)

@@ -11,6 +11,7 @@ Lock order: inbox rows, the rows that publishing locks, then the schedules in as
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -43,6 +44,8 @@ from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction, retry_count
 
 MAX_BATCH_SCHEDULES = 50
+MAX_SHARED_OCCURRENCES = 5
+"""The most due occurrences with which a tenant shares batches with other tenants."""
 MAX_BATCH_BYTES = 1024 * 1024
 MIN_RETRY_DELAY = timedelta(seconds=1)
 MAX_RETRY_DELAY = timedelta(seconds=15)
@@ -72,13 +75,27 @@ class BatchResult:
     skipped: Sequence[Occurrence] = ()
 
 
-def list_due(session: Session, *, limit: int) -> list[list[Occurrence]]:
-    """Return up to `limit` due occurrences that have not failed, in batches for one transaction."""
+def list_due(
+    session: Session, *, limit: int, skip_tenants: Sequence[bytes] = ()
+) -> list[list[Occurrence]]:
+    """Return up to `limit` due occurrences that have not failed, in batches for one transaction.
+
+    A tenant with many of them gets batches of its own, so that the others do not wait for it.
+    """
     values = {"now": database_now(session), "max_rows": limit}
     batches: list[list[Occurrence]] = []
     room = 0
-    for *fields, size in session.connection().execute(_FIRST_ATTEMPTS, values):
-        if size > room or len(batches[-1]) == MAX_BATCH_SCHEDULES:
+    query = _FIRST_ATTEMPTS
+    if skip_tenants:
+        query = query.where(schedule.c.tenant_id.not_in(skip_tenants))
+    rows = session.connection().execute(query, values).all()
+    counts = Counter(row.tenant_id for row in rows)
+    owners = {t: t if count > MAX_SHARED_OCCURRENCES else b"" for t, count in counts.items()}
+    owner = None
+    for row in sorted(rows, key=lambda row: owners[row.tenant_id]):
+        *fields, size = row
+        previous, owner = owner, owners[row.tenant_id]
+        if owner != previous or size > room or len(batches[-1]) == MAX_BATCH_SCHEDULES:
             batches.append([])
             room = MAX_BATCH_BYTES
         batches[-1].append(Occurrence(*fields))

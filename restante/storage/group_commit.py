@@ -1,8 +1,8 @@
 """Group commit: serve concurrent requests with one transaction and one set of statements.
 
 A group operation is a plain function over a list of requests. Each process runs one transaction at
-a time per operation. The requests that arrive meanwhile queue, and form the next group. An idle
-process starts a request at once.
+a time per operation and partition, such as a tenant. The requests that arrive meanwhile queue, and
+form the next group. An idle process starts a request at once.
 
 These transactions never wait for an inbox (see `may_wait`). The operation returns `Postponed` for a
 request whose inbox is locked, and the request moves to a queue for that inbox alone. If a group
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from sqlalchemy.orm import Session
@@ -50,7 +50,7 @@ class RunSeparately(Exception):
 Operation = Callable[[Session, Sequence[Request]], Sequence[Result | RestanteError | Postponed]]
 """Returns one outcome per request. A request whose outcome is an error must have written nothing."""
 
-_QueueId = tuple[Operation[Any, Any], bytes | None]
+_QueueId = tuple[Operation[Any, Any], bytes | None, Hashable]
 _WAITING, _LEAD, _RUN_ALONE = object(), object(), object()
 
 
@@ -73,13 +73,19 @@ class GroupCommitter:
         database: Runs the transactions.
         let_others_arrive: Called before a group is formed. It should return as soon as the process
             has nothing else to do.
+        get_partition: Returns a key for the calling request. Only requests with equal keys share a
+            transaction or wait for each other.
     """
 
     def __init__(
-        self, database: Database, let_others_arrive: Callable[[], None] = lambda: None
+        self,
+        database: Database,
+        let_others_arrive: Callable[[], None] = lambda: None,
+        get_partition: Callable[[], Hashable] = lambda: None,
     ) -> None:
         self._database = database
         self._let_others_arrive = let_others_arrive
+        self._get_partition = get_partition
         self._mutex = threading.Lock()
         # A queue exists while one of its groups is running.
         self._queues: dict[_QueueId, list[_Waiter]] = {}
@@ -97,10 +103,13 @@ class GroupCommitter:
             RestanteError: The operation's error for this request, or an error of `Database.run`.
         """
         outcome: Any = _RUN_ALONE
+        partition = self._get_partition()
         if size <= MAX_GROUP_SIZE:
-            outcome = self._run_queued((operation, None), _Waiter(request, size))
+            outcome = self._run_queued((operation, None, partition), _Waiter(request, size))
         if isinstance(outcome, Postponed):
-            outcome = self._run_queued((operation, outcome.waits_for), _Waiter(request, size))
+            outcome = self._run_queued(
+                (operation, outcome.waits_for, partition), _Waiter(request, size)
+            )
         if outcome is _RUN_ALONE:
             (outcome,) = self._database.run(lambda session: operation(session, [request]))
         if isinstance(outcome, RestanteError):
@@ -160,7 +169,7 @@ class GroupCommitter:
                 group.append(queue.pop(0))
 
     def _run_group(self, queue_id: _QueueId, requests: Sequence[Any]) -> Sequence[Any]:
-        operation, waits_for = queue_id
+        operation, waits_for, _ = queue_id
         try:
             return self._database.run(
                 lambda session: operation(session, requests), wait=waits_for is not None

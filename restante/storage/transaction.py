@@ -19,7 +19,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Generic, TypeVar
@@ -218,6 +218,7 @@ class Database:
         context: Attached to every session.
         marks_commits: Whether transactions on MySQL and MariaDB leave a mark, from which servers
             can tell that a commit was lost. See `mysql.rewind`.
+        gate: Returns a context manager that is held for as long as `run` needs a connection.
     """
 
     def __init__(
@@ -228,6 +229,7 @@ class Database:
         sleep: Callable[[float], None] = time.sleep,
         context: EngineContext | None = None,
         marks_commits: bool = False,
+        gate: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         self.engine = engine
         self.context = context or EngineContext()
@@ -236,6 +238,7 @@ class Database:
         self._sleep = sleep
         self._marks_commits = marks_commits and engine.dialect.name != "sqlite"
         self._rewind_detector: RewindDetector | None = None
+        self._gate = gate
         # SQLite allows one writer. Waiting on this lock yields to other greenlets, whereas waiting
         # inside the SQLite library would block the whole process.
         self._sqlite_lock = threading.Lock() if engine.dialect.name == "sqlite" else None
@@ -244,6 +247,11 @@ class Database:
         """Make every transaction on MySQL or MariaDB check that no known commit has been lost."""
         if self.engine.dialect.name != "sqlite":
             self._marks_commits, self._rewind_detector = True, detector
+
+    @property
+    def is_locked(self) -> bool:
+        """Whether a transaction is running that all others must wait for, as on SQLite."""
+        return self._sqlite_lock is not None and self._sqlite_lock.locked()
 
     def run(
         self,
@@ -270,15 +278,16 @@ class Database:
             DatabaseRewound: The database has lost commits. See `detect_rewinds`.
             OutcomeUnknown: The connection broke during COMMIT.
         """
-        if self._sqlite_lock is None:
-            result, session = self._run_with_retries(work, open_session, wait=wait)
-        elif self._sqlite_lock.acquire(timeout=SQLITE_WAIT_SECONDS):
-            try:
+        with self._gate():
+            if self._sqlite_lock is None:
                 result, session = self._run_with_retries(work, open_session, wait=wait)
-            finally:
-                self._sqlite_lock.release()
-        else:
-            raise Overloaded
+            elif self._sqlite_lock.acquire(timeout=SQLITE_WAIT_SECONDS):
+                try:
+                    result, session = self._run_with_retries(work, open_session, wait=wait)
+                finally:
+                    self._sqlite_lock.release()
+            else:
+                raise Overloaded
         run_after_commit(session)
         return result
 

@@ -52,6 +52,11 @@ class BackgroundJob:
         self.failures = 0
         self.on_pass: Callable[[Mapping[str, int]], None] | None = None
 
+    @property
+    def is_looping(self) -> bool:
+        """Whether the job runs in its own thread, so that a pass may leave work for the next one."""
+        return self._thread is not None
+
     def run_once(self) -> Mapping[str, int]:
         """Do a bounded amount of work and return counts. `"more": 1` skips the next pause."""
         raise NotImplementedError

@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import chain
 
 from restante.schedules.occurrences import (
     EXPECTED_ERRORS,
@@ -19,6 +20,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.schedules import schedule
 from restante.storage.transaction import Database
 from restante_server.jobs.base import TRANSIENT_ERRORS, BackgroundJob, log
+from restante_server.jobs.turns import Turns
 
 MAX_OCCURRENCES_PER_PASS = 2_000
 MAX_RETRIES_PER_PASS = 20
@@ -37,10 +39,9 @@ class OccurrenceJob(BackgroundJob):
         self._database = database
 
     def run_once(self) -> Mapping[str, int]:
-        batches = self._database.run(partial(list_due, limit=MAX_OCCURRENCES_PER_PASS))
-        random.shuffle(batches)  # Several processes then work on different batches.
+        turns = Turns(self._list_batches, MAX_OCCURRENCES_PER_PASS, timed=self.is_looping, size=len)
         delayed = self._database.run(partial(list_delayed, limit=MAX_RETRIES_PER_PASS))
-        batches += ([occurrence] for occurrence in delayed)
+        batches = chain(turns, ((occurrence,) for occurrence in delayed))
         counts = Counter(published=0, failed=0)
         skipped = [left for batch in batches if (left := self._publish(batch, counts, wait=False))]
         if skipped:
@@ -48,6 +49,14 @@ class OccurrenceJob(BackgroundJob):
             self._publish(skipped[0], counts, wait=True)
         # Look for more at once only after progress, so that failing schedules cause no busy loop.
         return {**counts, "more": int(counts["published"] > 0)}
+
+    def _list_batches(self, skipped: Sequence[bytes]) -> dict[tuple[Occurrence, ...], bytes]:
+        """Return the due batches, each with the tenant whose turn it uses."""
+        batches = self._database.run(
+            partial(list_due, limit=MAX_OCCURRENCES_PER_PASS, skip_tenants=skipped)
+        )
+        random.shuffle(batches)  # Several processes then work on different batches.
+        return {tuple(batch): batch[0].tenant_id for batch in batches}
 
     def _publish(
         self, batch: Sequence[Occurrence], counts: Counter[str], *, wait: bool

@@ -41,6 +41,7 @@ from restante.quarantine.runner import (
     lease_job,
     release_job,
     run_batch,
+    tenants_with_due_jobs,
 )
 from restante.sources.refusals import RefusalCounter
 from restante.stats.samples import SLOT_SECONDS
@@ -51,6 +52,7 @@ from restante.storage.tables.coordination import assignment
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.transaction import Database, Session
 from restante_server.jobs.base import TRANSIENT_ERRORS, BackgroundJob, log
+from restante_server.jobs.turns import Turns
 
 P = ParamSpec("P")
 JobResult = Mapping[str, int]
@@ -120,11 +122,18 @@ class JobSchedule(Generic[P]):
 def run_inbox_timers(job: PeriodicJob) -> JobResult:
     """Expire leases and events and deliver scheduled events, with one transaction per inbox."""
     after = job.cursors.get(b"", b"")
-    due = job.database.run(partial(due_inboxes, limit=BATCH_SIZE, after=after))
+
+    def list_due(session: Session, skipped: Sequence[bytes]) -> dict[bytes, bytes]:
+        start = b"" if skipped else after
+        ids = due_inboxes(session, limit=BATCH_SIZE, after=start, skip_tenants=skipped)
+        return dict(sorted(find_tenant_ids(session, ids).items())) if ids else {}
+
+    turns = _take_turns(job, list_due)
+    due = turns.first
     # Continue after a full batch, so that busy inboxes with low ids cannot starve the others.
     job.cursors[b""] = due[-1] if len(due) == BATCH_SIZE else b""
     moved = failed = 0
-    for recipient_id in due:
+    for recipient_id in turns:
         try:
             moved += job.database.run(partial(run_due, recipient_id=recipient_id))
         except (RestanteError, SQLAlchemyError) as error:
@@ -136,14 +145,27 @@ def run_inbox_timers(job: PeriodicJob) -> JobResult:
                 recipient=recipient_id.hex(),
             )
     more = moved > 0 if len(due) == BATCH_SIZE else bool(after)
+    more |= turns.is_cut_short and moved > 0
     return {"inboxes": len(due), "moved": moved, "failed": failed, "more": int(more)}
+
+
+def _take_turns(
+    job: PeriodicJob, list_due: Callable[[Session, Sequence[bytes]], Mapping[bytes, bytes]]
+) -> Turns[bytes]:
+    return Turns(
+        lambda skipped: job.database.run(lambda session: list_due(session, skipped)),
+        BATCH_SIZE,
+        timed=job.is_looping,
+    )
 
 
 def reroute_unread_assignments(job: PeriodicJob) -> JobResult:
     """Reroute the assignments that their agents have not read in time."""
-    due = job.database.run(partial(due_assignments, limit=BATCH_SIZE))
+    turns = _take_turns(
+        job, lambda s, skipped: due_assignments(s, limit=BATCH_SIZE, skip_tenants=skipped)
+    )
     routed = failed = 0
-    for assignment_id in due:
+    for assignment_id in turns:
         try:
             routed += job.database.run(partial(run_timer, assignment_id=assignment_id))
         except (RestanteError, SQLAlchemyError) as error:
@@ -154,7 +176,8 @@ def reroute_unread_assignments(job: PeriodicJob) -> JobResult:
                 error,
                 id=assignment_id.hex(),
             )
-    return {"routed": routed, "failed": failed, "more": int(len(due) == BATCH_SIZE and routed > 0)}
+    has_backlog = turns.is_cut_short or len(turns.first) == BATCH_SIZE
+    return {"routed": routed, "failed": failed, "more": int(has_backlog and routed > 0)}
 
 
 def end_throttle_hours(job: PeriodicJob) -> JobResult:
@@ -194,8 +217,17 @@ def escalate_unread_events(job: PeriodicJob) -> JobResult:
 
 
 def advance_triage_job(job: PeriodicJob) -> JobResult:
-    """Process one batch of a bulk job, such as a redrive, then let the next bulk job run."""
-    job_id = job.database.run(lease_job)
+    """Process one batch of a bulk job, such as a redrive, then let the next tenant's run."""
+
+    def lease_next(session: Session) -> bytes | None:
+        last = job.cursors.get(b"", b"")
+        for tenant_id in sorted(tenants_with_due_jobs(session), key=lambda t: (t <= last, t)):
+            if (leased := lease_job(session, tenant_id)) is not None:
+                job.cursors[b""] = tenant_id
+                return leased
+        return None
+
+    job_id = job.database.run(lease_next)
     if job_id is None:
         return {"events": 0}
     total, processed = 0, 1

@@ -8,15 +8,23 @@ from __future__ import annotations
 
 import re
 import socket
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import gevent
+from gunicorn.http.body import ChunkedReader
 from gunicorn.util import write_nonblock
+
+from restante.cooperation import checkpoint, cooperative
 
 BODY_TIMEOUT_SECONDS = 60.0
 """The time allowed for receiving a request body. It is enough for 8 MiB at 140 KB per second."""
+PIECE_BYTES = 256 * 1024
+DISCARD_SECONDS = 20.0
+DISCARD_PAUSE_SECONDS = 0.05
+"""The pause after each discarded piece, so that rejected uploads cannot keep the process busy."""
 _STATUS_LINE = re.compile(rb"HTTP/1\.1 (\d{3}) ")
 
 
@@ -79,11 +87,29 @@ class DeadlineBody:
     def __init__(self, body: Any, seconds: float = BODY_TIMEOUT_SECONDS) -> None:
         self._body = body
         self._deadline = time.monotonic() + seconds
+        reader = getattr(body, "reader", None)
+        if isinstance(reader, ChunkedReader):  # A body can consist of a million tiny chunks.
+            reader.parser = cooperative(reader.parser)
 
     def read(self, size: int | None = None) -> bytes:
         """Read up to `size` bytes, or the rest of the body."""
-        data: bytes = self._read_before_deadline(self._body.read, size)
+        data: bytes = self._read_before_deadline(self._read_in_pieces, size)
         return data
+
+    def discard(self) -> bool:
+        """Skip the unread part of the body, and return whether the connection can be reused.
+
+        gunicorn would do this too, but in steps that cost a second of CPU time for 8 MiB.
+        """
+        if getattr(self._body.reader, "length", None) == 0:
+            return True
+        try:
+            with gevent.Timeout(DISCARD_SECONDS, BodyTooSlow()):
+                while not self._body.failed and len(self._body.read(PIECE_BYTES)) == PIECE_BYTES:
+                    gevent.sleep(DISCARD_PAUSE_SECONDS)
+        except Exception:  # noqa: BLE001 - The response is sent, so only the connection is lost.
+            return False
+        return not self._body.failed
 
     def readline(self, size: int | None = None) -> bytes:
         """Read one line."""
@@ -101,6 +127,16 @@ class DeadlineBody:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._body, name)
+
+    def _read_in_pieces(self, size: int | None) -> bytes:
+        remaining = sys.maxsize if size is None or size < 0 else size
+        pieces = []
+        while remaining and (piece := self._body.read(min(remaining, PIECE_BYTES))):
+            pieces.append(piece)
+            remaining -= len(piece)
+            if remaining:
+                checkpoint()
+        return b"".join(pieces)
 
     def _read_before_deadline(self, read: Any, size: int | None) -> Any:
         remaining = max(self._deadline - time.monotonic(), 0.0)

@@ -88,13 +88,15 @@ class RestanteWorker(GeventWorker):
         # HTTP/1.1 requires a Host header (RFC 9112, section 3.2), but gunicorn does not check.
         if req.version == (1, 1) and all(name != "HOST" for name, _ in req.headers):
             raise InvalidHeader("HOST", req=req)
-        req.body = DeadlineBody(req.body)
+        body = req.body = DeadlineBody(req.body)
         buffered = BufferedSocket(sock, req.headers)
         try:
             super().handle_request(listener_name, req, buffered, addr)
         finally:
             buffered.flush()
         self._idle.add(sock)
+        if not body.discard():
+            raise StopIteration  # This makes gunicorn close the connection.
 
     def handle_error(self, req: Any, client: socket.socket, addr: Any, exc: BaseException) -> None:
         super().handle_error(req, ErrorPageSocket(client, self.app.render_parse_error), addr, exc)

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
+from restante.cooperation import cooperative
 from restante.inbox import indexes, ordering
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import State
@@ -72,7 +73,7 @@ def append(
     content_rows: list[tuple[Any, ...]] = []
     indexed: list[indexes.IndexedValues] = []
     blocked: list[tuple[ordering.OrderingKey, int]] = []
-    for event in events:
+    for event in cooperative(events):
         recipient_id = event.recipient_id
         number = new_heads[recipient_id] = new_heads[recipient_id] + 1
         state, fence_base, ordering_sequence = State.CLAIMABLE, None, None

@@ -11,6 +11,7 @@ from typing import Any
 from sqlalchemy.orm import Session
 
 from restante.context import context
+from restante.cooperation import checkpoint
 from restante.inbox import provenance
 from restante.inbox.delays import validate_times
 from restante.inbox.failures import Failure
@@ -104,6 +105,7 @@ def build_batch(
     previous_envelope_key: tuple[object, ...] = ()
     envelope = b""
     for index, publication in enumerate_publications(publications):
+        checkpoint()
         # Check for a retry first: its times were valid originally, but may have passed by now.
         if duplicates and (
             existing := idempotency.get_all_existing(session, duplicates, publication)

@@ -21,6 +21,8 @@ import pymysql
 from pymysql.constants import COMMAND, CR, FIELD_TYPE
 from pymysql.protocol import FieldDescriptorPacket
 
+from restante.cooperation import checkpoint, cooperative
+
 Decoder = Callable[[bytes], Any]
 Row = tuple[Any, ...]
 
@@ -79,7 +81,9 @@ def execute_batch(connection: Any, statements: Sequence[str]) -> list[StatementR
         StatementFailed: The server returned an error. The first error of the batch is raised.
         pymysql.MySQLError: The connection is closed or was lost.
     """
-    encoded = [text.encode(connection.encoding, "surrogateescape") for text in statements]
+    encoded = [
+        text.encode(connection.encoding, "surrogateescape") for text in cooperative(statements)
+    ]
     if connection._sock is None:
         raise pymysql.err.InterfaceError(0, "")
     fits = sum(map(len, encoded)) + len(encoded) < MAX_PACKET_BYTES
@@ -190,6 +194,7 @@ def _read_result(connection: Any, packets: _PacketReader) -> StatementResult:
             return StatementResult(rows)
         if data[0] == _ERROR:
             pymysql.err.raise_mysql_exception(data)
+        checkpoint()
         values, rest = _decode_values(data, leading)
         tail = tails.get(rest)
         if tail is None:

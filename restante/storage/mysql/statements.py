@@ -29,6 +29,7 @@ from sqlalchemy import (
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
+from restante.cooperation import cooperative
 from restante.storage.mysql.protocol import StatementResult
 from restante.storage.session import FastSession, execute_raw, get_connection
 from restante.storage.transaction import RetryTransaction
@@ -292,11 +293,13 @@ class BulkInsert:
     def _render(self, connection: Connection, rows: Sequence[tuple[Any, ...]]) -> list[str]:
         prefix = self._prefix(connection.dialect)
         driver: Any = connection.connection.dbapi_connection
-        columns = [_render_column(driver, column) for column in zip(*rows, strict=True)]
+        columns = [
+            _render_column(driver, column) for column in cooperative(zip(*rows, strict=True))
+        ]
         variables = _extract_variables(columns, len(rows))
         statements = [
             f"{prefix}({'),('.join(chunk)})"
-            for chunk in _split_by_size(_join_rows(columns, len(rows)))
+            for chunk in cooperative(_split_by_size(_join_rows(columns, len(rows))))
         ]
         if not variables:
             return statements
@@ -377,7 +380,7 @@ def _render_column(driver: Any, values: Sequence[Any]) -> str | list[str]:
     if kinds == {int}:
         return list(map(str, values))
     if kinds == {bytes}:
-        return [f"X'{value.hex()}'" for value in values]
+        return [f"X'{value.hex()}'" for value in cooperative(values)]
     return [literal(driver, value) for value in values]
 
 
@@ -398,7 +401,7 @@ def _extract_variables(columns: list[str | list[str]], row_count: int) -> dict[s
 def _join_rows(columns: Sequence[str | list[str]], count: int) -> list[str]:
     """Return the comma-separated values of each row."""
     expanded = [[column] * count if isinstance(column, str) else column for column in columns]
-    return list(map(",".join, zip(*expanded, strict=True)))
+    return list(map(",".join, cooperative(zip(*expanded, strict=True))))
 
 
 def _split_by_size(rows: list[str]) -> Iterator[list[str]]:

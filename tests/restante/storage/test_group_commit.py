@@ -72,7 +72,7 @@ class Requests:
         wait_until(lambda: self.groups == [["slow"]], "the slow group runs")
 
     def enqueue(self, *names: str, size: int = 1, inbox: bytes | None = None) -> None:
-        queue = self.committer._queues[self.operation, inbox]
+        queue = self.committer._queues[self.operation, inbox, None]
         for name in names:
             before = len(queue)
             self.send(name, size)

@@ -7,7 +7,10 @@ import time
 
 import pytest
 from gevent.event import Event
+from gunicorn.http.body import Body, LengthReader
+from gunicorn.http.unreader import IterUnreader
 
+from restante_server.serving import sockets
 from restante_server.serving.sockets import BodyTooSlow, DeadlineBody
 
 
@@ -48,3 +51,13 @@ def test_available_body_is_read_normally() -> None:
     kept.seek(0)
     assert body.readlines() == [b"a\n", b"b\n", b"c"]
     assert body.read() == b""
+
+
+def test_unread_body_is_discarded_up_to_the_next_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sockets, "DISCARD_PAUSE_SECONDS", 0)
+    size = 2 * sockets.PIECE_BYTES + 5
+    connection = IterUnreader([bytes(size) + b"GET /"])
+    body = DeadlineBody(Body(LengthReader(connection, size)))
+    assert body.read(3) == bytes(3)
+    assert body.discard()
+    assert connection.read() == b"GET /"
