@@ -90,6 +90,7 @@ class Settings(BaseSettings):
     instance: Path = Field(default_factory=default_instance_folder)
     database_url: str = ""
     database_slots: int = Field(default=10, ge=1, le=1000)
+    database_job_slots: int = Field(default=8, ge=1, le=1000)
     secret_key: SecretStr = SecretStr("")
     secret_key_previous: SecretStr = SecretStr("")
     public_url: str = DEFAULT_PUBLIC_URL

@@ -11,6 +11,8 @@ from blueprints.api.auth import public, requires
 from restante.errors import DatabaseRewound, RestanteError
 from restante.inbox.timers import oldest_due
 from restante.storage.clock import database_now
+from restante.storage.failures import Refusal, classify
+from restante.storage.readiness import is_writable
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
@@ -29,7 +31,7 @@ def live() -> Response:
 @blueprint.get("/health/ready")
 @requires(public("reveals only whether the server can take traffic"))
 def ready() -> Response:
-    """Return 200, or 503 while the server is draining or the database is unreachable.
+    """Return 200, or 503 while the server is draining or the database cannot take writes.
 
     `maintenance_lag_seconds` is how long the oldest timer is overdue, across all processes.
     """
@@ -37,11 +39,14 @@ def ready() -> Response:
     if state.hub.draining:
         return _json_response({"status": "draining"}, 503)
     try:
-        lag = state.database.run(_lag_seconds)
+        writable, lag = state.database.run(lambda s: (is_writable(s), _lag_seconds(s)))
     except DatabaseRewound:
         return _json_response({"status": "database_rewound"}, 503)
-    except (RestanteError, OSError):
-        return _json_response({"status": "no_database"}, 503)
+    except (RestanteError, OSError) as error:
+        is_read_only = classify(error.__cause__) is Refusal.READ_ONLY
+        return _json_response({"status": "read_only" if is_read_only else "no_database"}, 503)
+    if not writable:
+        return _json_response({"status": "read_only"}, 503)
     return _json_response({"status": "ready", "maintenance_lag_seconds": lag})
 
 
@@ -52,6 +57,8 @@ def _lag_seconds(session: Session) -> float:
 
 def _json_response(content: dict[str, Any], status: int = 200) -> Response:
     response = Response(dumps(content), status, mimetype="application/json")
+    if status == 503:
+        response.headers["Retry-After"] = "1"
     response.headers["Cache-Control"] = "no-store"
     return response
 

@@ -60,7 +60,7 @@ def check_durability(variables: Mapping[str, str]) -> Iterator[Finding]:
             "max_allowed_packet",
             f"max_allowed_packet is {variables['max_allowed_packet']} bytes, so large publications "
             f"can fail. Run `SET PERSIST max_allowed_packet = {MIN_PACKET_BYTES}`. On MariaDB, set "
-            "it in the configuration file.",
+            "it in the configuration file, and on a managed server in its parameters.",
         )
     if binary_log and variables.get("binlog_row_image") == "FULL":
         yield Finding(
@@ -166,7 +166,8 @@ def _check_isolation(variables: dict[str, str], connection: Connection) -> Itera
             "`SET GLOBAL binlog_format = ROW`, and add the setting to the database server's "
             "configuration.",
         )
-    if variables.get("read_only") not in (None, "OFF", "0"):
+    switches = ("read_only", "innodb_read_only", "transaction_read_only", "tx_read_only")
+    if any(variables.get(switch, "OFF") not in ("OFF", "0") for switch in switches):
         yield _fatal(
             "read_only",
             "The database server is read-only. Connect to the primary, not to a replica.",

@@ -397,10 +397,10 @@ def _log_refusal(error: DBAPIError, refusal: Refusal) -> None:
             extra={"verb": "disk_full", "code": error_code(error)},
         )
     elif refusal is not Refusal.CONFLICT:
-        # The server's message is left out, because a proxy's errors can quote the statement.
         log.warning(
             "The database refused a transaction. Run `restante doctor` to find out why.",
             extra={"verb": "refused", "code": error_code(error), "cause": refusal.name.lower()},
+            exc_info=error if refusal is Refusal.DENIED else None,  # It names the privilege.
         )
 
 

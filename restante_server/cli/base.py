@@ -87,7 +87,9 @@ def handle_errors(command: Command) -> Command:
                 or error.detail
             ) from None
         except RestanteError as error:
-            raise click.ClickException(error.detail) from None
+            cause = error.__cause__
+            reason = f" The database said: {cause.orig}" if isinstance(cause, DBAPIError) else ""
+            raise click.ClickException(error.detail + reason) from None
         except UnicodeEncodeError:
             raise click.ClickException("An argument or a variable is not valid UTF-8.") from None
         except OSError as error:

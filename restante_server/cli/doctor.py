@@ -33,19 +33,27 @@ from restante.storage import migrate
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import Finding, Severity, check_server
 from restante.storage.engine import make_engine
+from restante.storage.mysql.limits import ConnectionLimit, load_connection_limit
 from restante.storage.mysql.rewind import REWOUND_ADVICE
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database, Session
+from restante.storage.url import parse_database_url
+from restante_server.cli.connection_check import (
+    ConnectionReport,
+    check_session,
+    check_transport,
+    describe_connection,
+)
 from restante_server.cli.proxy_check import check_proxy
-from restante_server.cli.self_test import RoundTrip, explain_error, permission_remedy
+from restante_server.cli.self_test import RoundTrip, explain_error, refusal_remedy
 from restante_server.config import Settings, SettingsError, is_loopback, load_settings
+from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
 from restante_server.environment import find_unknown_variables
 from restante_server.run_dir import RunFolderError, run_folder
 from restante_server.tracing import is_exporter_installed, is_tracing_configured
 from restante_server.tracing_settings import MISSING_EXPORTER, find_tracing_error
 
 REQUEST_CONNECTIONS = 1_000
-JOB_DATABASE_SLOTS = 8
 TYPICAL_PROXY_TIMEOUT_SECONDS = 60
 MAX_TIMER_LAG_SECONDS = 30.0
 _EMPTY_GRANT = "GRANT USAGE ON "
@@ -124,15 +132,16 @@ def check_host(settings: Settings, environ: Mapping[str, str], *, files: int) ->
         yield Finding(Severity.FATAL, "run_folder", str(error))
 
 
-def check_max_connections(settings: Settings, max_connections: int) -> Iterator[Finding]:
-    """Warn if two web processes could exceed the database server's `max_connections`."""
-    needed = 2 * (settings.database_slots + JOB_DATABASE_SLOTS)
-    if needed > max_connections:
+def check_max_connections(settings: Settings, limit: ConnectionLimit) -> Iterator[Finding]:
+    """Warn if a server with the default number of workers could exceed the connection limit."""
+    wanted = PoolSizes(DEFAULT_WORKERS, settings.database_slots, settings.database_job_slots)
+    if (sizes := wanted.fit(limit.connections)) != wanted:
         yield _warning(
-            "max_connections",
-            f"The database allows {max_connections} connections, but two server workers can need "
-            f"{needed}. Requests that get no connection fail with 503. Raise the database's "
-            "max_connections, or lower RESTANTE_DATABASE_SLOTS.",
+            limit.variable,
+            f"The database's {limit.variable} allows {limit.connections} connections, but "
+            f"{wanted.workers} server workers can need {wanted.connections}, and commands need one "
+            f"more. `restante serve` will use {sizes}. Raise the limit for more throughput. If "
+            "several servers share the limit, lower these settings so that all of them fit.",
         )
 
 
@@ -193,6 +202,7 @@ class Doctor:
         self.patient = patient
         self.self_test: Literal["passed", "failed", "skipped"] = "skipped"
         self.server = self.database = "none"
+        self.connection: ConnectionReport | None = None
         self.findings: list[Finding] = []
 
     @property
@@ -229,7 +239,7 @@ class Doctor:
                 f"Cannot connect to the database {self.database}: {error.orig}. Check that it is "
                 "running, and check the host, port, user and password in RESTANTE_DATABASE_URL."
             )
-            if permission_remedy(error) is not None:
+            if refusal_remedy(error) is not None:
                 message = explain_error(error)
             elif settings.embedded:
                 message = (
@@ -245,8 +255,14 @@ class Doctor:
     def _check_database(self, engine: Engine, settings: Settings, migrations: Path) -> None:
         server = check_server(engine)
         self.server = server.name
-        self.findings += server.findings
-        if any(finding.level is Severity.FATAL for finding in server.findings):
+        findings = list(server.findings)
+        if not settings.embedded:
+            with engine.connect() as connection:
+                self.connection = describe_connection(connection)
+                address = parse_database_url(settings.database_url)
+                findings += [*check_transport(address, self.connection), *check_session(connection)]
+        self.findings += findings
+        if any(finding.level is Severity.FATAL for finding in findings):
             return
         try:
             migrate.check(engine, migrations)
@@ -332,8 +348,8 @@ def check_database_load(settings: Settings, database: Database) -> Iterator[Find
     if database.engine.dialect.name == "sqlite":
         yield from check_sqlite_size(*database.run(_count_agents_and_pending))
         return
-    max_connections, grants = database.run(_load_limit_and_grants)
-    yield from check_max_connections(settings, max_connections)
+    limit, grants = database.run(_load_limit_and_grants)
+    yield from check_max_connections(settings, limit)
     yield from check_database_grants(grants)
 
 
@@ -342,11 +358,10 @@ def _count_agents_and_pending(session: Session) -> tuple[int, float]:
     return agents, latest_samples(session).get((GLOBAL_SCOPE, Measure.PENDING), 0.0)
 
 
-def _load_limit_and_grants(session: Session) -> tuple[int, list[str]]:
+def _load_limit_and_grants(session: Session) -> tuple[ConnectionLimit, list[str]]:
     connection = session.connection()
-    max_connections = connection.execute(text("SELECT @@max_connections")).scalar_one()
-    grants = connection.execute(text("SHOW GRANTS")).scalars()
-    return int(max_connections), [str(grant) for grant in grants]
+    grants = connection.execute(text("SHOW GRANTS")).scalars().all()
+    return load_connection_limit(connection), [str(grant) for grant in grants]
 
 
 def check_identity_provider(settings: Settings, database: Database) -> Iterator[Finding]:

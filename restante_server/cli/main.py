@@ -291,6 +291,7 @@ def doctor(context: click.Context, *, url: str | None, patient: bool, as_json: b
         "ok": checks.ok,
         "server": checks.server,
         "database": checks.database,
+        "connection": checks.connection and dataclasses.asdict(checks.connection),
         "self_test": checks.self_test,
         "findings": [dataclasses.asdict(finding) for finding in checks.findings],
     }
@@ -300,6 +301,8 @@ def doctor(context: click.Context, *, url: str | None, patient: bool, as_json: b
     ]
     known = [part for part in (checks.server, checks.database) if part != "none"]
     database_line = f"Database: {', '.join(known) or 'not checked'}"
+    if checks.connection is not None:
+        database_line += f"\nConnection: {checks.connection}"
     target = "in this process" if url is None else f"against {checks.url}"
     result = {
         "passed": f"Self-test passed {target}: token, publish, claim, ack.",

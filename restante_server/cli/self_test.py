@@ -29,6 +29,7 @@ from restante.operations.self_test import (
     prune_self_tests,
 )
 from restante.storage.diagnostics import Finding, Severity
+from restante.storage.failures import Refusal, classify
 from restante.storage.transaction import Database
 from restante_server.app_root import import_app
 from restante_server.cli.proxy_check import NETWORK_ERRORS, send_request
@@ -36,8 +37,20 @@ from restante_server.config import Settings
 
 MAX_BUSY_ATTEMPTS = 5
 BUSY_PAUSE_SECONDS = 0.5
-_ACCESS_DENIED = frozenset({1044, 1142, 1143})
-_READ_ONLY = frozenset({1036, 1290, 1792, 1836})
+_REMEDIES = {
+    Refusal.DENIED: (
+        "Grant SELECT, INSERT, UPDATE and DELETE on this database to the user in "
+        "RESTANTE_DATABASE_URL."
+    ),
+    Refusal.READ_ONLY: (
+        "The database is read-only. Point RESTANTE_DATABASE_URL at the primary, or make the "
+        "SQLite file and its directory writable for this user."
+    ),
+    Refusal.LIMIT: (
+        "Raise that limit in the database. For a connection limit, you can also lower "
+        "RESTANTE_DATABASE_SLOTS and RESTANTE_DATABASE_JOB_SLOTS on the running servers."
+    ),
+}
 _REINSTALL = (
     "Run `pip check`, and reinstall the tested dependency versions with `pip install "
     "--require-hashes -r requirements.lock`."
@@ -186,6 +199,7 @@ class RoundTrip:
             return
         # This process must not add its metrics to the files of a running server.
         os.environ.pop("PROMETHEUS_MULTIPROC_DIR", None)
+        self.database.engine.dispose()  # The account may have only one connection to spare.
         app = import_app().create_app(self.settings.model_copy(update={"log_requests": "off"}))
         client, errors, log = app.test_client(), _ErrorRecorder(), logging.getLogger("restante")
 
@@ -236,23 +250,13 @@ def explain_error(error: BaseException) -> str:
         )
     if not isinstance(error, DBAPIError):
         return f"The cause is {type(error).__name__}: {str(error) or 'no message'}. {_REINSTALL}"
-    remedy = permission_remedy(error) or (
+    remedy = refusal_remedy(error) or (
         "Check that the database is running and has free disk space, and run `restante db upgrade`."
     )
     return f"The database returned an error: {error.orig}. {remedy}"
 
 
-def permission_remedy(error: DBAPIError) -> str | None:
-    """Return the remedy if the database refused a write for lack of permission, otherwise None."""
-    code = error.orig.args[0] if error.orig and error.orig.args else None
-    if code in _ACCESS_DENIED:
-        return (
-            "Grant SELECT, INSERT, UPDATE and DELETE on this database to the user in "
-            "RESTANTE_DATABASE_URL."
-        )
-    if code in _READ_ONLY or "readonly database" in str(error.orig):
-        return (
-            "The database is read-only. Point RESTANTE_DATABASE_URL at the primary, or make the "
-            "SQLite file and its directory writable for this user."
-        )
-    return None
+def refusal_remedy(error: DBAPIError) -> str | None:
+    """Return the remedy if the database's error points to one."""
+    refusal = classify(error)
+    return None if refusal is None else _REMEDIES.get(refusal)

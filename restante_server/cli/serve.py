@@ -18,17 +18,21 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from sqlalchemy import Engine
+
 from restante.auth.server_keys import TokenKeys
 from restante.operations import incarnation
 from restante.operations.instance_dir import lock_for_serving, make_database_file, require_writable
 from restante.storage import migrate as schema
 from restante.storage.diagnostics import Severity, check_server
 from restante.storage.engine import make_engine
+from restante.storage.mysql.limits import load_connection_limit
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.cli.demo import create_demo_link, format_demo_banner, make_demo
 from restante_server.cli.public_url import save_public_url
 from restante_server.config import PREFIX, Settings, SettingsError, is_loopback, load_settings
+from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
 from restante_server.environment import FILE_SUFFIX, read_settings
 from restante_server.logs import configure_logging
 from restante_server.run_dir import RunFolderError, run_folder
@@ -38,7 +42,6 @@ PORT_WAIT_SECONDS = 5.0
 """How long to wait for the port. The workers of a killed server hold it for a moment."""
 _PORT_POLL_SECONDS = 0.1
 log = logging.getLogger("restante.start")
-DEFAULT_WORKERS = 2
 
 
 def require_free_port(host: str, port: int) -> None:
@@ -155,6 +158,8 @@ def start_server(
         if demo and settings.embedded:
             migrate.upgrade(engine, migrations)
         schema.check(engine, migrations)
+        if not settings.embedded:
+            settings, workers = _fit_connection_limit(engine, settings, workers)
         database = Database(engine)
         location = settings.instance, settings.database_url
         incarnation.check_seen(*location, database.run(incarnation.current))
@@ -190,6 +195,23 @@ def start_server(
     )
 
 
+def _fit_connection_limit(engine: Engine, settings: Settings, workers: int) -> tuple[Settings, int]:
+    """Return the settings and the number of workers, reduced to fit the database's limit."""
+    with engine.connect() as connection:
+        limit = load_connection_limit(connection)
+    wanted = PoolSizes(workers, settings.database_slots, settings.database_job_slots)
+    sizes = wanted.fit(limit.connections)
+    if sizes != wanted:
+        log.warning(
+            f"The database's {limit.variable} is {limit.connections}, but this server can need "  # noqa: G004 - logged once
+            f"{wanted.connections} connections. It will use {sizes}. Raise the limit for more "
+            "throughput.",
+            extra={"verb": "database_setting", "name_": limit.variable},
+        )
+    slots = {"database_slots": sizes.requests, "database_job_slots": sizes.jobs}
+    return settings.model_copy(update=slots), sizes.workers
+
+
 def _count_workers(settings: Settings, requested: int | None) -> int:
     if not settings.embedded:
         return requested or DEFAULT_WORKERS
@@ -219,8 +241,10 @@ def exec_gunicorn(settings: Settings, *, host: str, port: int, workers: int, ban
     environment = {
         name: text for name, text in os.environ.items() if not name.startswith(ignored_prefixes)
     }
-    environment.pop(f"{PREFIX}PUBLIC_URL{FILE_SUFFIX}", None)
-    environment[f"{PREFIX}PUBLIC_URL"] = settings.public_url  # Its default depends on the options.
+    # These values depend on the options and on the database, so the workers cannot derive them.
+    for name in ("public_url", "database_slots", "database_job_slots"):
+        environment.pop(f"{PREFIX}{name.upper()}{FILE_SUFFIX}", None)
+        environment[PREFIX + name.upper()] = str(getattr(settings, name))
     # -P keeps the current directory, which may hold a config.py or app.py, out of sys.path.
     program = [sys.executable, "-P", "-m", "restante_server.serving.application"]
     sys.stdout.flush()

@@ -68,7 +68,6 @@ POLLING_LOCK_FILE = "polling.lock"
 LOCK_RETRY_SECONDS = 1.0
 log = logging.getLogger("restante.workers")
 
-JOB_DATABASE_SLOTS = 8
 READ_TIMEOUT_SECONDS = 10
 
 
@@ -123,14 +122,18 @@ class HostMaintenance:
             self._stopping.wait(LOCK_RETRY_SECONDS)
 
 
-def make_jobs_database(app_database: Database, url: str) -> Database:
+def make_jobs_database(app_database: Database, settings: Settings) -> Database:
     """Return a separate connection pool for jobs, so that requests cannot use up their connections.
 
     On SQLite, return `app_database` itself, because it holds the queue for the single writer.
     """
     if app_database.engine.dialect.name == "sqlite":
         return app_database
-    engine = make_engine(url, slots=JOB_DATABASE_SLOTS, read_timeout_seconds=READ_TIMEOUT_SECONDS)
+    engine = make_engine(
+        settings.database_url,
+        slots=settings.database_job_slots,
+        read_timeout_seconds=READ_TIMEOUT_SECONDS,
+    )
     return Database(engine, context=app_database.context, clock_offset=app_database.clock_offset)
 
 
@@ -142,7 +145,7 @@ class Runtime:
         state.scheduler.loads.share(folder / LOADS_FILE)
         self.hub = state.hub
         self.streams = state.streams
-        self.database = make_jobs_database(state.database, state.settings.database_url)
+        self.database = make_jobs_database(state.database, state.settings)
         self.deduplicator = Deduplicator()
         self.peers = LocalPeers(folder, self._receive)
         polling = None
@@ -222,7 +225,7 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Ma
     metrics, counters = Metrics(), CounterBuffer()
     peers = LocalPeers(folder, _ignore_notifications)
     database = Database(
-        make_engine(settings.database_url, slots=JOB_DATABASE_SLOTS),
+        make_engine(settings.database_url, slots=settings.database_job_slots),
         context=build_engine_context(
             settings,
             on_notify=peers.broadcast,

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from restante.storage.diagnostics import Finding, Severity
+from restante.storage.mysql.limits import ConnectionLimit
 from restante_server.cli import doctor
 from restante_server.cli.doctor import (
     check_database_grants,
@@ -125,9 +126,9 @@ def test_unsafe_run_folder_is_fatal(
     assert levels_and_subjects(check_host(settings(), {}, files=-1)) == [("refused", "run_folder")]
 
 
-@pytest.mark.parametrize(("most", "told"), [(151, 0), (36, 0), (35, 1)])
+@pytest.mark.parametrize(("most", "told"), [(151, 0), (37, 0), (36, 1)])
 def test_warns_when_max_connections_is_too_low(most: int, told: int) -> None:
-    findings = list(check_max_connections(settings(), most))
+    findings = list(check_max_connections(settings(), ConnectionLimit("max_connections", most)))
     assert levels_and_subjects(findings) == [("warning", "max_connections")] * told
     assert all("RESTANTE_DATABASE_SLOTS" in finding.message for finding in findings)
 

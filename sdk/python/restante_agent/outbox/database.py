@@ -18,6 +18,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
 
 from restante_agent.errors import ConfigurationError, Unreachable
 from restante_agent.outbox import schema
+from restante_agent.outbox.mysql_options import build_connect_args
 from restante_agent.outbox.schema import MYSQL, POSTGRESQL, SQLITE, URL_FORMAT, Dialect
 
 CONNECT_SECONDS = 5
@@ -170,7 +171,7 @@ def _parse_url(given: str, dialect: Dialect) -> URL:
     """Return the URL with the relay's driver, in place of the one that the application uses."""
     invalid = ConfigurationError(f"The database URL is invalid. {URL_FORMAT}")
     try:
-        url = make_url(given).set(drivername=dialect.driver)
+        url = make_url(given.removeprefix("jdbc:")).set(drivername=dialect.driver)
     except (ArgumentError, ValueError):
         raise invalid from None
     if dialect is SQLITE:
@@ -182,9 +183,9 @@ def _parse_url(given: str, dialect: Dialect) -> URL:
     if url.password is not None and "@" in after_host:
         raise invalid
     options = {name: value for name, value in url.query.items() if name not in _FOREIGN_OPTIONS}
-    if dialect is MYSQL:
-        options["charset"] = "utf8mb4"
-    else:
+    if not all(isinstance(value, str) for value in options.values()) and dialect is MYSQL:
+        raise ConfigurationError("The database URL repeats a parameter. Remove one of them.")
+    if dialect is POSTGRESQL:
         options["client_encoding"] = "utf8"
         if ssl := options.pop("ssl", None):  # The name that asyncpg and node-postgres use.
             options["sslmode"] = {"true": "verify-full", "false": "disable"}.get(str(ssl), ssl)
@@ -195,12 +196,17 @@ def _parse_url(given: str, dialect: Dialect) -> URL:
 
 def _create_engine(url: URL, dialect: Dialect) -> Engine:
     defaults = _get_driver_options(dialect)
+    arguments = {name: value for name, value in defaults.items() if name not in url.query}
+    if dialect is MYSQL:
+        query = {name: str(value) for name, value in url.query.items()}
+        arguments |= build_connect_args(query, url.password)
+        url = url.set(query={"charset": "utf8mb4"})
     try:
         engine = create_engine(
             url,
             isolation_level="AUTOCOMMIT",
             pool_pre_ping=dialect is MYSQL,  # See `wait_timeout` below.
-            connect_args={name: value for name, value in defaults.items() if name not in url.query},
+            connect_args=arguments,
         )
     except ImportError:
         raise ConfigurationError(

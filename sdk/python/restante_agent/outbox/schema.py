@@ -121,7 +121,7 @@ def get_dialect(url: str) -> Dialect:
         ConfigurationError: The scheme is unknown. The message does not repeat the URL.
 
     """
-    scheme = url.partition("://")[0].partition("+")[0].lower()
+    scheme = url.partition("://")[0].partition("+")[0].lower().removeprefix("jdbc:")
     if scheme not in _BY_SCHEME:
         raise ConfigurationError(f"The database URL has no supported scheme. {URL_FORMAT}")
     return _BY_SCHEME[scheme]

@@ -1,0 +1,93 @@
+"""The checks of `restante doctor` on the connection to MySQL or MariaDB: TLS, pipelining, session."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from sqlalchemy import Connection, text
+
+from restante.storage.diagnostics import Finding, Severity
+from restante.storage.mysql.limits import load_hourly_limits
+from restante.storage.mysql.tls import TlsMode
+from restante.storage.url import DatabaseUrl
+
+_VERIFIED = {TlsMode.VERIFY_CA: "certificate", TlsMode.VERIFY_IDENTITY: "certificate and host name"}
+_SECURE_URL = (
+    "Add ssl-mode=VERIFY_IDENTITY to RESTANTE_DATABASE_URL, and ssl-ca=PATH if your provider has "
+    "its own CA."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionReport:
+    """The properties of an open connection.
+
+    Attributes:
+        tls: The TLS version, or None if the connection is not encrypted.
+        verified: What was verified about the server, or None.
+    """
+
+    tls: str | None
+    verified: str | None
+    pipelining: bool
+
+    def __str__(self) -> str:
+        encryption = "not encrypted"
+        if self.tls is not None:
+            encryption = f"encrypted with {self.tls}, {self.verified or 'certificate not'} verified"
+        return f"{encryption}, pipelining {'on' if self.pipelining else 'off'}"
+
+
+def describe_connection(connection: Connection) -> ConnectionReport:
+    """Return what the connection negotiated with the server or its proxy."""
+    driver: Any = connection.connection.dbapi_connection
+    return ConnectionReport(driver.tls_version, _VERIFIED.get(driver.tls_mode), driver.pipelining)
+
+
+def check_transport(address: DatabaseUrl, report: ConnectionReport) -> Iterator[Finding]:
+    """Report a remote server that is not authenticated, and a proxy that prevents pipelining."""
+    if not address.is_local and report.tls is None:
+        yield Finding(
+            Severity.WARNING,
+            "database_tls",
+            "The connection to the database is not encrypted, so anyone on the network can read "
+            f"events. {_SECURE_URL}",
+        )
+    elif not address.is_local and report.verified is None:
+        yield Finding(
+            Severity.NOTE,
+            "database_tls",
+            "The database's certificate is not verified, so another host could pose as the "
+            f"database. {_SECURE_URL}",
+        )
+    if not report.pipelining and address.options.pipelining is None:
+        yield Finding(
+            Severity.NOTE,
+            "pipelining",
+            "The database or its proxy takes one statement at a time, so Restante does not use "
+            "pipelining. Everything works, with more round trips per request. To skip the "
+            "detection, add pipelining=off to RESTANTE_DATABASE_URL.",
+        )
+
+
+def check_session(connection: Connection) -> Iterator[Finding]:
+    """Report a proxy that loses session variables, and hourly limits on the account."""
+    autocommit, sql_mode = connection.execute(text("SELECT @@autocommit, @@sql_mode")).one()
+    if int(autocommit) or "STRICT_ALL_TABLES" not in sql_mode:
+        yield Finding(
+            Severity.FATAL,
+            "session",
+            "The connection has lost the autocommit or sql_mode value that Restante set, so "
+            "transactions are not safe. Configure the database proxy to keep session variables, or "
+            "turn off its multiplexing for this user.",
+        )
+    if limits := load_hourly_limits(connection):
+        yield Finding(
+            Severity.WARNING,
+            "hourly_limits",
+            f"The database account has {' and '.join(limits)}. Even an idle server sends more than "
+            "100,000 statements per hour, and requests fail with 503 once a limit is reached. Set "
+            "each limit to 0 with ALTER USER, or choose a plan without hourly limits.",
+        )

@@ -1,0 +1,41 @@
+"""Test which database errors count as temporary refusals."""
+
+from __future__ import annotations
+
+import pymysql
+import pytest
+
+from restante.storage.failures import Refusal, classify
+
+
+@pytest.mark.parametrize(
+    ("code", "sqlstate", "refusal"),
+    [
+        (1203, "42000", Refusal.LIMIT),
+        (1114, "HY000", Refusal.DISK_FULL),
+        (1792, "25006", Refusal.READ_ONLY),
+        (1969, "70100", Refusal.UNAVAILABLE),
+        (3024, "HY000", Refusal.UNAVAILABLE),
+        (9006, "Y0000", Refusal.UNAVAILABLE),
+        # The SQLSTATE class decides for a code that is not listed.
+        (7777, "08004", Refusal.UNAVAILABLE),
+        (7777, "40001", Refusal.CONFLICT),
+        # Bad syntax, a missing table or column, a duplicate, a long value and a missing value.
+        (1064, "42000", None),
+        (1146, "42S02", None),
+        (1054, "42S22", None),
+        (1062, "23000", None),
+        (1406, "22001", None),
+        (1364, "HY000", None),
+    ],
+)
+def test_error_is_classified(code: int, sqlstate: str, refusal: Refusal | None) -> None:
+    error = pymysql.OperationalError(code, "The message.")
+    vars(error)["sqlstate"] = sqlstate
+    assert classify(error) is refusal
+
+
+def test_quoted_value_is_not_mistaken_for_a_full_disk() -> None:
+    error = pymysql.IntegrityError(1062, "Duplicate entry 'disk is full'")
+    vars(error)["sqlstate"] = "23000"
+    assert classify(error) is None
