@@ -87,7 +87,7 @@ def check_session(connection: Connection) -> Iterator[Finding]:
         yield Finding(
             Severity.WARNING,
             "hourly_limits",
-            f"The database account has {' and '.join(limits)}. Even an idle server sends more than "
-            "100,000 statements per hour, and requests fail with 503 once a limit is reached. Set "
+            f"The database account has {' and '.join(limits)}. Even an idle server polls many times "
+            "per second, and requests fail with 503 once a limit is reached. Set "
             "each limit to 0 with ALTER USER, or choose a plan without hourly limits.",
         )

@@ -137,7 +137,7 @@ def check_max_connections(settings: Settings, limit: ConnectionLimit) -> Iterato
     wanted = PoolSizes(DEFAULT_WORKERS, settings.database_slots, settings.database_job_slots)
     if (sizes := wanted.fit(limit.connections)) != wanted:
         yield _warning(
-            limit.variable,
+            "max_connections",
             f"The database's {limit.variable} allows {limit.connections} connections, but "
             f"{wanted.workers} server workers can need {wanted.connections}, and commands need one "
             f"more. `restante serve` will use {sizes}. Raise the limit for more throughput. If "

@@ -8,6 +8,7 @@ import re
 from tests.docs.pages import ROOT
 
 SOURCES = (
+    "restante_server/cli/connection_check.py",
     "restante_server/cli/doctor.py",
     "restante_server/cli/proxy_check.py",
     "restante_server/cli/self_test.py",
@@ -20,7 +21,9 @@ TEST_FILES = [
     "acceptance/test_commands.py",
     "acceptance/test_doctor_self_test.py",
     "blueprints/admin/test_sources.py",
+    "restante/storage/mysql/test_managed_server.py",
     "restante/storage/test_diagnostics.py",
+    "restante_server/cli/test_connection_check.py",
     "restante_server/cli/test_doctor.py",
     "restante_server/cli/test_doctor_host.py",
     "restante_server/cli/test_operators.py",

@@ -84,7 +84,6 @@ def managed(backend: str) -> Iterator[ManagedServer]:
         f"--ssl-key={folder}/server.key",
         *("--sql-mode=ANSI,NO_BACKSLASH_ESCAPES", "--default-time-zone=+09:30"),
         *("--wait-timeout=60", "--max-allowed-packet=1M", "--character-set-server=latin1"),
-        "--skip-name-resolve",
         "--sql-require-primary-key=ON" if backend == "mysql" else "--innodb-force-primary-key=ON",
     ]
     server = servers.start(backend, folder, durable=False, options=options)
@@ -287,6 +286,7 @@ def test_doctor_reports_tls_and_limits(managed: ManagedServer) -> None:
     output = RestanteCommand(url).text("doctor")
     assert "encrypted with TLSv1.3, certificate verified, pipelining on" in output
     assert "max_user_connections allows 10 connections, but 2 server workers can need 36" in output
+    assert "hourly_limits" in output
     assert "MAX_UPDATES_PER_HOUR 5000" in output
     assert "max_allowed_packet is 1048576 bytes" in output
     assert "Self-test passed" in output
