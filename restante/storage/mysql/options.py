@@ -88,6 +88,7 @@ _REMEDIES = {
         ("sslidentity", "clientcertificatekeystoreurl"),
         "Convert the key store to PEM files, and use ssl-cert and ssl-key instead",
     ),
+    **dict.fromkeys(("sslcipher", "tlsciphersuites"), "Remove it, and set the ciphers on the server"),
     "trustcertificatekeystoreurl": "Convert the key store to a PEM file, and use ssl-ca instead",
 }
 _TLS_VERSIONS = {"tlsv1.2": ssl.TLSVersion.TLSv1_2, "tlsv1.3": ssl.TLSVersion.TLSv1_3}
@@ -130,6 +131,8 @@ def parse_options(query: Mapping[str, str]) -> ConnectionOptions:
     given = _index_parameters(query)
     if charset := given.get("charset"):
         charset.choose(dict.fromkeys(("utf8", "utf8mb3", "utf8mb4")), "Use charset=utf8mb4")
+    if unicode := given.get("useunicode"):
+        unicode.choose(dict.fromkeys(("true", "yes", "1")), "Remove it")
     if retrieval := given.get("allowpublickeyretrieval"):
         retrieval.choose({"true": True}, "Remove it, and use ssl-mode=VERIFY_IDENTITY instead")
     options = ConnectionOptions(_parse_tls(given), _get_value(given, "unixsocket"))
