@@ -104,7 +104,7 @@ def parse_database_url(text: str) -> DatabaseUrl:
     user = _take_credential(query, "user", user)
     password = _take_credential(query, "password", password)
     name = unquote(location["name"])
-    url = URL.create(backend + driver, user, password, host, port, name, query)
+    url = URL.create(backend + driver, user or None, password or None, host, port, name, query)
     return DatabaseUrl(url, tuple((host, port or DEFAULT_PORT) for host, port in hosts), options)
 
 
@@ -161,14 +161,14 @@ def _decode_credential(text: str) -> str:
         return text
 
 
-def _take_credential(query: dict[str, str], name: str, given: str) -> str | None:
+def _take_credential(query: dict[str, str], name: str, given: str) -> str:
     """Return the user or password, and remove it from the query, where JDBC URLs have it."""
     for key in [key for key in query if key.lower() == name]:
         value = query.pop(key)
         if given and value != given:
             raise ValueError(f"gives the {name} twice. Remove the parameter {key}")
         given = value
-    return given or None
+    return given
 
 
 def _parse_hosts(text: str) -> list[tuple[str, int | None]]:

@@ -31,7 +31,7 @@ REPROBE_SECONDS = 600
 """How long pipelining stays off before a new connection tries it again."""
 
 # PyMySQL parses datetimes with a regular expression, which takes ten times as long.
-_CONVERSIONS = {**conversions, FIELD_TYPE.DATETIME: datetime.fromisoformat}
+_CONVERSIONS: Any = {**conversions, FIELD_TYPE.DATETIME: datetime.fromisoformat}
 _SESSION_SETUP = (
     "SET time_zone='+00:00', sql_mode='TRADITIONAL', sql_safe_updates=0, "
     f"innodb_lock_wait_timeout={LOCK_WAIT_SECONDS}"
@@ -44,7 +44,7 @@ _MAY_NEED_TLS = (ER.ACCESS_DENIED_ERROR, 1698, _INSECURE_TRANSPORT)
 _HOST_NAME_MISMATCH = (62, 64)  # OpenSSL's verification results for a name and an IP address.
 
 
-class Connection(pymysql.connections.Connection):  # type: ignore[type-arg]  # Generic only in the stubs.
+class Connection(pymysql.connections.Connection):
     """A PyMySQL connection with a faster commit and a choice of TLS mode.
 
     Attributes:
@@ -59,7 +59,7 @@ class Connection(pymysql.connections.Connection):  # type: ignore[type-arg]  # G
     @property
     def tls_version(self) -> str | None:
         """The protocol in use, such as `TLSv1.3`, or None if the connection is not encrypted."""
-        socket = vars(self).get("_sock")
+        socket: Any = vars(self).get("_sock")
         return socket.version() if hasattr(socket, "cipher") else None
 
     def _request_authentication(self: Any) -> None:
@@ -145,24 +145,25 @@ class Connector:
         read_timeout = arguments["read_timeout"]
         login_timeout = max(MIN_LOGIN_SECONDS, options.connect_timeout_seconds)
         try:
-            connection: Any = Connection(
-                host=arguments.get("host"),
-                port=arguments.get("port", DEFAULT_PORT),
-                unix_socket=options.unix_socket,
-                user=url.username,
-                password=(url.password or "").encode(),  # PyMySQL would encode it as Latin-1.
-                database=url.database,
-                charset="utf8mb4",
-                conv=_CONVERSIONS,
-                client_flag=arguments["client_flag"],
-                init_command=_SESSION_SETUP,
-                connect_timeout=options.connect_timeout_seconds,
-                read_timeout=min(read_timeout, login_timeout),
-                write_timeout=arguments["write_timeout"],
-                ssl=self._tls_context if mode else None,
-                ssl_disabled=not mode,
-                defer_connect=True,
-            )
+            parameters: dict[str, Any] = {
+                "host": arguments.get("host"),
+                "port": arguments.get("port", DEFAULT_PORT),
+                "unix_socket": options.unix_socket,
+                "user": url.username,
+                "password": (url.password or "").encode(),  # PyMySQL would encode it as Latin-1.
+                "database": url.database,
+                "charset": "utf8mb4",
+                "conv": _CONVERSIONS,
+                "client_flag": arguments["client_flag"],
+                "init_command": _SESSION_SETUP,
+                "connect_timeout": options.connect_timeout_seconds,
+                "read_timeout": min(read_timeout, login_timeout),
+                "write_timeout": arguments["write_timeout"],
+                "ssl": self._tls_context if mode else None,
+                "ssl_disabled": not mode,
+                "defer_connect": True,
+            }
+            connection: Any = Connection(**parameters)
             connection.tls_mode = mode
             connection.connect()
             _extend_idle_timeout(connection)
@@ -181,7 +182,7 @@ def _extend_idle_timeout(connection: Connection) -> None:
     """Keep a server with a short `wait_timeout` from closing connections that wait in the pool."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT @@wait_timeout")
-        if int(cursor.fetchone()[0]) < RECYCLE_SECONDS:
+        if int(cursor.fetchall()[0][0]) < RECYCLE_SECONDS:
             cursor.execute(f"SET wait_timeout={RECYCLE_SECONDS}")
 
 

@@ -88,7 +88,9 @@ _REMEDIES = {
         ("sslidentity", "clientcertificatekeystoreurl"),
         "Convert the key store to PEM files, and use ssl-cert and ssl-key instead",
     ),
-    **dict.fromkeys(("sslcipher", "tlsciphersuites"), "Remove it, and set the ciphers on the server"),
+    **dict.fromkeys(
+        ("sslcipher", "tlsciphersuites"), "Remove it, and set the ciphers on the server"
+    ),
     "trustcertificatekeystoreurl": "Convert the key store to a PEM file, and use ssl-ca instead",
 }
 _TLS_VERSIONS = {"tlsv1.2": ssl.TLSVersion.TLSv1_2, "tlsv1.3": ssl.TLSVersion.TLSv1_3}
