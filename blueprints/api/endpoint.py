@@ -438,15 +438,19 @@ def long_poll(
     state = app_state()
     hub, heartbeat_seconds = state.hub, state.settings.heartbeat_seconds
     deadline = time.monotonic() + seconds
+
+    def must_wait(response: ApiResponse) -> bool:
+        return response.empty and time.monotonic() < deadline and not hub.draining
+
     # Subscribe before the first attempt, so that no commit in between is missed.
     with hub.subscribe(req.principal.id, _covered_project_ids(req, access)) as subscription:
         response = attempt()
-        if not response.empty or time.monotonic() >= deadline or hub.draining:
+        if not must_wait(response):
             return response
         attempted_at = time.monotonic()
         with hold_request(req) as slot, hub.polls.join(_build_poll_key(req)) as equal_polls:
             slot.on_evict = subscription.request_recheck
-            while response.empty and time.monotonic() < deadline:
+            while must_wait(response):
                 project_ids = frozenset(_covered_project_ids(req, access))
                 notified = False
                 if project_ids == subscription.project_ids:

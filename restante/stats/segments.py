@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 from sqlalchemy import (
     ColumnElement,
     LargeBinary,
-    Row,
     Select,
     Table,
     bindparam,
@@ -110,7 +109,7 @@ def _list_inboxes(session: Session, after: bytes) -> Page:
         unfinished.update(counts)
         if query in _PENDING_COUNTS:
             pending.update(counts)
-    scheduled = dict(execute(_SCHEDULED_COUNTS, values).all())
+    scheduled: dict[bytes, int] = dict(execute(_SCHEDULED_COUNTS, values).all())
     segments = []
     for inbox_id, tenant_id, head, oldest_cursor, scheduled_total in inboxes:
         for start, rows in _divide(head):
@@ -247,7 +246,7 @@ def _divide(last_number: int) -> Iterator[tuple[int, int]]:
 
 def _load_owners(
     session: Session, query: Select[Any], after: bytes
-) -> tuple[Sequence[Row[Any]], bytes | None]:
+) -> tuple[Sequence[Sequence[Any]], bytes | None]:
     """Return a page of a query whose first column is an id, and the last id if the page is full."""
     owner = query.selected_columns[0]
     page = query.where(owner > after).order_by(owner).limit(OWNERS_PER_BATCH)

@@ -36,7 +36,7 @@ REASONS = {
         "it has no transport of its own, and is given a session that calls restante.egress"
     ),
     ("restante/notifications/peers.py", "socket"): "datagrams between the processes of a host",
-    ("blueprints/agents/stream.py", "socket"): "a duplicate of the caller's own connection",
+    ("blueprints/api/stream_socket.py", "socket"): "a duplicate of the caller's own connection",
     (
         "restante_server/serving/stream_handoff.py",
         "gevent.socket",

@@ -19,6 +19,7 @@ from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.inbox import archived_event
 from tests.blueprints.support.a2a import A2AClient, settle, turn_on_a2a
 from tests.blueprints.support.quotas import measure, set_quotas
+from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
 
@@ -67,6 +68,17 @@ def test_usage_follows_every_kind_of_data(world: World, alice: Caller, bob: Call
     A2AClient(bob, alice.id).send("x" * 1000)
     settle(alice, alice.claim()[0])
     assert read()[1] > 1000
+
+
+def test_kept_payload_counts_until_it_is_erased(world: World, alice: Caller) -> None:
+    meter, boss = UsageMeter(world.house.database), world.service("acme", "boss", ALL_TENANT)
+    boss.call("PATCH", "admin/projects/main", json={"keep_payload_seconds": 600})
+    (event,) = boss.publish(alice)
+    settle(alice, alice.claim()[0])
+    assert measure(world, meter)["stored_bytes"] == SIZE
+    set_quotas(world, stored_bytes=0, pending_events=0)
+    assert boss.post(f"admin/events/{event['event_id']}/erase", {"reason": "x"}).status_code == 200
+    assert measure(world, meter)["stored_bytes"] == 0
 
 
 def test_pass_reads_only_changed_segments_and_a_bounded_share_of_the_rest(

@@ -26,6 +26,7 @@ from restante.stats.depths import measure_depths
 from restante.stats.inbox_history import SLOT, SLOTS, write_depth_history
 from restante.stats.tenant_history import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import operator
 from restante.storage.tables.schedules import schedule
 from restante.storage.tables.stats import DELIVERED_CLASSES, tenant_history
@@ -99,6 +100,7 @@ def furnished(
     with open_world(url, {"public_url": f"http://127.0.0.1:{port}", "egress_allow": NEAR}) as world:
         one = Furnished(world)
         _settle(one)
+        one.ids["tenant_id"] = encode_id(Prefix.TENANT, world.tenants[TENANT])
         if full:
             _fill(one, poison)
         # Start the server last, or its sampler would race with the seeded history.

@@ -92,7 +92,8 @@ def update(session: Session, tenant_id: str) -> Response:
     operator, form = current_user.operator, request.form
     tenant, report = read_tenant_quotas(session, operator, tenant_id, locked=True)
     texts = {str(quota): form[quota][:MAX_VALUE_LENGTH] for quota in Quota if quota in form}
-    submitted, errors = {}, {}
+    submitted: dict[str, int | None] = {}
+    errors: dict[str, str] = {}
     for name, text in texts.items():
         try:
             submitted[name] = parse_limit(Quota(name), text.strip() or DEFAULT)

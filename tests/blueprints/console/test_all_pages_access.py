@@ -36,6 +36,7 @@ ABSENT = {
     "template_id": unknown_id("tpl"),
     "draft_id": "0" * 32,
     "slug": "none",
+    "tenant_id": unknown_id("ten"),
 }
 
 

@@ -44,6 +44,7 @@ def seed_resources(
         "template_id": make_template(world, tenant),
         "draft_id": world.house.database.run(lambda s: save_draft(s, who, DRAFT)),
         "slug": slug,
+        "tenant_id": encode_id(Prefix.TENANT, world.tenants[tenant]),
     }
 
 
