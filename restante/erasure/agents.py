@@ -80,9 +80,14 @@ def start_agent_erasure(
             ).scalar_one()
             for table in (scheduled_event, agent_inbox, archived_event)
         )
-        counts = {"matched": total, "total": total}
         job_id = insert_job(
-            session, administrator, TriageAction.ERASE, reason, agent_id=agent.id, **counts
+            session,
+            administrator,
+            TriageAction.ERASE,
+            reason,
+            agent_id=agent.id,
+            matched=total,
+            total=total,
         )
     reason = f"{encode_id(Prefix.JOB, job_id)}: {reason}"
     by = administrator.audit
