@@ -21,7 +21,7 @@ from sqlalchemy import (
     Dialect,
     Select,
     Table,
-    Update,
+    UpdateBase,
     bindparam,
     delete,
     insert,
@@ -77,7 +77,8 @@ class CompiledStatement(Generic[RowT_co]):
 
     @overload
     def __init__(
-        self: CompiledStatement[tuple[Any, ...]], core: Select[Any] | CompoundSelect[Any] | Update
+        self: CompiledStatement[tuple[Any, ...]],
+        core: Select[Any] | CompoundSelect[Any] | UpdateBase,
     ) -> None: ...
 
     @overload
@@ -86,11 +87,11 @@ class CompiledStatement(Generic[RowT_co]):
     ) -> None: ...
 
     def __init__(
-        self, core: Select[Any] | CompoundSelect[Any] | Update, row_type: Any = None
+        self, core: Select[Any] | CompoundSelect[Any] | UpdateBase, row_type: Any = None
     ) -> None:
         self._core = core
         self._templates: dict[bool, str] = {}  # MariaDB and MySQL quote different words.
-        if row_type is not None and not isinstance(core, Update):
+        if row_type is not None and not isinstance(core, UpdateBase):
             columns = tuple(core.selected_columns.keys())
             if columns != row_type._fields:
                 raise TypeError(
