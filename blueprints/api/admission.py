@@ -1,8 +1,9 @@
 """Connect requests to the scheduler, which shares the server fairly between tenants.
 
-A request is anonymous until its token has been verified. Anonymous requests form one class per
-blueprint, in which client addresses take turns. A client secret or a webhook source can only be
-verified with the database, so it counts for its tenant once it has been accepted before.
+A request is anonymous until its token has been verified. Those with a bad token form one class, and
+the others one class per blueprint. In each class, client addresses take turns. A client secret or a
+webhook source can only be verified with the database, so it counts for its tenant once it has been
+accepted before.
 """
 
 from __future__ import annotations
@@ -98,7 +99,8 @@ def share_cost(requests: int) -> None:
 
 def _admit(http_request: Request, owner: Owner | None) -> None:
     if owner is None:
-        ticket = _make_anonymous_ticket(http_request)
+        blueprint = (http_request.blueprint or "").partition(".")[0]
+        ticket = _make_anonymous_ticket(http_request, blueprint)
     else:
         scheduler, endpoint = app_state().scheduler, http_request.endpoint
         scheduler.mark_active(owner.tenant)
@@ -111,13 +113,11 @@ def _admit(http_request: Request, owner: Owner | None) -> None:
         ticket.take_turn()
 
 
-def _make_anonymous_ticket(http_request: Request) -> Ticket:
-    name = (http_request.blueprint or "").partition(".")[0]
-    owner = Owner(name.encode(), http_request.remote_addr)
-    # Operators need the console most when the server is busy, so it never waits as bulk work.
-    return Ticket(
-        app_state().scheduler, owner, http_request.endpoint, may_be_bulk=name != "console"
-    )
+def _make_anonymous_ticket(http_request: Request, name: str = "rejected") -> Ticket:
+    scheduler, owner = app_state().scheduler, Owner(name.encode(), http_request.remote_addr)
+    if name == "console":  # Operators need it most when the server is busy.
+        return Ticket(scheduler, owner, None, LaneKind.NORMAL, may_be_bulk=False)
+    return Ticket(scheduler, owner, None, LaneKind.ANONYMOUS)
 
 
 def _hash_client(http_request: Request) -> bytes:

@@ -36,9 +36,11 @@ class LaneRules(NamedTuple):
 class LaneKind(Enum):
     """A tenant has one lane of each kind, so that its cheap requests do not wait for its costly ones."""
 
-    SETTLE = LaneRules("settle", 1, inf, 8, 0.5)
-    NORMAL = LaneRules("normal", 1, inf, 8, 1.0)
+    SETTLE = LaneRules("settle", 1, inf, 4, 0.5)
+    NORMAL = LaneRules("normal", 1, inf, 4, 1.0)
     BULK = LaneRules("bulk", 16, 4, 1, 30.0)
+    ANONYMOUS = LaneRules("anonymous", 8, inf, 2, 1.0)
+    """Requests without valid credentials, which are paced even on a single busy connection."""
     TOKEN = LaneRules("token", 0, 6, 6, 0.0)
     """The first lookup of an access token, whose tenant is not known yet. It is never paced."""
 

@@ -11,6 +11,7 @@ A request gives up its turn while it waits for its client or for a notification.
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -103,6 +104,7 @@ class Scheduler:
         self.is_exclusive, self.clock = is_exclusive, clock
         self._share, self._on_wait = share, on_wait
         self._paused_until = 0.0
+        self._yielding = threading.Lock()
         self._lanes: dict[tuple[bytes, LaneKind], Lane] = {}
 
     def get_lane(self, tenant: bytes, kind: LaneKind) -> Lane:
@@ -135,7 +137,8 @@ class Scheduler:
             self._paused_until = max(self._paused_until, now) + PACED_PAUSE_SECONDS
             time.sleep(self._paused_until - now)
         elif self.cpu.has_run_for(SLICE_SECONDS):
-            yield_until_idle()
+            with self._yielding:  # Others then run after every slice, not after every round.
+                yield_until_idle()
 
 
 class Ticket:

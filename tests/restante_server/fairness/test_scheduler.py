@@ -75,8 +75,8 @@ def paced() -> Process:
         pytest.param(64, [40, 50], 0.25, 50, id="among equals"),
         pytest.param(3, [0.01], 0.25, 50, id="modest"),
         pytest.param(64, [0.2], 1, 50, id="turned off"),
-        pytest.param(64, [0.2], 0.25, 8, id="beside a light tenant"),
-        pytest.param(64, [40, 50, 0.2, 60], 0.25, 8, id="among equals and a light tenant"),
+        pytest.param(64, [0.2], 0.25, 4, id="beside a light tenant"),
+        pytest.param(64, [40, 50, 0.2, 60], 0.25, 4, id="among equals and a light tenant"),
     ],
 )
 def test_tenant_is_paced_only_beside_a_much_lighter_one(
