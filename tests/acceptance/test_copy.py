@@ -46,6 +46,7 @@ def test_cursors_and_leases_survive_copy(
     assert report["left_out"].keys() == {
         "restante_node",
         "restante_open_stream",
+        "restante_commit_mark",
         "restante_notification",
     }
     assert report["rows"] == sum(report["tables"].values())

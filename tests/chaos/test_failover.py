@@ -33,7 +33,6 @@ def fetch_metrics(served: Served) -> str:
         return str(response.read().decode())
 
 
-@pytest.mark.slow
 @pytest.mark.servers_only
 @pytest.mark.one_server("mariadb")
 def test_only_a_failover_that_loses_commits_needs_new_epochs(

@@ -105,6 +105,7 @@ def test_every_migrated_table_is_copied_or_explicitly_skipped(tmp_path: Path) ->
     assert {table.name for table in SKIPPED_TABLES} == {
         "restante_node",
         "restante_open_stream",
+        "restante_commit_mark",
         "restante_notification",
     }
     engine.dispose()

@@ -154,6 +154,18 @@ def test_restored_database_is_fatal(
     assert fatal_subjects(examined(url)) == ["incarnation"]
 
 
+def test_lost_commits_are_fatal(
+    examined: Callable[..., Doctor], migrated_on: Callable[[str], str]
+) -> None:
+    url = migrated_on("sqlite")
+    database = TestDatabase("sqlite", url, make_engine(url))
+    database.run(incarnation.current)
+    database.run(incarnation.mark_rewound)
+    assert fatal_subjects(examined(url)) == ["lost_commits"]
+    database.run(incarnation.begin)
+    database.engine.dispose()
+
+
 @pytest.mark.parametrize(
     ("wrong", "hint"),
     [
