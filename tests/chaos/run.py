@@ -218,6 +218,8 @@ def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
     args = parser.parse_args(argv)
     if args.only_failover and args.backend not in REPLICATED_BACKENDS:
         parser.error("--only-failover needs the backend mariadb or mysql")
+    if unknown := set(args.fault) - {*OF_BACKENDS[args.backend], *ON_SMALL_DISKS}:
+        parser.error(f"{args.backend} has no fault named {min(unknown)!r}")
     return args
 
 

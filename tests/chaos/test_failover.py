@@ -33,6 +33,19 @@ def fetch_metrics(served: Served) -> str:
         return str(response.read().decode())
 
 
+def assert_loss_is_reported(served: Served, url: str, token: str) -> None:
+    with pytest.raises(urllib.error.HTTPError) as refusal:
+        urllib.request.urlopen(
+            urllib.request.Request(url, None, {"Authorization": f"Bearer {token}"})
+        )
+    with refusal.value as response:
+        assert (response.code, "Retry-After" in response.headers) == (503, True)
+    assert call(f"{served.url}/health/ready") == (503, {"status": "database_rewound"})
+    wait_until(lambda: "database_rewound 1.0" in fetch_metrics(served), "the metric")
+    assert served.log.read_text().count("`restante db restored`") == 1
+    assert "has lost committed transactions" in served.command.run("doctor").stdout
+
+
 @pytest.mark.servers_only
 @pytest.mark.one_server("mariadb")
 def test_only_a_failover_that_loses_commits_needs_new_epochs(
@@ -78,16 +91,7 @@ def test_only_a_failover_that_loses_commits_needs_new_epochs(
     assert call(f"{served.url}/api/v1/events", stage.token(stage.producer), event)[0] == 503
     assert call(stage.address("inbox/claim"), token, {})[0] == 503
     assert call(ack, token, stale)[0] == 503
-    with pytest.raises(urllib.error.HTTPError) as refusal:
-        urllib.request.urlopen(
-            urllib.request.Request(read_on, None, {"Authorization": f"Bearer {token}"})
-        )
-    with refusal.value as response:
-        assert (response.code, "Retry-After" in response.headers) == (503, True)
-    assert call(f"{served.url}/health/ready") == (503, {"status": "database_rewound"})
-    wait_until(lambda: "database_rewound 1.0" in fetch_metrics(served), "the metric")
-    assert served.log.read_text().count("`restante db restored`") == 1
-    assert "has lost committed transactions" in served.command.run("doctor").stdout
+    assert_loss_is_reported(served, read_on, token)
 
     # A process that only read the lost commits notices by itself.
     servers.primary.execute("UPDATE restante.restante_incarnation SET rewound_at = NULL")

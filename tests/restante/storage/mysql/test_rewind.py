@@ -12,7 +12,7 @@ from typing import Any
 
 import pymysql
 import pytest
-from sqlalchemy import create_engine, delete, insert, select, update
+from sqlalchemy import create_engine, delete, insert, select, text, update
 from sqlalchemy.orm import Session
 
 from restante.errors import DatabaseRewound, OutcomeUnknown, Overloaded
@@ -20,7 +20,7 @@ from restante.inbox import publish
 from restante.notifications.registry import record_heartbeat
 from restante.operations import incarnation
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
+from restante.storage.ids import new_id, new_ids
 from restante.storage.mysql import rewind
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
 from restante.storage.tables import stats
@@ -28,6 +28,7 @@ from restante.storage.tables.inbox import inbox
 from restante.storage.tables.stats import commit_mark
 from restante.storage.transaction import Database
 from tests.factories import Mailbox, make_tenant
+from tests.query_plans.plans import cost_of_transactions
 from tests.support.databases import TestDatabase
 
 pytestmark = pytest.mark.servers_only
@@ -195,6 +196,18 @@ def test_process_remembers_a_bounded_number_of_marks(mail: Mailbox) -> None:
         mail.publish()
         mail.page()
     assert len(detector.start_check().known.marks) == 2
+
+
+def test_check_reads_few_rows_among_many_marks(mail: Mailbox) -> None:
+    old = {"commit_number": 1, "marked_at": mail.run(database_now)}
+    execute(
+        mail, insert(commit_mark).values([old | {"connection_id": key} for key in new_ids(500)])
+    )
+    detector = RewindDetector()
+    mail.database.detect_rewinds(detector)
+    mail.publish()
+    check = text(detector.start_check().sql)
+    assert cost_of_transactions(lambda: execute(mail, check)).rows < 20
 
 
 @pytest.mark.parametrize("commits", [True, False])
