@@ -74,7 +74,7 @@ def test_only_a_failover_that_loses_commits_needs_new_epochs(
     assert call(stage.address("state"), token)[0] == 503
     servers.primary.execute("START REPLICA")
     wait_until_caught_up(servers.replica, servers.primary)
-    served.wait_until_ready()
+    wait_until(lambda: call(stage.address("state"), token)[0] == 200, "reads from the replica")
     servers.switch()
     served.wait_until_ready()
 
