@@ -91,6 +91,12 @@ def end_turn() -> None:
         ticket.end_turn()
 
 
+def record_write(size: int) -> None:
+    """Record that the request has stored `size` bytes, which can be many times its body."""
+    if (ticket := current_ticket.get()) is not None:
+        ticket.record_write(size)
+
+
 def share_cost(requests: int) -> None:
     """Record that the request does the work of a group of this many requests."""
     if (ticket := current_ticket.get()) is not None:

@@ -17,6 +17,7 @@ from pydantic import Field, model_validator
 
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
+from blueprints.api.admission import record_write
 from blueprints.api.auth import any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
@@ -194,6 +195,7 @@ def handle_publish(call: ApiRequest, *, path_agent_id: str | None = None) -> Api
     if replayed:
         return ApiResponse({"events": events}, 201, REPLAY_HEADERS)
     record_published(call.http_request, events)
+    record_write(sum(len(m.payload.text) * (len(m.named_recipients()) or 1) for m in messages))
     return ApiResponse({"events": events}, 201)
 
 

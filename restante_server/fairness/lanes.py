@@ -11,6 +11,8 @@ from typing import NamedTuple
 from restante_server.fairness.load import LoadTable
 from restante_server.fairness.semaphore import FairSemaphore, Owner
 
+CPU_WEIGHT = 8
+"""The load of one busy core. Requests that never wait queue in their sockets, where none is counted."""
 RECHECK_SECONDS = 0.05
 """How often the first request in a lane checks whether its tenant is still being paced."""
 
@@ -94,14 +96,15 @@ class Lane:
         finally:
             self._count_queued(-1)
 
-    def finish(self, extra_rest_seconds: float) -> None:
+    def finish(self, cpu_seconds: float, extra_rest_seconds: float) -> None:
         """End a running request. A paced lane then rests, in proportion to the time it has run."""
         with self._mutex:
             now = self._report_load()
             self.running -= 1
+            self._loads.add(self._row, CPU_WEIGHT, cpu_seconds, now)
             ran_seconds, self._charged_until = now - self._charged_until, now
             if self.is_paced():
-                rest = ran_seconds * (1 / self._share - 1) + extra_rest_seconds
+                rest = max(ran_seconds, cpu_seconds) * (1 / self._share - 1) + extra_rest_seconds
                 self.rests_until = min(
                     max(self.rests_until, now) + rest, now + self._rules.max_rest_seconds
                 )

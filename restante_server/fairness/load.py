@@ -1,8 +1,10 @@
 """The load of each tenant, shared between the web processes of a host.
 
 A tenant's load is the average number of its requests that were running or queued in about the last
-second, like the Unix load average. The processes share the numbers because they also share
-processors and a database: a process that sees only a heavy tenant must still make room.
+second, like the Unix load average, plus a charge for its CPU time.
+
+The processes share the numbers because they also share processors and a database: a process that
+sees only a heavy tenant must still make room.
 
 The table is updated without locks. A lost update only makes an estimate slightly low.
 """

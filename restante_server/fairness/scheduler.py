@@ -41,6 +41,10 @@ REST_PER_STALL_SECOND = 200
 """A paced lane may stall the process for 0.5% of the time, which leaves the 99th percentile alone."""
 REST_PER_BYTE = 1 / (1024 * 1024)
 """A paced lane may write 1 MiB per second, because a large commit delays all other commits."""
+REST_PER_BULK_DATABASE_SECOND = 10
+"""A long transaction cannot be sliced, and competes with all others for the database's disk."""
+OVERHEAD_CPU_SECONDS = 0.0005
+"""The cost of a request that its ticket does not see, such as parsing the headers."""
 MAX_REMEMBERED_COSTS = 20_000
 
 SLICE_SECONDS = 0.01
@@ -171,7 +175,7 @@ class Ticket:
         self.group_size = 1  # The leader of a group commit does the work of several requests.
         self.has_had_turn = self.is_running = self._is_refused = False
         self._body_bytes = self._page_bytes = self._unpaid_bytes = 0
-        self._cost = self._exclusive_seconds = 0.0
+        self._cost = self._database_seconds = 0.0
         self._patience_seconds = MAX_WAIT_SECONDS
         self._usage: CpuUsage = scheduler.cpu.read()
 
@@ -194,12 +198,15 @@ class Ticket:
         if not self.is_running:
             return
         before, usage = self._usage, self._scheduler.cpu.read()
-        stall_seconds = max(usage.stall_seconds - before.stall_seconds, self._exclusive_seconds)
+        stall_seconds = usage.stall_seconds - before.stall_seconds
+        if self._scheduler.is_exclusive:
+            stall_seconds = max(stall_seconds, self._database_seconds)
         self._cost = max(self._cost, (usage.seconds - before.seconds) / self.group_size)
         rest = stall_seconds * REST_PER_STALL_SECOND + self._unpaid_bytes * REST_PER_BYTE
-        self._usage, self._exclusive_seconds, self._unpaid_bytes = usage, 0.0, 0
+        rest += self._database_seconds * REST_PER_BULK_DATABASE_SECOND
+        self._usage, self._database_seconds, self._unpaid_bytes = usage, 0.0, 0
         self.is_running = False
-        self.lane.finish(rest)
+        self.lane.finish(usage.seconds - before.seconds + OVERHEAD_CPU_SECONDS, rest)
 
     def read_body(self, read: Callable[[], bytes], max_bytes: int) -> bytes:
         """Call `read` without a turn, so that a slow client delays nobody, then take a turn.
@@ -217,8 +224,9 @@ class Ticket:
             self._body_bytes += kept
             if reserved > kept:
                 self._scheduler.memory.release(self.owner, reserved - kept)
+        self._unpaid_bytes = len(body)
         if kept and self._may_be_bulk:
-            self.kind, self._unpaid_bytes = LaneKind.BULK, kept
+            self.kind = LaneKind.BULK
             self.lane = self._scheduler.get_lane(self.owner.tenant, self.kind)
         self.take_turn()
         return body
@@ -238,8 +246,13 @@ class Ticket:
             yield
         finally:
             scheduler.connections.release(owner)
-            if scheduler.is_exclusive and self.kind is LaneKind.BULK:
-                self._exclusive_seconds += scheduler.clock() - started_at
+            if self.kind is LaneKind.BULK:
+                self._database_seconds += scheduler.clock() - started_at
+
+    def record_write(self, size: int) -> None:
+        """Charge for storing `size` bytes, if that is more than the request's body."""
+        self._unpaid_bytes = max(self._unpaid_bytes, size)
+        self._cost = max(self._cost, size / BYTES_PER_CPU_SECOND)
 
     def close(self, response_bytes: int = 0) -> None:
         """Release everything that the request holds, and remember what it has cost."""

@@ -98,6 +98,27 @@ def test_running_requests_make_a_tenant_heavy() -> None:
     assert process.refused == ["normal"]
 
 
+def test_requests_that_never_wait_make_a_tenant_heavy() -> None:
+    process = Process()
+    for _ in range(100):
+        process.set_load(QUIET, 0)
+        if (ticket := process.start()) is None:
+            break
+        process.now += 0.01
+        process.usage = CpuUsage(process.usage.seconds + 0.01, 0)
+        ticket.close()
+    assert process.refused == ["normal"]
+
+
+def test_fan_out_is_charged_for_what_it_stores(paced: Process) -> None:
+    ticket = paced.start()
+    ticket.record_write(8 * MIB)
+    ticket.close()
+    assert paced.start() is not None  # The same route is now bulk work, in another lane.
+    assert ticket.lane.rests_until > paced.now
+    assert paced.ticket().kind is LaneKind.BULK
+
+
 def test_paced_lane_rests_three_times_as_long_as_it_ran(paced: Process) -> None:
     ticket = paced.start()
     paced.now += 0.1
@@ -112,7 +133,7 @@ def test_stall_costs_more_and_delays_only_its_own_lane(paced: Process) -> None:
     ticket = paced.start(LaneKind.BULK)
     paced.usage = CpuUsage(0.05, 0.05)
     ticket.close()
-    assert ticket.lane.rests_until == pytest.approx(paced.now + 10)
+    assert ticket.lane.rests_until == pytest.approx(paced.now + 10.15, abs=0.01)
     assert paced.start(LaneKind.BULK) is None
     assert paced.start(LaneKind.SETTLE)
     paced.ticket(principal="another").take_turn()
@@ -147,8 +168,8 @@ def test_large_body_is_not_read_without_memory() -> None:
     Ticket(process.scheduler, Owner(QUIET, "agent"), "route").read_body(bytes, 8 * MIB)
 
 
-def test_upload_holds_no_turn(paced: Process) -> None:
-    ticket = paced.start()
+def test_upload_holds_no_turn() -> None:
+    ticket = Process().start()
     assert ticket.read_body(lambda: b"%d" % ticket.lane.running, 10) == b"0"
     assert ticket.lane.running == 1
 
