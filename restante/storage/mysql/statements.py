@@ -78,7 +78,7 @@ class CompiledStatement(Generic[RowT_co]):
     @overload
     def __init__(
         self: CompiledStatement[tuple[Any, ...]],
-        core: Select[Any] | CompoundSelect[Any] | Update | DeleteBase,
+        core: Select[Any] | CompoundSelect[Any] | UpdateBase,
     ) -> None: ...
 
     @overload
@@ -87,7 +87,7 @@ class CompiledStatement(Generic[RowT_co]):
     ) -> None: ...
 
     def __init__(
-        self, core: Select[Any] | CompoundSelect[Any] | Update | DeleteBase, row_type: Any = None
+        self, core: Select[Any] | CompoundSelect[Any] | UpdateBase, row_type: Any = None
     ) -> None:
         self._core = core
         self._templates: dict[bool, str] = {}  # MariaDB and MySQL quote different words.
