@@ -102,7 +102,7 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     redrive.lock_quarantined: (test_redrive, test_rechecks_under_lock),
     redrive.find_quarantined: (test_redrive,),
     retention.advance_oldest_cursor: (test_retention, test_rechecks_under_lock),
-    retention._blocks_retention: (test_retention,),
+    retention._keeps_pending_events: (test_retention,),
     retention.archive: (test_retention, test_rechecks_under_lock, test_ordering_key, test_reports),
 }
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from restante.accounts.suspension import set_suspended
-from restante.audit.entries import IN_PROCESS
 from restante.inbox.archive import find_idle_keys, prune_keys
 from restante_server.jobs.retention import RetentionJob
 from tests.factories import Event, Mailbox, pass_time, set_rules
@@ -68,13 +66,3 @@ def test_key_stays_while_an_earlier_event_is_quarantined(mail: Mailbox) -> None:
     assert event.told["fence"] > last.told["fence"]
     mail.ack(event)
     assert run_retention(mail, after_days=366)["ordering_keys"] == 1
-
-
-def test_pending_event_outlasts_a_long_suspension_by_a_day(mail: Mailbox) -> None:
-    mail.publish()
-    name = mail.tenant.id.hex()
-    mail.run(lambda session: set_suspended(session, name, suspended=True, audit=IN_PROCESS))
-    assert run_retention(mail, after_days=90)["archived"] == 0
-    mail.run(lambda session: set_suspended(session, name, suspended=False, audit=IN_PROCESS))
-    assert run_retention(mail, after_days=0.9)["archived"] == 0
-    assert run_retention(mail, after_days=0.2)["archived"] == 1

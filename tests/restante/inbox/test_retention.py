@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import select
 
+from restante.accounts.suspension import set_suspended
+from restante.audit.entries import IN_PROCESS
 from restante.inbox import retention
 from restante.inbox.retention import (
     advance_oldest_cursor,
@@ -187,3 +189,16 @@ def test_retention_finds_every_due_inbox(mail: Mailbox, tenant: Tenant) -> None:
     assert sorted(mail.run(lambda s: inboxes_due_for_retention(s, ids))) == ids[1:]
     assert mail.run(lambda s: advance_oldest_cursor(s, new_id())) is None
     assert [oldest_cursor(box) for box in boxes] == [1, 0, 0]
+
+
+def test_pending_event_outlasts_a_long_suspension_by_a_day(mail: Mailbox) -> None:
+    mail.publish()
+    name = mail.tenant.id.hex()
+    mail.run(lambda session: set_suspended(session, name, suspended=True, audit=IN_PROCESS))
+    pass_time(mail.database, days=90)
+    assert mail.run(lambda session: list_used_inboxes(session, after=b"", limit=1)) == []
+    mail.run(lambda session: set_suspended(session, name, suspended=False, audit=IN_PROCESS))
+    pass_time(mail.database, days=0.9)
+    assert mail.retain() == 0
+    pass_time(mail.database, days=0.2)
+    assert mail.retain() == 1
