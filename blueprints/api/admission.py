@@ -28,6 +28,8 @@ SETTLE_ENDPOINTS = frozenset(
     for name in ("ack_event", "release_event", "reject_event", "renew_event", "settle_events")
 )
 """The endpoints that have a lane of their own, because a lease may expire while they wait."""
+REJECTION_REST_SECONDS = 0.02
+"""The extra rest of a paced lane after it rejects an anonymous request, such as a wrong secret."""
 _CHUNK_BYTES = 256 * 1024
 _TENANT_KEY = "restante.admitted_tenant"
 _RESPONSE_BYTES_KEY = "restante.response_bytes"
@@ -145,6 +147,8 @@ def _meter_response(response: Response) -> Response:
     if not ticket.has_had_turn:  # A request that is rejected early must not be free to repeat.
         with suppress(Overloaded):
             ticket.take_turn()
+    if ticket.kind is LaneKind.ANONYMOUS and 400 <= response.status_code < 500:
+        ticket.end_turn(REJECTION_REST_SECONDS)
     parts = response.response
     if isinstance(parts, list) and len(parts) == 1 and len(parts[0]) > LARGE_BYTES:
         content = response.get_data()

@@ -190,7 +190,7 @@ class Ticket:
         self._patience_seconds = MAX_WAIT_SECONDS
         self.has_had_turn = self.is_running = True
 
-    def end_turn(self) -> None:
+    def end_turn(self, penalty_seconds: float = 0.0) -> None:
         """Let the next request run, and charge the lane for what this one has used."""
         if self._page_bytes:
             self._scheduler.memory.release(self.owner, self._page_bytes)
@@ -206,7 +206,9 @@ class Ticket:
         rest += self._database_seconds * REST_PER_BULK_DATABASE_SECOND
         self._usage, self._database_seconds, self._unpaid_bytes = usage, 0.0, 0
         self.is_running = False
-        self.lane.finish(usage.seconds - before.seconds + OVERHEAD_CPU_SECONDS, rest)
+        self.lane.finish(
+            usage.seconds - before.seconds + OVERHEAD_CPU_SECONDS, rest + penalty_seconds
+        )
 
     def read_body(self, read: Callable[[], bytes], max_bytes: int) -> bytes:
         """Call `read` without a turn, so that a slow client delays nobody, then take a turn.
