@@ -74,7 +74,10 @@ def copied_tables() -> list[Table]:
 
 
 def copy(
-    source: Session, target: Database, report: ProgressReporter, on_rows: Callable[[int], None]
+    source: Session,
+    target: Database,
+    report: ProgressReporter,
+    on_rows: Callable[[int], None] = lambda _: None,
 ) -> dict[str, TableChecksum]:
     """Copy all rows that one source transaction sees, resuming an interrupted copy.
 

@@ -23,13 +23,13 @@ CERTIFICATES = "/etc/ssl/certs/ca-certificates.crt"
 # It handles the variables of the Compose file, as the entry point of the official image does.
 DATABASE_ENTRYPOINT = """#!/bin/sh
 set -e
-cat > /tmp/init.sql <<END
+cat > /run/init.sql <<END
 CREATE DATABASE IF NOT EXISTS $MYSQL_DATABASE;
 CREATE USER IF NOT EXISTS $MYSQL_USER IDENTIFIED BY '$MYSQL_PASSWORD';
 GRANT ALL ON $MYSQL_DATABASE.* TO $MYSQL_USER;
 END
 install -d -o mysql /run/mysqld
-exec mariadbd --user=mysql --bind-address=0.0.0.0 --skip-name-resolve --init-file=/tmp/init.sql "$@"
+exec mariadbd --user=mysql --bind-address=0.0.0.0 --skip-name-resolve --init-file=/run/init.sql "$@"
 """
 
 
