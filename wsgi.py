@@ -10,6 +10,9 @@ from gevent import monkey
 
 monkey.patch_all()
 
+import click
+from flask.cli import ScriptInfo
+
 from app import create_app
 from restante_server.jobs.runtime import Runtime
 from restante_server.logs import configure_logging
@@ -18,5 +21,9 @@ from restante_server.run_dir import run_folder
 app = create_app()
 _state = app.extensions["restante"]
 configure_logging(_state.settings.log_format)
-runtime = Runtime(_state, run_folder(_state.settings.database_url))
-runtime.start()
+
+# The `flask` command imports this module too. Jobs must not run during `flask db migrate`.
+_command = click.get_current_context(silent=True)
+if _command is None or _command.find_object(ScriptInfo) is None or _command.info_name == "run":
+    runtime = Runtime(_state, run_folder(_state.settings.database_url))
+    runtime.start()
