@@ -36,6 +36,7 @@ from restante.storage.transaction import (
 
 _GUARD = "_restante_transaction"
 _ON_COMMITTED: TransactionLocal[Callable[[], None]] = TransactionLocal()
+_MARKED_EARLY: TransactionLocal[bool] = TransactionLocal()
 _SAVEPOINT = re.compile(
     r"(?:\s|/\*.*?\*/|--[^\n]*\n)*+"
     r"(SAVEPOINT|RELEASE|ROLLBACK(?:\s+WORK|\s+TRANSACTION)?\s+TO)(?:\s+SAVEPOINT)?\s+"
@@ -74,17 +75,25 @@ class JoinedTransaction(Session):
             raise UnsupportedSession("The session's connection was closed: use an open session.")
         return connection
 
-    def write(self) -> None:
-        """Write the recorded work, or raise the error of an earlier write that failed."""
+    def write(self, *, commits: bool = True) -> None:
+        """Write the recorded work, or raise the error of an earlier write that failed.
+
+        Args:
+            commits: Whether the commit follows. If not, the server may still undo the writes
+                unnoticed, as in a deadlock, so the commit gets a mark of its own. A mark that is
+                remembered but was never committed would look like a lost commit.
+        """
         if self._writing or self._connection() is None:
             return
         self._writing = True
         try:
-            needs_mark = transaction_state(self).has_writes
+            needs_mark = (commits and _MARKED_EARLY.pop(self)) or transaction_state(self).has_writes
             run_before_commit(self)
             if needs_mark and self.connection().dialect.name != "sqlite":
                 before_commit(self, _mark_commit)
                 run_before_commit(self)
+                if not commits:
+                    _MARKED_EARLY.setdefault(self, default=True)
         finally:
             self._writing = False
 
@@ -97,7 +106,7 @@ class JoinedTransaction(Session):
         elif _ROLLBACK.match(statement):
             self.restore(None)
         else:
-            self.write()
+            self.write(commits=False)
 
     def restore(self, state: TransactionState | None) -> None:
         """Replace the recorded work with a copy of `state`, or discard it if that is None."""
@@ -272,8 +281,9 @@ def _intercept_pymysql(driver: Any, joined: JoinedTransaction) -> None:
         return execute(command, statement)
 
     def write_and_commit() -> None:
-        notify("COMMIT")
         current = attributes[_GUARD]()
+        if current is not None and not current.committed:
+            current.write()
         on_committed = None if current is None else _ON_COMMITTED.pop(current)
         commit()
         if on_committed is not None:

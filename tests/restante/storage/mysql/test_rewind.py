@@ -226,3 +226,19 @@ def test_application_reports_its_lost_commit_and_keeps_working(
         session.commit()
     engine.dispose()
     assert (mail.run(incarnation.rewound_at) is not None) == commits
+
+
+def test_application_that_commits_after_an_unnoticed_rollback_raises_no_alarm(
+    database: TestDatabase, mail: Mailbox
+) -> None:
+    engine = create_engine(database.url, connect_args={"ssl_disabled": True})
+    with Session(engine) as session:
+        publish(session, mail.tenant.service, [mail.publication()])
+        session.connection().exec_driver_sql("SET @writes_the_events = 1")
+        # This stands for a deadlock whose error the application ignores.
+        session.connection().exec_driver_sql("ROLLBACK AND CHAIN")
+        session.commit()
+    engine.dispose()
+    engine.connect().close()
+    engine.dispose()
+    assert mail.run(incarnation.rewound_at) is None
