@@ -6,6 +6,7 @@ request can succeed later, and clients get 503. Any other error is a bug, and cl
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from enum import Enum, auto
 
@@ -62,6 +63,9 @@ _BY_SQLITE_CODE = {
     ),
 }
 _DISK_FULL_MESSAGES = ("disk is full", "errno: 28", "No space left", "error 28 ")
+_ERROR_DURING_COMMIT = 1180
+# That error quotes the storage engine's own. Any but 149, a deadlock, can follow a logged commit.
+_ENGINE_FAILURE = re.compile(r"Got error (?!149\b)")
 
 
 def classify(error: BaseException | None) -> Refusal | None:
@@ -76,6 +80,8 @@ def classify(error: BaseException | None) -> Refusal | None:
         return Refusal.DISK_FULL
     if isinstance(original, sqlite3.Error):
         return _BY_SQLITE_CODE.get(getattr(original, "sqlite_errorcode", 0) & 0xFF)
+    if code == _ERROR_DURING_COMMIT and _ENGINE_FAILURE.search(str(original)):
+        return Refusal.UNAVAILABLE
     if code in _BY_CODE:
         return _BY_CODE[code]
     for prefix, refusal in _BY_SQLSTATE_PREFIX.items():

@@ -447,19 +447,17 @@ def commit(session: Session) -> None:
     """Commit the session.
 
     Raises:
-        OutcomeUnknown: The connection or a proxy failed during COMMIT, or the server left its
-            replication group (see `mysql.failover`). A server that is read-only or over a limit has
-            certainly not committed, so its error is raised unchanged.
+        OutcomeUnknown: The connection, a proxy or the disk failed during COMMIT, or the server left
+            its replication group (see `mysql.failover`). A server that is read-only or over a limit
+            has certainly not committed, so its error is raised unchanged.
     """
     try:
         session.commit()
     except DBAPIError as error:
         at_commit = (error.statement or "").upper() in ("", "COMMIT")
-        if (
-            error.connection_invalidated
-            and at_commit
-            and classify(error) not in (Refusal.READ_ONLY, Refusal.LIMIT)
-        ):
+        refusal = classify(error)
+        has_failed = error.connection_invalidated or refusal is Refusal.UNAVAILABLE
+        if at_commit and has_failed and refusal not in (Refusal.READ_ONLY, Refusal.LIMIT):
             raise OutcomeUnknown from error
         raise
 

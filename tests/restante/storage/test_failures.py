@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import sqlite3
+from unittest.mock import Mock
+
 import pymysql
 import pytest
+from sqlalchemy.exc import DBAPIError
 
+from restante.errors import OutcomeUnknown
 from restante.storage.failures import Refusal, classify
+from restante.storage.transaction import commit
 
 
 @pytest.mark.parametrize(
@@ -39,3 +45,28 @@ def test_quoted_value_is_not_mistaken_for_a_full_disk() -> None:
     error = pymysql.IntegrityError(1062, "Duplicate entry 'disk is full'")
     vars(error)["sqlstate"] = "23000"
     assert classify(error) is None
+
+
+@pytest.mark.parametrize(
+    ("message", "raised"),
+    [
+        ("Got error 149 - 'Lock deadlock; Retry transaction' during COMMIT", DBAPIError),
+        ('Got error 5 "Input/output error" during COMMIT', OutcomeUnknown),
+    ],
+)
+def test_engine_error_during_commit_is_retried_only_after_a_conflict(
+    message: str, raised: type[Exception]
+) -> None:
+    with pytest.raises(raised):
+        commit(failing_session(pymysql.OperationalError(1180, message)))
+
+
+def test_sqlite_io_error_during_commit_has_an_unknown_outcome() -> None:
+    error = sqlite3.OperationalError("disk I/O error")
+    error.sqlite_errorcode = sqlite3.SQLITE_IOERR_FSYNC
+    with pytest.raises(OutcomeUnknown):
+        commit(failing_session(error))
+
+
+def failing_session(error: Exception) -> Mock:
+    return Mock(commit=Mock(side_effect=DBAPIError(None, None, error)))
