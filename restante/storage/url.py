@@ -90,6 +90,11 @@ def parse_database_url(text: str) -> DatabaseUrl:
     if re.search("[\ud800-\udfff]", rest):
         raise ValueError("is not valid UTF-8. Save the setting with that encoding")
     user, password, location = _split_credentials(rest)
+    if "=" in location["name"]:
+        raise ValueError(
+            "has a parameter in the database name. Start the parameters with ?, and separate them "
+            "with &"
+        )
     hosts = _parse_hosts(location["hosts"] or "")
     if backend == "mariadb" and len(hosts) > 1:
         raise ValueError(

@@ -20,6 +20,8 @@ class LimitAwarePool(QueuePool):
     During that time, callers wait for an open connection as if the pool were full.
     """
 
+    # By default the logger is named after this module, so it would inherit Restante's INFO level.
+    _sqla_logger_namespace = "sqlalchemy.pool.impl.QueuePool"
     _grow_after = 0.0
 
     def connect(self) -> PoolProxiedConnection:

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from restante.storage.engine import make_engine
 from restante.storage.mysql.tls import TlsMode
 from restante.storage.url import check_database_url, parse_database_url
 
@@ -101,3 +102,14 @@ def test_sockets_of_different_servers_have_different_identities() -> None:
         for name in ("first", "second")
     )
     assert first.identity != second.identity
+
+
+@pytest.mark.parametrize("rest", ["&ssl-mode=REQUIRED", ";password=hunter2", "&ssl=true?loc=UTC"])
+def test_parameter_is_not_taken_for_part_of_the_database_name(rest: str) -> None:
+    with pytest.raises(ValueError, match="Start the parameters with") as raised:
+        parse_database_url(f"mysql://u@db/mail{rest}")
+    assert "hunter2" not in str(raised.value)
+
+
+def test_pool_does_not_log_with_the_level_of_restante() -> None:
+    assert make_engine("mysql://u@db/mail").pool.logger.name.startswith("sqlalchemy.pool.")
