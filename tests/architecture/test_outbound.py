@@ -35,6 +35,7 @@ REASONS = {
     ("restante/auth/login/oidc_client.py", "authlib.oauth2.client"): (
         "it has no transport of its own, and is given a session that calls restante.egress"
     ),
+    ("restante/storage/mysql/tls.py", "ssl"): "builds a context for PyMySQL, and opens no socket",
     ("restante/notifications/peers.py", "socket"): "datagrams between the processes of a host",
     ("blueprints/api/stream_socket.py", "socket"): "a duplicate of the caller's own connection",
     (

@@ -4,11 +4,10 @@
 from __future__ import annotations
 
 import logging
-import ssl
 import time
 from collections.abc import Callable
 from datetime import datetime
-from functools import cached_property, partial
+from functools import cache, partial
 from typing import Any
 
 import pymysql
@@ -16,7 +15,7 @@ from pymysql.constants import CLIENT, CR, ER, FIELD_TYPE
 from pymysql.converters import conversions
 
 from restante.storage.mysql import protocol
-from restante.storage.mysql.tls import TlsMode
+from restante.storage.mysql.tls import TlsMode, explain_rejected_certificate
 from restante.storage.url import DEFAULT_PORT, DatabaseUrl
 
 log = logging.getLogger("restante.storage")
@@ -41,7 +40,6 @@ _PROBE = ("SELECT 1, SLEEP(0.01)", "SELECT 2, 0", "SELECT 3, 0")
 _INSECURE_TRANSPORT = 3159
 # An account with REQUIRE SSL gets the same error as a wrong password.
 _MAY_NEED_TLS = (ER.ACCESS_DENIED_ERROR, 1698, _INSECURE_TRANSPORT)
-_HOST_NAME_MISMATCH = (62, 64)  # OpenSSL's verification results for a name and an IP address.
 
 
 class Connection(pymysql.connections.Connection):
@@ -54,7 +52,13 @@ class Connection(pymysql.connections.Connection):
 
     tls_mode = TlsMode.DISABLED
     pipelining = False
-    commit = protocol.commit
+
+    def commit(self) -> None:
+        """Send COMMIT. PyMySQL's own method takes three times as long."""
+        try:
+            protocol.execute_batch(self, ("COMMIT",))
+        except protocol.StatementFailed as failure:
+            raise failure.error from None
 
     @property
     def tls_version(self) -> str | None:
@@ -81,6 +85,7 @@ class Connector:
     def __init__(self, address: DatabaseUrl) -> None:
         self._address = address
         self._options = address.options
+        self._get_tls_context = cache(address.options.tls.create_context)
         # On this host TLS only costs time, so by default it is used only if the server insists.
         self._try_without_tls = address.is_local and address.options.tls.mode is None
         self._probe_after = 0.0
@@ -159,7 +164,7 @@ class Connector:
                 "connect_timeout": options.connect_timeout_seconds,
                 "read_timeout": min(read_timeout, login_timeout),
                 "write_timeout": arguments["write_timeout"],
-                "ssl": self._tls_context if mode else None,
+                "ssl": self._get_tls_context() if mode else None,
                 "ssl_disabled": not mode,
                 "defer_connect": True,
             }
@@ -172,10 +177,6 @@ class Connector:
         connection._read_timeout = read_timeout
         ready: Connection = connection
         return ready
-
-    @cached_property
-    def _tls_context(self) -> ssl.SSLContext:
-        return self._options.tls.create_context()
 
 
 def _extend_idle_timeout(connection: Connection) -> None:
@@ -208,15 +209,8 @@ def _explain(error: Exception, mode: TlsMode) -> pymysql.MySQLError:
             CR.CR_CONN_HOST_ERROR, f"The login failed with {type(error).__name__}: {error}"
         )
     code, message = error.args[:2]
-    cause = getattr(error, "original_exception", None)
-    if isinstance(cause, ssl.SSLCertVerificationError):
-        remedy = "Set ssl-ca in the URL to the CA file from your database provider"
-        if cause.verify_code in _HOST_NAME_MISMATCH:
-            remedy = "Use the host name in the certificate, or set ssl-mode=VERIFY_CA in the URL"
-        reason = cause.verify_message.rstrip(".")
-        return pymysql.OperationalError(
-            CR.CR_SSL_CONNECTION_ERROR, f"The server's certificate was rejected: {reason}. {remedy}"
-        )
+    if explanation := explain_rejected_certificate(getattr(error, "original_exception", None)):
+        return pymysql.OperationalError(CR.CR_SSL_CONNECTION_ERROR, explanation)
     if code in _MAY_NEED_TLS and mode is TlsMode.DISABLED:
         return pymysql.OperationalError(
             code,

@@ -10,12 +10,11 @@ from __future__ import annotations
 import difflib
 import json
 import re
-import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from restante.storage.mysql.tls import TlsMode, TlsOptions
+from restante.storage.mysql.tls import TLS_VERSIONS, TlsMode, TlsOptions
 
 T = TypeVar("T")
 ModeRange = tuple[TlsMode, TlsMode]
@@ -93,7 +92,6 @@ _REMEDIES = {
     ),
     "trustcertificatekeystoreurl": "Convert the key store to a PEM file, and use ssl-ca instead",
 }
-_TLS_VERSIONS = {"tlsv1.2": ssl.TLSVersion.TLSv1_2, "tlsv1.3": ssl.TLSVersion.TLSv1_3}
 _MODE_REMEDY = "Use ssl-mode=DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY"
 
 
@@ -201,9 +199,9 @@ def _parse_tls(given: dict[str, _Parameter]) -> TlsOptions:
     )
     if versions := given.get("tlsversion"):
         names = versions.value.lower().replace(" ", "").split(",")
-        if not _TLS_VERSIONS.keys() >= set(names):
+        if not TLS_VERSIONS.keys() >= set(names):
             raise versions.invalid("Use TLSv1.2, TLSv1.3 or both, separated by a comma")
-        tls = replace(tls, versions=tuple(_TLS_VERSIONS[name] for name in names))
+        tls = replace(tls, versions=tuple(TLS_VERSIONS[name] for name in names))
     return tls
 
 

@@ -132,14 +132,6 @@ def _set_timeout(connection: Any, seconds: float | None) -> None:
         connection._current_timeout = seconds
 
 
-def commit(connection: Any) -> None:
-    """Send COMMIT. This replaces PyMySQL's `commit`, which takes three times as long."""
-    try:
-        execute_batch(connection, ("COMMIT",))
-    except StatementFailed as failure:
-        raise failure.error from None
-
-
 def _read_results(connection: Any, statements: Sequence[str]) -> list[StatementResult]:
     results: list[StatementResult] = []
     failure: StatementFailed | None = None

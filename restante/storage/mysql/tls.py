@@ -7,6 +7,9 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from pathlib import Path
 
+TLS_VERSIONS = {"tlsv1.2": ssl.TLSVersion.TLSv1_2, "tlsv1.3": ssl.TLSVersion.TLSv1_3}
+_HOST_NAME_MISMATCH = (62, 64)  # OpenSSL's verification results for a name and an IP address.
+
 
 class TlsMode(IntEnum):
     """How much protection a connection needs, from least to most."""
@@ -35,7 +38,7 @@ class TlsOptions:
     cert: str | None = None
     key: str | None = None
     key_password: str = field(default="", repr=False)
-    versions: tuple[ssl.TLSVersion, ...] = (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)
+    versions: tuple[ssl.TLSVersion, ...] = tuple(TLS_VERSIONS.values())
 
     def create_context(self) -> ssl.SSLContext:
         """Load the files into a new context. Raises ValueError if one of them is unusable."""
@@ -62,6 +65,16 @@ class TlsOptions:
                     "use ssl-ca if this is the server's certificate"
                 ) from None
         return context
+
+
+def explain_rejected_certificate(error: BaseException | None) -> str | None:
+    """Return why the server's certificate was rejected and what to do, or None for another error."""
+    if not isinstance(error, ssl.SSLCertVerificationError):
+        return None
+    remedy = "Set ssl-ca in the URL to the CA file from your database provider"
+    if error.verify_code in _HOST_NAME_MISMATCH:
+        remedy = "Use the host name in the certificate, or set ssl-mode=VERIFY_CA in the URL"
+    return f"The server's certificate was rejected: {error.verify_message.rstrip('.')}. {remedy}"
 
 
 def _load_ca(context: ssl.SSLContext, path: str) -> None:
