@@ -24,7 +24,7 @@ from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, ValidationFailed
+from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, NotFound, ValidationFailed
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.publication import (
@@ -33,6 +33,7 @@ from restante.inbox.publishing.publication import (
     enumerate_publications,
     hash_key,
 )
+from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -99,7 +100,10 @@ def get_existing(
             f"This idempotency_key was already used for {encode_id(Prefix.EVENT, event_id)}, "
             "which has different content. Use a new key for a new event."
         )
-    event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
+    try:
+        event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
+    except NotFound:  # A key can outlive a short archive period. Answer as for a new event.
+        return Published(event_id, recipient_id, State.CLAIMABLE, existing=True)
     return Published(
         event_id=event_id,
         recipient_id=recipient_id,

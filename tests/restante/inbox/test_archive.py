@@ -66,3 +66,12 @@ def test_key_stays_while_an_earlier_event_is_quarantined(mail: Mailbox) -> None:
     assert event.told["fence"] > last.told["fence"]
     mail.ack(event)
     assert run_retention(mail, after_days=366)["ordering_keys"] == 1
+
+
+def test_repeated_publish_finds_an_event_that_has_left_the_archive(mail: Mailbox) -> None:
+    set_rules(mail.database, archive_seconds=86_400)
+    first = mail.publish(idempotency_key="once")
+    run_retention(mail, after_days=31)
+    assert run_retention(mail, after_days=2)["pruned"] == 1
+    repeat = mail.publish(idempotency_key="once")
+    assert (repeat.event_id, repeat.existing) == (first.event_id, True)
