@@ -186,7 +186,10 @@ POLICIES: Mapping[Table, Policy] = {
     inbox.blocked_event: Policy(_RECIPIENT, Job.RETENTION),
     inbox.presence: Policy(_RECIPIENT, _ONE_PER_AGENT, exported=True),
     inbox.idempotency_key: Policy(
-        _CLIENT + _via(sources.source.c.source_id, "principal_id"), Job.CLEANUP
+        _CLIENT
+        + _via(sources.source.c.source_id, "principal_id")
+        + _via(accounts.operator.c.operator_id, "principal_id"),
+        Job.CLEANUP,
     ),
     inbox.publication_key: Policy(
         _via(accounts.principal.c.principal_id, "producer_id"), Job.CLEANUP
