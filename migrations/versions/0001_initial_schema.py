@@ -381,6 +381,7 @@ def create_inbox_tables() -> None:
         sa.Column("scheduled_total", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("changed_at", INSTANT),
         sa.Column("fence_floor", sa.BigInteger, nullable=False, server_default="0"),
+        sa.Column("erasures", sa.BigInteger, nullable=False, server_default="0"),
         sa.CheckConstraint("oldest_cursor <= head", name="oldest_cursor_in_range"),
         sa.Index(None, "tenant_id"),
         sa.Index(None, "tenant_id", "changed_at"),

@@ -235,6 +235,7 @@ def send_to_candidate(
             options=None,
             payload=payload,
             claim_only=True,
+            original_id=row.event_id,  # This link outlives the assignment.
         ),
     )
     link_event(session, row.assignment_id, event_id, chosen.agent_id)

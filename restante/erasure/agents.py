@@ -20,9 +20,11 @@ from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
+from restante.erasure.copies import find_orphaned_notices
 from restante.erasure.events import erase
 from restante.errors import ValidationFailed
 from restante.inbox import rows
+from restante.inbox.reports import SERVER_PRODUCER
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.quarantine.jobs import JobState, TriageAction, insert_job
@@ -32,7 +34,13 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.a2a import a2a_task
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import device_authorization, refresh_family
-from restante.storage.tables.coordination import assignment, memory_entry, room, room_post
+from restante.storage.tables.coordination import (
+    agent_memory,
+    assignment,
+    memory_entry,
+    room,
+    room_post,
+)
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
@@ -175,7 +183,11 @@ def _list_events(
 
 def _erase_received_events(batch: _Batch, after: str) -> str | None:
     events = _list_events(batch.session, batch.agent_id, after, batch.limit)
-    erase(batch.session, batch.tenant_id, batch.actor, event_ids=[id_ for _, id_ in events])
+    event_ids = [event_id for _, event_id in events]
+    erase(batch.session, batch.tenant_id, batch.actor, event_ids=event_ids)
+    for event_id in event_ids:  # A later step deletes all of this inbox's ordering keys.
+        statement = update(agent_inbox).filter_by(event_id=event_id)
+        batch.session.connection().execute(statement.values(key_hash=None))
     batch.erased = len(events)
     return events[-1][0] if events else None
 
@@ -199,16 +211,21 @@ def _erase_published_events(batch: _Batch, after: str) -> str | None:
 
 
 def _erase_published_among(batch: _Batch, events: Sequence[tuple[str, bytes]]) -> str:
-    """Erase the first of these events that the agent published, and return the position reached."""
-    published = {
-        row.event_id
+    """Erase the first of these events that hold the agent's data, and return the position reached.
+
+    These are the events that it published, and the notices that have outlived its own events.
+    """
+    producers = {
+        row.event_id: orjson.loads(row.envelope)["producer"]["id"]
         for row in rows.iter_envelopes(batch.session, [event_id for _, event_id in events])
-        if orjson.loads(row.envelope)["producer"]["id"] == batch.public_id
     }
-    chosen = [event for event in events if event[1] in published][: batch.limit]
-    erase(batch.session, batch.tenant_id, batch.actor, event_ids=[id_ for _, id_ in chosen])
+    targets = {id_: id_ for id_, producer in producers.items() if producer == batch.public_id}
+    if notices := [id_ for id_, producer in producers.items() if producer == SERVER_PRODUCER["id"]]:
+        targets |= find_orphaned_notices(batch.session, notices, batch.public_id)
+    chosen = [event for event in events if event[1] in targets][: batch.limit]
+    erase(batch.session, batch.tenant_id, batch.actor, event_ids=[targets[i] for _, i in chosen])
     batch.erased = batch.found = len(chosen)
-    return (chosen if len(chosen) < len(published) else events)[-1][0]
+    return (chosen if len(chosen) < len(targets) else events)[-1][0]
 
 
 def _erase_assignments(batch: _Batch, after: str) -> str | None:
@@ -225,11 +242,10 @@ def _erase_assignments(batch: _Batch, after: str) -> str | None:
 
 def _erase_tasks(batch: _Batch, after: str) -> str | None:
     """Erase the agent's A2A tasks, including those that have outlived their events."""
-    callers = select(principal.c.principal_id).where(principal.c.tenant_id == batch.tenant_id)
     ids = batch.next_keys(
         a2a_task.c.task_id,
         after,
-        a2a_task.c.caller_id.in_(callers),
+        a2a_task.c.tenant_id == batch.tenant_id,
         or_(a2a_task.c.caller_id == batch.agent_id, a2a_task.c.agent_id == batch.agent_id),
     )
     erase(batch.session, batch.tenant_id, batch.actor, task_ids=ids)
@@ -283,6 +299,15 @@ def _delete_rows(owner: Column[Any], batch: _Batch, after: str) -> str | None:
     return str(int(after or 0) + 1) if keys else None
 
 
+def _delete_memory(batch: _Batch, after: str) -> str | None:
+    """Delete some of the agent's memory. The new revision makes the usage job measure it again."""
+    statement = update(agent_memory).filter_by(agent_id=batch.agent_id)
+    batch.session.connection().execute(
+        statement.values(memory_revision=agent_memory.c.memory_revision + 1)
+    )
+    return _delete_rows(memory_entry.c.agent_id, batch, after)
+
+
 def _erase_saved_responses(batch: _Batch, after: str) -> str | None:
     """Erase the responses that were saved for the agent's retries. They can name memory keys."""
     is_own = idempotency_key.c.principal_id == batch.agent_id
@@ -331,7 +356,7 @@ _STEPS: dict[str, _Step] = {
     "assignments": _erase_assignments,
     "tasks": _erase_tasks,
     "posts": _delete_posts,
-    "memory": partial(_delete_rows, memory_entry.c.agent_id),
+    "memory": _delete_memory,
     "ordering_keys": partial(_delete_rows, ordering_key.c.recipient_id),
     "supersede_keys": partial(_delete_rows, supersede_key.c.recipient_id),
     "responses": _erase_saved_responses,

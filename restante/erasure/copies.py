@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -15,10 +16,16 @@ from restante.errors import NotFound
 from restante.inbox import ordering, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.reports import SERVER_PRODUCER
+from restante.inbox.reports import SERVER_PRODUCER, read_recipient
 from restante.storage.tables.a2a import a2a_message, a2a_task
 from restante.storage.tables.coordination import assignment, assignment_event
-from restante.storage.tables.inbox import archived_event, event_copy, scheduled_event, unread_mark
+from restante.storage.tables.inbox import (
+    archived_event,
+    event_copy,
+    kept_payload,
+    scheduled_event,
+    unread_mark,
+)
 from restante.storage.transaction import RetryTransaction
 
 
@@ -60,6 +67,32 @@ def lock_copies(
     return current
 
 
+def find_orphaned_notices(
+    session: Session, event_ids: Collection[bytes], recipient: str
+) -> dict[bytes, bytes]:
+    """Return those of these notices that are about a pruned event of an agent, with that event's id.
+
+    Only a notice's payload still says who received the event. `recipient` is a public id.
+    """
+    connection = session.connection()
+    links = connection.execute(select(event_copy).where(event_copy.c.event_id.in_(event_ids))).all()
+    existing = {
+        row.event_id for row in rows.iter_envelopes(session, [r.original_id for r in links])
+    }
+    orphans = {
+        link.event_id: link.original_id for link in links if link.original_id not in existing
+    }
+    found = {}
+    for event_id, original_id in orphans.items():
+        with suppress(NotFound):
+            payload = rows.find_event(session, event_id).row.payload or connection.scalar(
+                select(kept_payload.c.payload).filter_by(event_id=event_id)
+            )
+            if payload and read_recipient(payload) == recipient:
+                found[event_id] = original_id
+    return found
+
+
 def _find_copies(
     session: Session,
     event_ids: Collection[bytes],
@@ -72,22 +105,23 @@ def _find_copies(
         (assignment_event.c.assignment_id, copies.assignment_ids),
         (a2a_message.c.task_id, copies.task_ids),
     )
-    wanted = set(event_ids)
+    wanted, seen = set(event_ids), set[bytes]()
     while True:
         for group_id, group_ids in groups:
             member_id = group_id.table.c.event_id
             group_ids.update(_follow(session, member_id, wanted, group_id))
             wanted |= _follow(session, group_id, group_ids, member_id)
-        added = _load(session, wanted - copies.events.keys())
-        if not added:
+        if not (new_ids := wanted - seen):
             return copies
+        seen |= new_ids
+        added = _load(session, new_ids)
         copies.events |= added
         for event_id in added:
             copies.notices.pop(event_id, None)
         # A correction holds its original's data. A report does too, but erasing it is one-way.
         corrections = [event_id for event_id, event in added.items() if not _is_notice(event)]
         wanted = _follow(session, event_copy.c.event_id, corrections, event_copy.c.original_id)
-        wanted |= _add_notices(session, copies, added)
+        wanted |= _add_notices(session, copies, new_ids)
 
 
 def _add_notices(session: Session, copies: Copies, original_ids: Collection[bytes]) -> set[bytes]:

@@ -6,7 +6,7 @@ to copy. An erased event keeps its row, which lets a repeated publish or ack fin
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any
@@ -42,6 +42,7 @@ from restante.storage.tables.inbox import (
     archived_event,
     event_content,
     event_correlation,
+    inbox,
     kept_payload,
     scheduled_event,
 )
@@ -99,7 +100,10 @@ def erase(
     assignment_ids: Collection[bytes] = (),
     task_ids: Collection[bytes] = (),
 ) -> list[bytes]:
-    """Erase records of a tenant and all their copies, and return the ids of the erased events."""
+    """Erase records of a tenant and all their copies, and return the ids of the erased events.
+
+    An event that has left the archive can be named too. Its remaining copies are then erased.
+    """
     copies = lock_copies(session, event_ids, assignment_ids, task_ids)
     for assignment_id in sorted(copies.assignment_ids):
         _erase_assignment(session, assignment_id)
@@ -110,20 +114,32 @@ def erase(
     erased = sorted(copies.events)
     for event_id in erased:
         _erase_event(session, tenant_id, copies.events[event_id], actor)
-    _delete_ordering_keys(session, copies.events.values())
+    _erase_ordering_keys(session, copies.events.values())
+    for recipient_id in {e.recipient_id for e in (copies.events | copies.notices).values()}:
+        statement = update(inbox).filter_by(recipient_id=recipient_id)
+        session.connection().execute(statement.values(erasures=inbox.c.erasures + 1))
     return erased
 
 
-def _delete_ordering_keys(session: Session, erased: Iterable[rows.LocatedEvent]) -> None:
-    """Delete the ordering keys that only the erased events have used."""
-    uses = Counter(
-        (event.recipient_id, event.project_id, event.row.key_hash)
-        for event in erased
-        if event.table == "agent_inbox" and event.row.key_hash is not None
-    )
-    for key in ordering.lock_keys(session, uses).values():
-        if key.ordering_sequence == uses[key.id]:
+def _erase_ordering_keys(session: Session, erased: Iterable[rows.LocatedEvent]) -> None:
+    """Detach finished events from their ordering keys, and delete the keys that only they used.
+
+    The last event of a key that stays keeps its hash, because archiving it lets the key be pruned.
+    """
+    users = defaultdict(list)
+    for event in erased:
+        if event.table == "agent_inbox" and event.row.key_hash is not None:
+            users[event.recipient_id, event.project_id, event.row.key_hash].append(event.row)
+    keys = ordering.lock_keys(session, users)
+    detach = rows.update_by_pk().where(*rows.WHERE_PK).values(key_hash=None)
+    for key_id, key_rows in users.items():
+        key = keys.get(key_id)
+        if key is not None and key.ordering_sequence == len(key_rows):
             retire_keys(session, key.recipient_id, [key])
+            key = None
+        for row in key_rows:
+            if key is None or row.ordering_sequence != key.ordering_sequence:
+                session.connection().execute(detach, rows.primary_key(row))
 
 
 def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, actor: str) -> None:
@@ -133,7 +149,7 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
         cancel_at_once(session, event_id, actor=actor, reason=ERASED)
     if event.table == "agent_inbox":
         connection.execute(
-            rows.update_by_pk().where(*rows.WHERE_PK).values(key_hash=None, payload_bytes=0),
+            rows.update_by_pk().where(*rows.WHERE_PK).values(payload_bytes=0),
             rows.primary_key(event.row),
         )
     if connection.execute(delete(event_failure).filter_by(event_id=event_id)).rowcount:

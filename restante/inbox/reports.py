@@ -181,10 +181,19 @@ def queue_report(
 
 def without_outcome(payload: bytes, *, reason: str) -> bytes:
     """Return a report's payload with a null result and another reason."""
+    return orjson.dumps(_parse_without_result(payload) | {"reason": reason})
+
+
+def read_recipient(payload: bytes) -> str | None:
+    """Return the public id of the agent whose event a report or an escalation is about."""
+    return _parse_without_result(payload).get("recipient_id")
+
+
+def _parse_without_result(payload: bytes) -> dict[str, Any]:
     # The result is the last field. It is not parsed, because it can be any JSON text.
     head, has_result, _ = payload.partition(b',"result":')
-    fields = orjson.loads(head + b',"result":null}' if has_result else payload)
-    return orjson.dumps(fields | {"reason": reason})
+    fields: dict[str, Any] = orjson.loads(head + b',"result":null}' if has_result else payload)
+    return fields
 
 
 def server_envelope(

@@ -74,7 +74,8 @@ class Segment(NamedTuple):
     """A segment as it was listed.
 
     Attributes:
-        version: Differs from the last one if the segment has grown or one of its events has finished.
+        version: Differs from the last one if the segment has grown, one of its events has finished,
+            or its data was pruned or erased.
         rows: About how many rows a measurement reads.
         pending: The number of its pending or scheduled events.
     """
@@ -111,10 +112,11 @@ def _list_inboxes(session: Session, after: bytes) -> Page:
             pending.update(counts)
     scheduled: dict[bytes, int] = dict(execute(_SCHEDULED_COUNTS, values).all())
     segments = []
-    for inbox_id, tenant_id, head, oldest_cursor, scheduled_total in inboxes:
+    for inbox_id, tenant_id, head, oldest_cursor, scheduled_total, erasures, first in inboxes:
         for start, rows in _divide(head):
-            archived = max(0, min(oldest_cursor - start + 1, rows))
-            version = (rows, unfinished[inbox_id, start], archived)
+            archived = _count_below(oldest_cursor + 1, start, rows)
+            pruned = _count_below(first or oldest_cursor + 1, start, rows)
+            version = (rows, unfinished[inbox_id, start], archived, pruned, erasures)
             key = SegmentKey(SegmentKind.EVENTS, inbox_id, start)
             segments.append(Segment(key, tenant_id, version, rows, pending[inbox_id, start]))
         if scheduled_total:
@@ -122,7 +124,9 @@ def _list_inboxes(session: Session, after: bytes) -> Page:
             for kind, count in ((SegmentKind.SCHEDULED, waiting), (SegmentKind.CANCELLED, 0)):
                 rows = count or min(scheduled_total, SEGMENT_ROWS)
                 key = SegmentKey(kind, inbox_id)
-                segments.append(Segment(key, tenant_id, (scheduled_total, waiting), rows, count))
+                segments.append(
+                    Segment(key, tenant_id, (scheduled_total, waiting, erasures), rows, count)
+                )
     return segments, last
 
 
@@ -139,8 +143,13 @@ def _list_memories(session: Session, after: bytes) -> Page:
 def _list_rooms(session: Session, after: bytes) -> Page:
     rooms, last = _load_owners(session, _ROOMS, after)
     return [
-        Segment(SegmentKey(SegmentKind.POSTS, room_id, start), tenant_id, rows, rows)
-        for room_id, tenant_id, last_number in rooms
+        Segment(
+            SegmentKey(SegmentKind.POSTS, room_id, start),
+            tenant_id,
+            (rows, _count_below(first or last_number + 1, start, rows)),
+            rows,
+        )
+        for room_id, tenant_id, last_number, first in rooms
         for start, rows in _divide(last_number)
     ], last
 
@@ -244,6 +253,11 @@ def _divide(last_number: int) -> Iterator[tuple[int, int]]:
         yield start, min(SEGMENT_ROWS, last_number - start + 1)
 
 
+def _count_below(number: int, start: int, rows: int) -> int:
+    """Return how many of a segment's numbers are less than `number`."""
+    return max(0, min(number - start, rows))
+
+
 def _load_owners(
     session: Session, query: Select[Any], after: bytes
 ) -> tuple[Sequence[Sequence[Any]], bytes | None]:
@@ -293,17 +307,38 @@ def _count_queued(state: State) -> Select[Any]:
 
 
 _OWNERS = bindparam("owners", expanding=True)  # type: ignore[var-annotated]
+# The archived event that is pruned next. One that never entered the inbox has no number.
+_FIRST_ARCHIVED = (
+    select(func.coalesce(archived_event.c.sequence_number, 1))
+    .with_hint(
+        archived_event, "FORCE INDEX (ix_restante_archived_event_recipient_id_archived_at)", "mysql"
+    )
+    .where(archived_event.c.recipient_id == inbox.c.recipient_id)
+    .order_by(archived_event.c.recipient_id, archived_event.c.archived_at)
+    .limit(1)
+    .scalar_subquery()
+)
+_FIRST_POST = (
+    select(room_post.c.number)
+    .with_hint(room_post, "FORCE INDEX (PRIMARY)", "mysql")
+    .where(room_post.c.room_id == room.c.room_id)
+    .order_by(room_post.c.room_id, room_post.c.number)
+    .limit(1)
+    .scalar_subquery()
+)
 _INBOXES = select(
     inbox.c.recipient_id,
     inbox.c.tenant_id,
     inbox.c.head,
     inbox.c.oldest_cursor,
     inbox.c.scheduled_total,
+    inbox.c.erasures,
+    _FIRST_ARCHIVED,
 ).where(inbox.c.head + inbox.c.scheduled_total > 0)
 _MEMORIES = select(
     agent_memory.c.agent_id, agent_memory.c.tenant_id, agent_memory.c.memory_revision
 )
-_ROOMS = select(room.c.room_id, room.c.tenant_id, room.c.last_number)
+_ROOMS = select(room.c.room_id, room.c.tenant_id, room.c.last_number, _FIRST_POST)
 _TENANTS = select(tenant.c.tenant_id)
 
 _PENDING_COUNTS = tuple(map(_count_queued, PENDING_STATES))

@@ -3,11 +3,12 @@
 Pending events are counted from the queue's index. Stored bytes cannot be summed that often, because
 finished events stay for months and InnoDB reads a whole value to measure it. The data is therefore
 divided into segments, such as 1,000 consecutive events of one inbox. Each segment has a version
-that is cheap to read and that changes when data is added or an event finishes. `UsageMeter`
+that is cheap to read and that changes when data is added, finished, pruned or erased. `UsageMeter`
 remembers each segment's size, and measures a segment again only if its version has changed.
 
-Pruning and erasing change no version, so every pass also measures some unchanged segments of each
-tenant, oldest measurement first. A tenant that is close to its quota gets a much larger share.
+Some deletions change no version, such as the expiry of a kept payload. Every pass therefore also
+measures some unchanged segments of each tenant, oldest measurement first. A tenant that is close to
+its quota gets a much larger share.
 """
 
 from __future__ import annotations

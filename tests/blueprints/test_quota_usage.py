@@ -17,7 +17,11 @@ from restante.stats import usage
 from restante.stats.usage import UsageMeter
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.inbox import archived_event
+from restante_server.jobs.cleanup import CleanupJob
+from restante_server.jobs.retention import RetentionJob
+from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.support.a2a import A2AClient, settle, turn_on_a2a
+from tests.blueprints.support.administration import step
 from tests.blueprints.support.quotas import measure, set_quotas
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.world import Caller, World, open_world
@@ -111,3 +115,29 @@ def test_concurrent_creations_stop_exactly_at_the_quota(world: World) -> None:
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(create, range(8)))
     assert measure(world)["agents"] == 3
+
+
+def test_erased_and_pruned_data_is_noticed_in_the_next_pass(
+    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(usage, "RECHECK_BYTES", 0)
+    database, boss = world.house.database, world.service("acme", "boss", ALL_TENANT)
+    meter, why = UsageMeter(database), {"reason": "x"}
+    events = [boss.publish(alice)[0] for _ in range(2)]
+    room = bob.post("rooms", {"name": "r", "project": "main", "members": []}).json
+    bob.post(f"rooms/{room['room_id']}/posts", {"content": PAYLOAD})
+    alice.call("PUT", "A/memory/main/k", json={"value": 12345})
+    world.pass_time(31 * 86_400)
+    RetentionJob(database).run_once()
+    assert measure(world, meter)["stored_bytes"] == 3 * SIZE + 5
+    boss.post(f"admin/events/{events[0]['event_id']}/erase", why)
+    assert measure(world, meter)["stored_bytes"] == 2 * SIZE + 5
+    CleanupJob(database).run_once()
+    assert measure(world, meter)["stored_bytes"] == SIZE + 5
+    world.pass_time(366 * 86_400)
+    RetentionJob(database).run_once()
+    assert measure(world, meter)["stored_bytes"] == 5
+    step(boss, alice, "remove")
+    boss.post(f"admin/agents/{alice.id}/erase", why)
+    run_triage_jobs(world)
+    assert measure(world, meter)["stored_bytes"] == 0

@@ -231,8 +231,8 @@ kept_payload = Table(
     **TABLE_OPTIONS,
 )
 
-# One event that the server built from another: a delivery report, an escalation, or an amended or
-# republished copy. Erasing follows these rows. A row is needed for as long as its event exists.
+# One event that the server built from another: a delivery report, an escalation, or an amended,
+# republished or rerouted copy. Erasing follows these rows. A row stays as long as its event.
 event_copy = Table(
     "restante_event_copy",
     metadata,
@@ -276,6 +276,8 @@ inbox = Table(
     Column("changed_at", Instant, nullable=True),
     # The highest fence of the ordering keys that were pruned. New keys start above it.
     Column("fence_floor", Number, nullable=False, server_default="0"),
+    # Increases when events are erased, so that the inbox's size is measured again.
+    Column("erasures", Number, nullable=False, server_default="0"),
     CheckConstraint("oldest_cursor <= head", name="oldest_cursor_in_range"),
     # Lists a tenant's inboxes.
     Index(None, "tenant_id"),

@@ -9,18 +9,22 @@ from typing import Any
 import pytest
 from sqlalchemy import Engine, LargeBinary, String
 
+from blueprints.mcp.resources import PENDING_URI
 from restante.audit.verify import verify
 from restante.erasure import agents
 from restante.quarantine.runner import BatchConflict, run_batch
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables import metadata
 from restante.storage.types import TABLE_PREFIX
+from restante_server.jobs.cleanup import CleanupJob
+from restante_server.jobs.retention import RetentionJob
 from restante_server.jobs.schedule import ESCALATIONS_JOB
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.support.a2a import A2AClient, get_state, settle, turn_on_a2a
 from tests.blueprints.support.administration import audited, change, faults, step
 from tests.blueprints.support.assignments import assign, read
 from tests.blueprints.support.callbacks import call_out_to, registered
+from tests.blueprints.support.mcp import call_tool, send
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, LEAP_DAY
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
@@ -376,3 +380,84 @@ def test_erasing_needs_its_own_scope_a_removed_agent_and_the_same_tenant(
     assert others.post(f"{job}/cancel").status_code == 403
     assert world.service("acme", "c", ["tenant:events:cancel"]).get(job).status_code == 403
     assert world.service("acme", "e", ["tenant:data:erase"]).get(job).status_code == 200
+
+
+def apply_retention(world: World, *, after_days: int) -> None:
+    world.pass_time(after_days * 86_400)
+    for job in (RetentionJob, CleanupJob):
+        job(world.house.database).run_once()
+
+
+def test_ordering_key_is_pruned_although_its_last_event_was_erased(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    bob.publish(alice, ordering_key="k")
+    erase(admin, bob.publish(alice, ordering_key="k")[0])
+    apply_retention(world, after_days=31)
+    apply_retention(world, after_days=366)
+    assert dump_tables(world.house.database)["ordering_key"] == []
+
+
+def test_agent_erasure_finds_a_report_that_has_outlived_its_event(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    carol = world.agent("acme", "carol", verbs("main"))
+    bob.publish(alice, carol, report=["completed"])
+    for agent, result in ((alice, MARKER), (carol, "stays")):
+        settle(agent, agent.claim()[0], result=result)
+        settle(bob, bob.claim()[0], "reject", reason="later")
+    apply_retention(world, after_days=31)
+    apply_retention(world, after_days=366)
+    assert find_marker(world.house.database, MARKER) == {"event_content.payload"}
+    start_erasure(admin, alice)
+    run_triage_jobs(world)
+    assert find_marker(world.house.database, MARKER) == set()
+    assert find_marker(world.house.database, "stays") == {"event_content.payload"}
+    assert len(admin.get("admin/quarantine").json["events"]) == 2
+
+
+def test_erasing_follows_a_rerouted_assignment_that_has_been_pruned(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    carol = world.agent("acme", "carol", verbs("main"))
+    assign(bob, alice, carol, payload={"text": MARKER})
+    settle(alice, claim_one(alice), "reject", reason=MARKER)
+    second = claim_one(carol)
+    settle(carol, second, result=MARKER)
+    apply_retention(world, after_days=31)
+    assert dump_tables(world.house.database)["assignment"] == []
+    erase(admin, second)
+    assert find_marker(world.house.database, MARKER) == set()
+
+
+def test_erased_events_can_be_read_over_every_protocol(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    turn_on_a2a(world, alice)
+    client = A2AClient(bob, alice.id)
+    task = client.send(MARKER, contextId=MARKER)
+    work = assign(bob, alice, payload={"text": MARKER}, report=["cancelled"])
+    bob.publish(alice, **marked(ordering_key=MARKER))
+    leases = call_tool(alice, "claim", limit=3)["structuredContent"]["leases"]
+    events = [*alice.get("A/inbox").json["events"], *bob.publish(alice, **marked(delay_seconds=9))]
+    assert (len(leases), len(events)) == (3, 4)
+    for event in events:
+        erase(admin, event)
+
+    results: list[Any] = [client.get(task), client.call("ListTasks", includeArtifacts=True)]
+    results += [call_tool(bob, "receipt", event_id=event["event_id"]) for event in events]
+    results += [call_tool(bob, "assignment", assignment_id=work["assignment_id"])]
+    results += [call_tool(alice, "held"), call_tool(bob, "claim", limit=5)]
+    assert not any(result.get("isError") for result in results)
+    for lease in leases:
+        results.append(call_tool(alice, "ack", lease=lease["lease"], result=MARKER))
+        assert results[-1]["isError"]
+    cloud_events = {"Accept": "application/cloudevents-batch+json, application/cloudevents+json"}
+    for response in (
+        *(caller.get("A/inbox", headers=cloud_events) for caller in (alice, bob)),
+        *(alice.get(f"A/inbox/{event['event_id']}", headers=cloud_events) for event in events),
+        send(alice, "resources/read", {"uri": PENDING_URI}),
+    ):
+        assert (response.status_code, "error" in response.json) == (200, False), response.text
+        results.append(response.text)
+    assert MARKER not in str(results)
