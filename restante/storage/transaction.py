@@ -346,7 +346,12 @@ class Database:
             return result, session
 
     def _run_and_commit(self, session: Session, work: Callable[[Session], T]) -> T:
-        check = self._rewind_detector and self._rewind_detector.start_check()
+        check = None
+        if self._rewind_detector is not None:
+            # Wait for the connection first. Otherwise the check would lack the mark of its last
+            # user, and this transaction's higher mark would hide the loss of that one.
+            get_connection(session)
+            check = self._rewind_detector.start_check()
         if isinstance(session, FastSession):
             session.marks_commit = self._marks_commits
         try:

@@ -13,6 +13,7 @@ from typing import Any
 import pymysql
 import pytest
 from sqlalchemy import create_engine, delete, insert, select, text, update
+from sqlalchemy.event import listen
 from sqlalchemy.orm import Session
 
 from restante.errors import DatabaseRewound, OutcomeUnknown, Overloaded
@@ -103,6 +104,18 @@ def test_commits_of_other_processes_do_not_hide_a_loss(mail: Mailbox) -> None:
         start_process(mail).publish()
     with pytest.raises(DatabaseRewound):
         writer.run(database_now)
+
+
+def test_check_includes_commits_made_while_waiting_for_a_connection(mail: Mailbox) -> None:
+    process = start_process(mail)
+
+    def lose_commit(*_: Any) -> None:
+        with lost(mail):
+            process.publish()
+
+    listen(mail.database.engine, "engine_connect", lose_commit, once=True)
+    with pytest.raises(DatabaseRewound):
+        process.run(database_now)
 
 
 def test_replacement_worker_notices_the_loss(mail: Mailbox) -> None:
