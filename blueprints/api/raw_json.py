@@ -21,14 +21,14 @@ from restante.inbox.json_text import MAX_DEPTH, STRING, WINDOW_BYTES, find_end
 
 # All quantifiers are possessive. The text is valid JSON, so backtracking is never needed.
 _FIELD = re.compile(
-    rb'[\s,]*+"([^"\\]*+(?:\\.[^"\\]*+)*+)"\s*+:\s*+(' + STRING + rb'|[^\s,\]}"\[{]++)?+'
+    rb'[\s,]*+"([^"\\]*+(?>\\.[^"\\]*+)*+)"\s*+:\s*+(?>(' + STRING + rb'|[^\s,\]}"\[{]++)?)'
 )
 # Typed as Any because these always match valid JSON, so callers need not check for None.
 _SCALAR: Any = re.compile(STRING + rb'|[^\s,\]}"\[{]++')
 _SPACE: Any = re.compile(rb"[\s,]*+")
 _END: Any = re.compile(rb"\s*+}")
 _END_OF_ARRAY: Any = re.compile(rb"\s*+\]")
-_STRING_OR_NAME = re.compile(rb"(" + STRING + rb")(\s*+:\s*+(?=[\[{]))?+")
+_STRING_OR_NAME = re.compile(rb"(" + STRING + rb")(?>(\s*+:\s*+(?=[\[{]))?)")
 _OBJECT, _ARRAY, _ESCAPE = b"{[\\"
 _OPENING: dict[type, int] = {dict: _OBJECT, list: _ARRAY}
 # No valid envelope is this deep. Anything deeper is rejected later as an unknown field.

@@ -24,7 +24,7 @@ from pydantic.alias_generators import to_camel
 from restante.a2a.exact_json import Number
 
 MAX_ID_LENGTH = 4_096
-_BASE64 = re.compile(r"(?:[\w+/-]{4})*+(?:[\w+/-]{2}(?:==)?|[\w+/-]{3}=?)?", re.ASCII)
+_BASE64 = re.compile(r"(?>[\w+/-]{4})*+(?:[\w+/-]{2}(?:==)?|[\w+/-]{3}=?)?", re.ASCII)
 
 
 class TaskState(StrEnum):

@@ -20,7 +20,7 @@ MARK = "\0"
 MAX_RULES = 50
 MAX_RULE_LENGTH = 200
 ANY = "*"
-TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"?|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0]+|\0')
+TOKEN = re.compile(r'"(?>[^"\\]++|\\.)*+"?|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0]+|\0')
 """Matches a JSON token or the placeholder for a redacted value."""
 
 

@@ -15,7 +15,9 @@ from restante.errors import ValidationFailed
 MAX_DEPTH = 64
 """Levels of nesting that a new payload may have. Stored data is read at any depth."""
 
-STRING = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+# A group with a possessive quantifier is also atomic: `(?>...)*+`. Before Python 3.11.5, `(?:...)*+`
+# keeps the text that a failed repetition consumed (CPython issue 106052).
+STRING = rb'"[^"\\]*+(?>\\.[^"\\]*+)*+"'
 
 
 def compile_nested(levels: int) -> re.Pattern[bytes]:
@@ -23,7 +25,7 @@ def compile_nested(levels: int) -> re.Pattern[bytes]:
     pattern = rb""
     for _ in range(levels):
         inner = rb"|" + pattern if pattern else b""
-        pattern = rb"[\[{](?:[^\"\[\]{}]++|" + STRING + inner + rb")*+[\]}]"
+        pattern = rb"[\[{](?>[^\"\[\]{}]++|" + STRING + inner + rb")*+[\]}]"
     return re.compile(pattern)
 
 
@@ -34,8 +36,8 @@ WINDOW_BYTES = 16 * 1024
 """How much text is scanned between two checkpoints."""
 
 _STRING = re.compile(STRING)
-_WHOLE_STRINGS: Any = re.compile(rb'(?:[^"]++|' + STRING + rb")*+")
-_UP_TO_BRACKET = re.compile(rb'(?:[^"\[\]{}]++|' + STRING + rb")*+[\[\]{}]")
+_WHOLE_STRINGS: Any = re.compile(rb'(?>[^"]++|' + STRING + rb")*+")
+_UP_TO_BRACKET = re.compile(rb'(?>[^"\[\]{}]++|' + STRING + rb")*+[\[\]{}]")
 # Translates each bracket to the change in depth, as a signed byte.
 _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NOT_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[]{}")

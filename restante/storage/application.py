@@ -38,7 +38,7 @@ _GUARD = "_restante_transaction"
 _ON_COMMITTED: TransactionLocal[Callable[[], None]] = TransactionLocal()
 _MARKED_EARLY: TransactionLocal[bool] = TransactionLocal()
 _SAVEPOINT = re.compile(
-    r"(?:\s|/\*.*?\*/|--[^\n]*\n)*+"
+    r"(?>\s|/\*.*?\*/|--[^\n]*\n)*+"
     r"(SAVEPOINT|RELEASE|ROLLBACK(?:\s+WORK|\s+TRANSACTION)?\s+TO)(?:\s+SAVEPOINT)?\s+"
     r"""([\w$]+|`[^`]+`|"[^"]+"|'[^']+'|\[[^]]+])""",
     re.IGNORECASE | re.DOTALL,
@@ -46,7 +46,7 @@ _SAVEPOINT = re.compile(
 _ROLLBACK = re.compile(r"\s*ROLLBACK(?:\s+WORK|\s+TRANSACTION)?[\s;]*+$", re.IGNORECASE)
 # Any other statement may commit: COMMIT itself, and on MySQL also DDL, CALL, BEGIN and LOCK TABLES.
 _NEVER_COMMITS = re.compile(
-    r"(?:[\s(]|/\*(?!M?!).*?\*/)*+"
+    r"(?>[\s(]|/\*(?!M?!).*?\*/)*+"
     r"(?:SELECT|INSERT|UPDATE|DELETE|REPLACE|WITH|SHOW|XA\s+(?:END|ROLLBACK))\b",
     re.IGNORECASE | re.DOTALL,
 )

@@ -22,8 +22,8 @@ _WITH_PORT = re.compile(r"(.+):(?:\d{1,5}|_[\w.-]+)")  # RFC 7239 lets a proxy o
 _HOST = re.compile(r"(?:[\w.-]+|\[[\da-fA-F:.]+\])(?::\d{1,5})?", re.ASCII)
 _MAX_ADDRESS_LENGTH = 100
 # This matches reversed text, in which an escaped quote is followed by its backslash.
-_REVERSED_ELEMENT = re.compile(r'((?:[^",]|"(?:[^"]|"\\)*+")*+)(?:,|\Z)')
-_PARAMETER = re.compile(r'\s*+([\w-]++)\s*+=\s*+("(?:[^"\\]|\\.)*+"|[^";]*+)\s*+(?:;|\Z)')
+_REVERSED_ELEMENT = re.compile(r'((?>[^",]|"(?>[^"]|"\\)*+")*+)(?:,|\Z)')
+_PARAMETER = re.compile(r'\s*+([\w-]++)\s*+=\s*+("(?>[^"\\]|\\.)*+"|[^";]*+)\s*+(?:;|\Z)')
 
 
 class _Entry(NamedTuple):
