@@ -90,7 +90,7 @@ def db_upgrade(*, as_json: bool) -> None:
 @json_option
 @handle_errors
 def db_restored(*, as_json: bool) -> None:
-    """Recover after a restore, or a failover that lost commits.
+    """Recover after a restore or a lossy failover.
 
     Run this command once. It changes the epoch (the ID of the history) of every inbox, so that
     agents reload their state. It also signs out all devices and operators. On SQLite, stop the

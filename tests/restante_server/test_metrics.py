@@ -68,12 +68,8 @@ def test_sampler_runs_a_fixed_number_of_queries_per_batch(
     monkeypatch.setattr(depths, "_NEXT_INBOXES", depths._NEXT_INBOXES.limit(2))
     seen = statements(database, SamplerJob(database))
     kinds = Counter(statement.partition("recipient_id IN (")[0] for statement in seen)
-    assert sorted(kinds.values()) == [
-        3,
-        3,
-        3,
-        4,
-    ]  # three depth queries per batch, and the inbox listing
+    # One check that the inboxes still exist, three depth queries per batch, and the inbox listing.
+    assert sorted(kinds.values()) == [1, 3, 3, 3, 4]
 
 
 def test_slow_sampler_pauses_proportionally_longer(database: TestDatabase) -> None:

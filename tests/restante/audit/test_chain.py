@@ -71,7 +71,7 @@ def test_rollback_discards_entries(database: TestDatabase) -> None:
     add(database, "stays")
 
     def fail(session: Session) -> None:
-        create_project(session, TENANT, "p1")
+        create_tenant(session, "acme", require_signatures=False, audit=BY)
         raise ValidationFailed
 
     with pytest.raises(ValidationFailed):

@@ -153,12 +153,12 @@ def test_depths_are_isolated_by_tenant(seven: list[Mailbox], database: TestDatab
 
 
 def test_inbox_with_low_limit_is_found_behind_deeper_ones(mail: Mailbox) -> None:
-    """An inbox with a higher limit is not reported as full at the default limit."""
+    """An agent's own limit counts only if it is lower than the server's."""
     many = [mail.tenant.agent() for _ in range(MAX_NEARLY_FULL + 1)]
     for agent in many:
         agent.publish_many([agent.publication()] * 4)
-    roomy, small = many[0], mail
-    roomy.set_limits(max_pending=100)
+    small = mail
+    many[0].set_limits(max_pending=100)
     small.publish(delay_seconds=600)
     small.set_limits(max_pending=1)
     sample(mail)
@@ -171,9 +171,8 @@ def test_inbox_with_low_limit_is_found_behind_deeper_ones(mail: Mailbox) -> None
     found = mail.run(lambda s: list_nearly_full_inboxes(s, who))
     assert found[0].agent.id == small.id
     assert [(item.unsettled, item.limit) for item in found[1:]] == [(4, 5)] * (MAX_NEARLY_FULL - 1)
-    assert roomy.id not in [item.agent.id for item in found]
     assert sorted(paged(mail, 5, category=InboxCategory.FULL)) == sorted(
-        [small.id, *(a.id for a in many[1:])]
+        [small.id, *(agent.id for agent in many)]
     )
 
 

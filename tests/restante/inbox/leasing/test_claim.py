@@ -158,6 +158,8 @@ def test_claim_respects_max_in_flight(mail: Mailbox) -> None:
     mail.ack(held[0])
     assert len(mail.take()) == 1
     mail.set_limits(max_in_flight=6)
+    assert mail.take() == []  # An agent's limit cannot exceed the server's.
+    set_rules(mail.database, max_in_flight=10)
     assert len(mail.take()) == 2
 
 

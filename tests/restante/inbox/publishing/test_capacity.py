@@ -88,7 +88,10 @@ def test_default_limit_applies_when_the_agent_has_none(mail: Mailbox) -> None:
     mail.publish_many(mail.publication() for _ in range(2))
     assert_inbox_full(mail)
     mail.set_limits(max_pending=3)
+    assert_inbox_full(mail)  # An agent's limit cannot exceed the server's.
+    set_rules(mail.database, max_pending=10)
     mail.publish()
+    assert_inbox_full(mail)
 
 
 def test_tenant_limit_applies_across_agents(mail: Mailbox, tenant: Tenant) -> None:
