@@ -44,10 +44,12 @@ class LoadTable:
 
     def share(self, file: Path) -> None:
         """Keep the table in `file` from now on, together with the other processes that do so."""
-        descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
         try:
             # Allocate the blocks now. On a full disk, a later write would kill the process.
-            os.posix_fallocate(descriptor, 0, _SIZE_BYTES)
+            # macOS has no posix_fallocate, and appending never overwrites another process's rows.
+            while (missing := _SIZE_BYTES - os.fstat(descriptor).st_size) > 0:
+                os.write(descriptor, bytes(missing))
             self._cells = memoryview(mmap.mmap(descriptor, _SIZE_BYTES)).cast("d")
         finally:
             os.close(descriptor)

@@ -25,7 +25,8 @@ from restante_server.cli import main
 from restante_server.jobs.cleanup import CleanupJob
 from tests.support.serving import RestanteCommand, Served
 
-CREATED_ONCE = {"restante_server_key", "restante_incarnation"}
+# Each process that commits leaves a mark, which the cleanup job prunes later.
+NOT_FROM_SELF_TEST = {"restante_server_key", "restante_incarnation", "restante_commit_mark"}
 SERVERS_OWN = {"restante_node", "restante_sample"}
 
 
@@ -54,7 +55,7 @@ def filled_tables(database: Database) -> set[str]:
             name
             for name, table in metadata.tables.items()
             if connection.scalar(select(func.count()).select_from(table))
-        } - CREATED_ONCE
+        } - NOT_FROM_SELF_TEST
 
 
 def failure(command: RestanteCommand, *options: str) -> str:
