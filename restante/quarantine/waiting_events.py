@@ -10,14 +10,16 @@ import orjson
 from sqlalchemy import ColumnElement, Select, func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import PREFIXES
+from restante.accounts.clients import PREFIXES, lookup_client
 from restante.accounts.names import derive_unknown_id, resolve_agent_id
 from restante.accounts.projects import load_projects
-from restante.errors import ValidationFailed
+from restante.errors import NotFound, ValidationFailed
 from restante.inbox import indexes
+from restante.inbox.reports import SERVER_PRODUCER
 from restante.lifecycle import PENDING_STATES
+from restante.permissions.principal import PrincipalKind
 from restante.quarantine.selection import MAX_JOB_EVENTS, TriageSelection
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -46,6 +48,33 @@ class WaitingFilter:
     producer: str | None = None
     project: str | None = None
     type: str | None = None
+
+
+def check_names(session: Session, tenant_id: bytes, filters: WaitingFilter) -> None:
+    """Check that the names in a filter exist, so that a typo is not mistaken for an empty result.
+
+    Raises:
+        NotFound: The tenant has no such recipient, project or producer.
+        ValidationFailed: The producer is ambiguous.
+    """
+    recipient, project, producer = filters.recipient, filters.project, filters.producer
+    if recipient and lookup_client(session, tenant_id, PrincipalKind.AGENT, recipient) is None:
+        raise NotFound(f"No agent in this tenant has the ID or name {recipient!r}.")
+    if project and project not in load_projects(session, tenant_id):
+        raise NotFound(f"No project in this tenant has the slug {project!r}.")
+    if producer and not _is_known_producer(session, tenant_id, producer):
+        raise NotFound(
+            f"No agent, service or source in this tenant has the ID or name {producer!r}."
+        )
+
+
+def _is_known_producer(session: Session, tenant_id: bytes, address: str) -> bool:
+    public_id = _resolve_producer(session, tenant_id, address)
+    for kind, prefix in PREFIXES.items():
+        if decode_id(prefix, public_id) is not None:
+            return lookup_client(session, tenant_id, kind, public_id) is not None
+    # Other IDs cannot be checked. For example, the events of a deleted source keep its ID.
+    return public_id == SERVER_PRODUCER["id"] or _PUBLIC_ID.fullmatch(public_id) is not None
 
 
 def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -> TriageSelection:

@@ -15,7 +15,7 @@ from restante.errors import NotFound, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.quarantine import jobs
 from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRequest
-from restante.quarantine.waiting_events import WaitingFilter
+from restante.quarantine.waiting_events import WaitingFilter, check_names
 from restante.storage.ids import Prefix, decode_id
 from restante_server.cli.accounts import get_administrator
 from restante_server.cli.base import (
@@ -148,11 +148,11 @@ def cancel_events(
         # An unset shell variable must not widen the selection.
         if value is not None and not (value and value.isprintable()):
             raise click.BadParameter("It must be printable and not empty.", param_hint=f"--{name}")
-    request = TriageRequest(
-        action=TriageAction.CANCEL, chosen=WaitingFilter(**filters), reason=reason
-    )
+    chosen = WaitingFilter(**filters)
+    request = TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=reason)
     with open_database() as database, Progress("Selecting events") as progress:
         admin = database.run(lambda session: get_administrator(session, tenant))
+        database.run(lambda session: check_names(session, admin.tenant_id, chosen))
         if dry_run:
             job = database.run(lambda session: jobs.preview_job(session, admin, request))
             text = f"Events that would be cancelled: {job.total}. Nothing was changed."

@@ -12,11 +12,11 @@ from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
-from restante.errors import ValidationFailed
+from restante.errors import NotFound, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.jobs import TriageAction, TriageRequest
-from restante.quarantine.waiting_events import WaitingFilter
+from restante.quarantine.waiting_events import WaitingFilter, check_names
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
@@ -41,12 +41,12 @@ def start(session: Session) -> Response:
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
         errors = {"why": f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."}
         return _render_form(session, status=422, errors=errors)
-    job_request = _build_request(reason)
     try:
+        job_request = _build_request(session, reason)
         job_id = create_once(
             session, lambda: jobs.start_job(session, current_user.admin, job_request)
         )
-    except ValidationFailed as error:
+    except (NotFound, ValidationFailed) as error:
         return _render_form(session, status=422, errors=_describe(error))
     return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
 
@@ -56,12 +56,15 @@ def _read_filters() -> dict[str, str]:
     return {name: value for name, value in values.items() if value}
 
 
-def _build_request(reason: str) -> TriageRequest:
+def _build_request(session: Session, reason: str) -> TriageRequest:
     chosen = WaitingFilter(**_read_filters())
+    check_names(session, current_user.admin.tenant_id, chosen)
     return TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=reason)
 
 
-def _describe(error: ValidationFailed) -> dict[str, str]:
+def _describe(error: NotFound | ValidationFailed) -> dict[str, str]:
+    if isinstance(error, NotFound):
+        return {"filter": error.detail}
     subject = "The producer" if _read_filters() else "The filter"
     return {"filter": f"{subject} {field_errors(error)['filter']}"}
 
@@ -72,8 +75,8 @@ def _render_form(
     admin, filters, preview = current_user.admin, _read_filters(), None
     try:
         if filters:
-            preview = jobs.preview_job(session, admin, _build_request(""))
-    except ValidationFailed as error:
+            preview = jobs.preview_job(session, admin, _build_request(session, ""))
+    except (NotFound, ValidationFailed) as error:
         errors = _describe(error)
     inboxes = preview.inboxes[:MAX_LISTED_INBOXES] if preview else ()
     return render_page(

@@ -74,6 +74,9 @@ def test_bulk_cancel_shows_a_preview_and_starts_one_job(
     assert (
         operator.post("/events/cancel", {"csrf": operator.token(), "why": "x"}).status_code == 422
     )
+    assert "No project in this tenant" in operator.get("/events/cancel?project=typo").text
+    typo = {"csrf": operator.token(), "why": "x", "producer": "typo"}
+    assert operator.post("/events/cancel", typo).status_code == 422
     operator.get("/events/cancel?recipient=alice")
     assert "Cancel 2 events" in operator.page.buttons()
     form = operator.page.form("/events/cancel", 1)
