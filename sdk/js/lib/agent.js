@@ -392,7 +392,7 @@ export class Worker {
     const reason = describeDenial(error);
     if (this.#denials.get(activity) === reason) return;
     this.#denials.set(activity, reason);
-    this.log.warn(`Access denied for ${activity} (${reason}). Retrying until access is restored.`);
+    this.log.warn(`Access denied for ${activity}: ${reason.replace(/\.$/, "")}. Retrying until access is restored.`);
   }
 
   logAccessRestored(activity) {
@@ -409,7 +409,7 @@ function createNotifier() {
 /** Describe an access error without its request ID, so that repeated errors compare equal. */
 function describeDenial(error) {
   if (error instanceof errors.InsufficientScope && error.requiredScope) return `missing scope ${error.requiredScope}`;
-  if (error instanceof errors.OAuthError) return `no token: ${error.message}`;
+  if (error instanceof errors.OAuthError) return error.description || error.error;
   return error instanceof errors.ApiError ? error.problem.detail || error.slug : error.message;
 }
 

@@ -137,7 +137,7 @@ def test_errors_name_the_server_settings_or_cursors(cli: Cli) -> None:
     unreachable = cli.run("stats", "--url", "http://127.0.0.1:1")
     assert "No response from http://127.0.0.1:1 (" in unreachable.stderr
     denied = cli.run("listen", "--exec", "true", RESTANTE_CLIENT_SECRET="wrong-secret").stderr
-    assert "RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET must belong" in denied
+    assert "RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET belong" in denied
     assert "wrong-secret" not in denied
     cli.server.inbox.publish()
     assert "Valid cursors are 0 to 1" in cli.run("tail", "--after", "99").stderr

@@ -415,7 +415,7 @@ async def test_wrong_secret_fails_the_handshake_with_advice(
 ) -> None:
     async with connect(replace(alice, secret="wrong")) as harness:
         error = (await harness.request("initialize", **HELLO))["error"]
-    assert "RESTANTE_CLIENT_SECRET must belong to the server" in error["message"]
+    assert "RESTANTE_CLIENT_SECRET belong to the server" in error["message"]
 
 
 async def test_withdrawn_access_tells_the_model_to_stop(

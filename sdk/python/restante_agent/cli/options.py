@@ -113,9 +113,12 @@ class Connection:
     def suggest_fix(self, error: RestanteError) -> str:
         """Return advice for a wrong secret or a login that lacks a scope, or an empty string."""
         if self.has_secret and isinstance(error, InvalidClient):
+            if "suspended" in error.description:  # The server has given the reason and the remedy.
+                return ""
+            # The server does not reveal whether a client is disabled or its secret is wrong.
             return (
-                "RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET must belong to the server at"
-                f" {self.url}."
+                "The agent or service may be disabled or removed. If it is active, check that"
+                f" RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET belong to the server at {self.url}."
             )
         if not self.has_secret and isinstance(error, InsufficientScope) and error.required_scope:
             return (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 
 from rich.console import Console
@@ -23,9 +23,11 @@ from restante_agent.errors import (
     Forbidden,
     OAuthError,
     PublishScopeMissing,
+    QuotaExceeded,
     RestanteError,
     StaleClaim,
     Unauthenticated,
+    ValidationFailed,
 )
 from restante_agent.jsontext import escape_controls
 
@@ -33,7 +35,7 @@ EXIT_CODES_HELP = """\b
 Exit codes:
   0  Success.
   2  The usage or configuration is invalid.
-  3  The server rejected the request.
+  3  The server rejected the request, or a quota is used up.
   4  The lease is no longer valid (409 stale-claim).
   5  Authentication or authorization failed.
   6  The server or a proxy is unavailable or overloaded. Try again.
@@ -62,6 +64,8 @@ PRESENCE_LABELS = {
 
 
 def get_exit_code(error: RestanteError) -> int:
+    if isinstance(error, QuotaExceeded) and not error.retryable:
+        return 3
     return next((code for classes, code in _EXIT_CODES if isinstance(error, classes)), 3)
 
 
@@ -81,10 +85,17 @@ def exit_with_error(error: RestanteError, *, as_json: bool, hint: str = "") -> N
         command = "assignment show" if error.assignment_id else "receipt"
         target = error.assignment_id or error.event_id
         hint = f"To wait again, run `restante-agent {command} {target} --wait 60`."
+    elif isinstance(error, ValidationFailed) and any(map(_is_missing_type, error.errors)):
+        hint = "Pass the event's type with --type, such as --type order.created."
     print_text(f"restante-agent: {text}", stderr=True)
     if hint:
         print_text(hint, stderr=True)
     sys.exit(get_exit_code(error))
+
+
+def _is_missing_type(problem: Mapping[str, Any]) -> bool:
+    pointer, detail = str(problem.get("pointer")), str(problem.get("detail"))
+    return pointer.endswith("/type") and detail.startswith("is required")
 
 
 def print_text(text: str, *, stderr: bool = False) -> None:

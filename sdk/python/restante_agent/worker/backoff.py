@@ -150,8 +150,8 @@ class AccessLog:
         reason = _describe_denial(error)
         if reason != self._reason:
             self._reason = reason
-            message = "Access denied for %s (%s). Retrying at least once a minute until access is restored."
-            log.warning(message, self._activity, reason)
+            message = "Access denied for %s: %s. Retrying at least once a minute until access is restored."
+            log.warning(message, self._activity, reason.rstrip("."))
 
     def granted(self) -> None:
         if self._reason is not None:
@@ -164,7 +164,7 @@ def _describe_denial(error: RestanteError) -> str:
     if isinstance(error, InsufficientScope):
         return f"missing scope {error.required_scope}" if error.required_scope else error.slug
     if isinstance(error, OAuthError):
-        return f"no token: {error}"
+        return error.description or error.error
     return (error.problem.detail or error.slug) if isinstance(error, ApiError) else str(error)
 
 
