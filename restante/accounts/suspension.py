@@ -22,7 +22,12 @@ from restante.storage.tenant_status import TenantStatus
 
 
 def set_suspended(
-    session: Session, id_or_name: str, *, suspended: bool, audit: AuditContext
+    session: Session,
+    id_or_name: str,
+    *,
+    suspended: bool,
+    audit: AuditContext,
+    reason: str | None = None,
 ) -> tuple[Tenant, bool]:
     """Suspend or resume a tenant, without a permission check.
 
@@ -38,7 +43,7 @@ def set_suspended(
         return found, False
     save_status(session, found.id, status)
     action = Action.TENANT_SUSPEND if suspended else Action.TENANT_RESUME
-    record_tenant_action(session, found.id, action, audit)
+    record_tenant_action(session, found.id, action, audit, reason)
     return replace(found, status=status), True
 
 
@@ -70,8 +75,15 @@ def save_status(session: Session, tenant_id: bytes, status: TenantStatus) -> Non
 
 
 def record_tenant_action(
-    session: Session, tenant_id: bytes, action: Action, audit: AuditContext
+    session: Session,
+    tenant_id: bytes,
+    action: Action,
+    audit: AuditContext,
+    reason: str | None = None,
 ) -> None:
     """Audit an action of the platform on a tenant, in the logs of both."""
     target = encode_id(Prefix.TENANT, tenant_id)
-    record(session, *(AuditEntry(chain, audit, action, target) for chain in (None, tenant_id)))
+    record(
+        session,
+        *(AuditEntry(chain, audit, action, target, reason=reason) for chain in (None, tenant_id)),
+    )

@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 from restante import __version__
 from restante.accounts.suspension import record_tenant_action
 from restante.accounts.tenants import Tenant, find_tenant
-from restante.audit.entries import Action, AuditContext
+from restante.audit.entries import Action, AuditContext, AuditOutcome
 from restante.inbox.envelope import format_timestamp
 from restante.operations.export_file import (
     CHECKPOINT,
@@ -41,6 +41,7 @@ from restante.operations.tenant_rows import Cursor, Position, list_paths, walk
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import tenant
+from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.policies import POLICIES
 from restante.storage.tenant_status import TenantStatus
 from restante.storage.transaction import Database
@@ -63,7 +64,8 @@ class ExportResult:
     Attributes:
         footer: The data of the file's last record.
         resumed: Whether the file held the first part of the export.
-        already_complete: Whether the file held the whole export, so that nothing was written.
+        already_complete: Whether the file held a whole export that is still current, so that
+            nothing was written.
     """
 
     footer: Mapping[str, Any]
@@ -86,7 +88,8 @@ def export_tenant(
     """Write a tenant's data to a file, or continue the unfinished export that the file holds.
 
     Raises:
-        ExportError: The file holds something else, or cannot be written.
+        ExportError: The file holds something else or an export that may be out of date, or it
+            cannot be written.
         NotFound: The deletion of the tenant began before the export was finished.
     """
     tenant_id = encode_id(Prefix.TENANT, found.id)
@@ -94,7 +97,12 @@ def export_tenant(
         header, marker = file.header, file.marker
         if header is not None and header.get("tenant_id") != tenant_id:
             raise refuse_file(path, "is an export of another tenant")
-        if marker is not None and marker["type"] == FOOTER:
+        if header is not None and marker is not None and marker["type"] == FOOTER:
+            if not database.run(partial(_is_current, tenant_id=found.id, header=header)):
+                raise refuse_file(
+                    path,
+                    f"holds an export from {marker['data']['finished_at']} that may lack newer data",
+                )
             return ExportResult(marker["data"], already_complete=True)
         progress = _load_progress(file)
         file.discard_unfinished_part()
@@ -160,6 +168,22 @@ def _finish(
         "finished_at": format_timestamp(database_now(session)),
         "suspended_throughout": since is not None and since == header["suspended_since"],
     }
+
+
+def _is_current(session: Session, tenant_id: bytes, header: Mapping[str, Any]) -> bool:
+    """Return whether the tenant has been suspended and unchanged since the export began."""
+    since = _load_suspended_since(session, tenant_id)
+    if since is None or since != header["suspended_since"]:
+        return False
+    # Commands can still change a suspended tenant, and they are audited.
+    started_at = datetime.fromisoformat(header["started_at"]).replace(tzinfo=None)
+    changes = select(audit_entry.c.number).where(
+        audit_entry.c.chain_id == tenant_id,
+        audit_entry.c.at >= started_at,
+        audit_entry.c.outcome == AuditOutcome.DONE.value,
+        audit_entry.c.action.not_in([Action.TENANT_SUSPEND.value, Action.TENANT_EXPORT.value]),
+    )
+    return session.connection().scalar(changes.limit(1)) is None
 
 
 def _load_suspended_since(session: Session, tenant_id: bytes) -> str | None:

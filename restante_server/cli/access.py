@@ -91,6 +91,19 @@ def _withdraw(current: set[Scope], named: Sequence[Scope]) -> set[Scope]:
     return remaining
 
 
+def _check_scopes(session: Session, admin: Administrator, scopes: Sequence[str]) -> list[Scope]:
+    """Parse the scopes that the user typed. Raise ValidationFailed with a complete sentence."""
+    slugs = load_projects(session, admin.tenant_id)
+    try:
+        return check_grants(scopes, PrincipalKind.AGENT, slugs=slugs, pointer="/scopes")
+    except ValidationFailed as error:
+        problem = error.members["errors"][0]
+        subject = "the list " if problem["pointer"] == "/scopes" else ""
+        raise ValidationFailed(
+            f"Nothing was changed, because {subject}{problem['detail']}."
+        ) from None
+
+
 def _change_grants(
     tenant: str,
     agent: str,
@@ -103,8 +116,7 @@ def _change_grants(
     def work(
         session: Session, admin: Administrator, client: Client
     ) -> tuple[list[str], dict[str, list[str]]]:
-        slugs = load_projects(session, admin.tenant_id)
-        named = check_grants(scopes, PrincipalKind.AGENT, slugs=slugs, pointer="/scopes")
+        named = _check_scopes(session, admin, scopes)
         before = set(get_grants(session, client.id))
         after = combine(before, named)
         texts = [str(scope) for scope in after]

@@ -1,4 +1,4 @@
-"""The `list` commands for tenants, projects, agents, services and operators, and `agent update`."""
+"""The `list` commands for tenants, projects, agents, services and operators, and related commands."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ import click
 from sqlalchemy.orm import Session
 
 from restante.accounts.agents import change_agent
-from restante.accounts.clients import Client, ClientStatus, list_clients
+from restante.accounts.clients import Client, ClientStatus, list_clients, lookup_client
+from restante.accounts.grants import get_grants
 from restante.accounts.names import resolve_agent_id
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import OnQuarantine, ProjectSettings, change_project, list_projects
@@ -38,6 +39,11 @@ A2A_HELP = (
     "Let A2A clients call the agent at /a2a/AGENT_ID. Its agent card makes its name, description "
     "and capabilities public."
 )
+_UNSET_LIMITS = {
+    "max_in_flight": "server default",
+    "max_pending": "server default",
+    "max_claims_per_hour": "unlimited",
+}
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 Page = tuple[list[dict[str, Any]], str | None]
@@ -97,7 +103,7 @@ def list_tenant_projects(tenant: str, *, limit: int, token: str | None, as_json:
         page = list_projects(session, get_administrator(session, tenant), limit=limit, token=token)
         return list(map(_serialize_project, page.projects)), page.next_page_token
 
-    print_page("projects", work, ("project_id", "slug"), as_json=as_json)
+    print_page("projects", work, ("project_id", "slug", "keep_payload_seconds"), as_json=as_json)
 
 
 @click.command(
@@ -154,6 +160,34 @@ def list_agents(*, as_json: bool, **options: Any) -> None:
     """List a tenant's agents, sorted by name. Secrets are never shown."""
     work = partial(_list_clients, kind=PrincipalKind.AGENT, serialize=_serialize_agent, **options)
     print_page("agents", work, ("agent_id", "name", "status", "last_seen_at"), as_json=as_json)
+
+
+@click.command("show", epilog=format_examples("restante agent show --tenant acme packer"))
+@tenant_option
+@click.argument("agent")
+@json_option
+@handle_errors
+def show_agent(tenant: str, agent: str, *, as_json: bool) -> None:
+    """Show an agent's status, scopes and limits.
+
+    AGENT is the agent's name or ID. Secrets are never shown.
+    """
+
+    def work(session: Session) -> dict[str, Any]:
+        found = lookup_client(session, find_tenant(session, tenant).id, PrincipalKind.AGENT, agent)
+        if found is None:
+            raise NotFound(f"No agent in this tenant has the ID or name {agent!r}.")
+        return {
+            **_serialize_agent(found),
+            "grants": sorted(map(str, get_grants(session, found.id))),
+            **{name: getattr(found, name) for name in _UNSET_LIMITS},
+        }
+
+    with open_database() as database:
+        data = database.run(work)
+    shown = data | {name: text for name, text in _UNSET_LIMITS.items() if data[name] is None}
+    lines = [f"{name + ':':<21}{_format_cell(value)}" for name, value in shown.items()]
+    print_result(data, "\n".join(lines), as_json=as_json)
 
 
 @click.command("update", epilog=format_examples("restante agent update --tenant acme packer --a2a"))
@@ -299,7 +333,8 @@ def print_page(
 
 
 def _format_cell(value: object) -> str:
-    return escape_unprintable(" ".join(value) if isinstance(value, list) else str(value or "-"))
+    text = " ".join(value) if isinstance(value, list) else "" if value is None else str(value)
+    return escape_unprintable(text or "-")
 
 
 def _serialize_tenant(tenant: TenantSummary) -> dict[str, Any]:

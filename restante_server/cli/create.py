@@ -183,8 +183,9 @@ def _build_finder(
     def find(session: Session) -> Client | None:
         found = lookup_client(session, find_tenant(session, tenant).id, kind, check_name(name))
         if found is not None and found.status is ClientStatus.REMOVED:
-            raise ValidationFailed.at(
-                "/name", f"belongs to a removed {kind} and cannot be reused. Choose another name"
+            raise ValidationFailed(
+                f"The name {name!r} belongs to a removed {kind} and cannot be reused. Choose another "
+                "name."
             )
         return found
 

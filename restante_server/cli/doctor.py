@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Literal
 from urllib.parse import urlsplit
 
+from pymysql.constants import CR
 from sqlalchemy import Engine, func, select, text
 from sqlalchemy.exc import DBAPIError
 
@@ -241,6 +242,9 @@ class Doctor:
             )
             if refusal_remedy(error) is not None:
                 message = explain_error(error)
+            elif error.orig is not None and error.orig.args[:1] == (CR.CR_SSL_CONNECTION_ERROR,):
+                # A TLS error includes its own remedy.
+                message = f"Cannot connect to the database {self.database}: {error.orig.args[-1]}."
             elif settings.embedded:
                 message = (
                     f"SQLite cannot use {settings.database_file}: {error.orig}. Check the path in "

@@ -8,7 +8,9 @@ from typing import Any, TypeVar
 import click
 from sqlalchemy.orm import Session
 
+from restante.accounts.tenants import find_tenant
 from restante.errors import ValidationFailed
+from restante.storage.tenant_status import TenantStatus
 from restante_server.cli.base import open_database, print_result
 
 Existing = TypeVar("Existing")
@@ -30,25 +32,38 @@ def find_or_create(
     """Run `create`, unless `if_missing` is set and `find` returns something.
 
     Of several commands that run at the same time, exactly one creates the object. This needs a
-    unique index on the name, or a lock that `find` takes.
+    unique index on the name, or a lock that `find` takes. The command prints a warning if it
+    creates the object in a suspended `--tenant`.
 
     Returns:
         The object, and whether this call created it.
     """
+    tenant = click.get_current_context().params.get("tenant")
 
-    def work(session: Session) -> tuple[Existing | New, bool]:
+    def work(session: Session) -> tuple[Existing | New, bool, bool]:
         if if_missing and (existing := find(session)) is not None:
-            return existing, False
-        return create(session), True
+            return existing, False, False
+        created = create(session)
+        is_suspended = (
+            bool(tenant) and find_tenant(session, str(tenant)).status is TenantStatus.SUSPENDED
+        )
+        return created, True, is_suspended
 
     with open_database() as database:
         try:
-            return database.run(work)
+            found, is_new, is_suspended = database.run(work)
         except ValidationFailed:
             if not if_missing:
                 raise
-        # Another command may have committed between `find` and the uniqueness check of `create`.
-        return database.run(work)
+            # Another command may have committed between `find` and the uniqueness check of `create`.
+            found, is_new, is_suspended = database.run(work)
+    if is_suspended:
+        click.echo(
+            f"Warning: the tenant {tenant!r} is suspended, so nothing in it works until you run "
+            "`restante tenant resume`.",
+            err=True,
+        )
+    return found, is_new
 
 
 def describe_creation(noun: str, name: str, public_id: str, *, is_new: bool) -> str:

@@ -28,6 +28,7 @@ from restante_server.cli.accounts import (
     list_all_tenants,
     list_services,
     list_tenant_projects,
+    show_agent,
     update_agent,
     update_project,
 )
@@ -116,6 +117,7 @@ def agent() -> None:
 
 
 agent.add_command(list_agents)
+agent.add_command(show_agent)
 agent.add_command(update_agent)
 agent.add_command(agent_create)
 agent.add_command(grant)

@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, TypeVar
 
@@ -50,6 +50,8 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 QUARANTINE_REASONS = ("attempts_exhausted", "release_loop", "rejected", "loop")
 MAX_STAGGER_SECONDS = 3600
+MAX_LISTED_MESSAGE_LENGTH = 60
+_SECONDS_BY_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _LISTED_FIELDS = (
     "event_id",
     "type",
@@ -67,11 +69,15 @@ def _parse_time(_: click.Context, __: click.Parameter, text: str | None) -> date
     if text is None:
         return None
     try:
-        at = datetime.fromisoformat(text)
+        if age := re.fullmatch(r"(\d+)([smhd])", text):
+            at = datetime.now(UTC) - timedelta(seconds=int(age[1]) * _SECONDS_BY_UNIT[age[2]])
+        else:
+            at = datetime.fromisoformat(text)
         return at.astimezone(UTC).replace(tzinfo=None) if at.tzinfo else at
     except (ValueError, OverflowError):
         raise click.BadParameter(
-            f"{text!r} is not a time such as 2026-03-01 or 2026-03-01T14:00:00Z."
+            f"{text!r} is not a time such as 2026-03-01 or 2026-03-01T14:00:00Z, or an age such as "
+            "30m, 1h or 7d."
         ) from None
 
 
@@ -101,7 +107,8 @@ def filter_options(command: Command) -> Command:
             "--since",
             metavar="TIME",
             callback=_parse_time,
-            help="Only events quarantined at this time or later. Without an offset, it is in UTC.",
+            help="Only events quarantined at this time or later. Give a time (in UTC unless it has an "
+            "offset), or an age such as 30m, 1h or 7d.",
         ),
         click.option(
             "--until",
@@ -165,11 +172,24 @@ def list_events(
         names = display_names(session, admin.tenant_id, [row["recipient_id"] for row in rows])
         for row in rows:
             row["agent"] = names.get(row["recipient_id"])
-            row["code"] = (row["last_error"] or {}).get("code")
+            error = row["last_error"] or {}
+            row["code"], row["message"] = error.get("code"), _shorten(error.get("message"))
         return rows, next_token
 
-    columns = ("event_id", "agent", "project", "type", "quarantined_at", "code")
+    columns = ("event_id", "agent", "project", "type", "quarantined_at", "code", "message")
     print_page("events", work, columns, as_json=as_json)
+
+
+def _shorten(message: str | None) -> str | None:
+    """Return the start of an error message, on one line."""
+    if message is None:
+        return None
+    line = " ".join(message.split())
+    return (
+        line
+        if len(line) <= MAX_LISTED_MESSAGE_LENGTH
+        else line[: MAX_LISTED_MESSAGE_LENGTH - 1] + "…"
+    )
 
 
 @quarantine.command(

@@ -9,6 +9,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.quotas import QuotaReport, load_report, set_limits
 from restante.accounts.tenants import Tenant, find_tenant
+from restante.errors import ValidationFailed
 from restante.quotas.limits import Quota, QuotaLimits, format_limit, format_usage, parse_limit
 from restante_server.cli.base import (
     command_audit_context,
@@ -18,6 +19,12 @@ from restante_server.cli.base import (
     open_database,
     print_result,
 )
+
+
+class InvalidAssignment(click.ClickException):
+    """A `--set` option is invalid. It exits like a usage error, but prints only the message."""
+
+    exit_code = click.UsageError.exit_code
 
 
 @click.command(
@@ -63,20 +70,23 @@ def _parse_assignments(assignments: Sequence[str]) -> QuotaLimits:
     for text in assignments:
         name, separator, value = text.partition("=")
         if not separator:
-            raise click.ClickException(
+            raise InvalidAssignment(
                 f"--set must have the form NAME=VALUE, such as agents=500, but is {text[:60]!r}."
             )
         try:
             quota = Quota(name.strip())
         except ValueError:
-            raise click.ClickException(
+            raise InvalidAssignment(
                 f"--set names the unknown quota {name[:60]!r}, but must name one of {', '.join(Quota)}."
             ) from None
         if quota in changes:
-            raise click.ClickException(
-                f"--set must name each quota only once, but repeats {quota}."
-            )
-        changes[quota] = parse_limit(quota, value)
+            raise InvalidAssignment(f"--set must name each quota only once, but repeats {quota}.")
+        try:
+            changes[quota] = parse_limit(quota, value)
+        except ValidationFailed as error:
+            raise InvalidAssignment(
+                f"--set {quota} {error.members['errors'][0]['detail']}."
+            ) from None
     return changes
 
 

@@ -16,6 +16,7 @@ from restante.operations.tenant_delete import delete_tenant, start_deletion
 from restante.operations.tenant_export import export_tenant
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tenant_status import TenantStatus
+from restante_server.cli.access import reason_option
 from restante_server.cli.base import (
     command_audit_context,
     format_examples,
@@ -29,34 +30,38 @@ from restante_server.cli.progress import Progress
 
 @click.command("suspend", epilog=format_examples("restante tenant suspend acme"))
 @click.argument("tenant")
+@reason_option
 @json_option
 @handle_errors
-def suspend(tenant: str, *, as_json: bool) -> None:
+def suspend(tenant: str, *, reason: str | None, as_json: bool) -> None:
     """Suspend a tenant, and keep all of its data.
 
     TENANT is the tenant's name or ID. It gets no tokens, its requests fail with 401, and its
     operators cannot use the console. Its schedules, webhooks and retention stop.
     """
-    _set_suspended(tenant, suspended=True, as_json=as_json)
+    _set_suspended(tenant, suspended=True, reason=reason, as_json=as_json)
 
 
 @click.command("resume", epilog=format_examples("restante tenant resume acme"))
 @click.argument("tenant")
+@reason_option
 @json_option
 @handle_errors
-def resume(tenant: str, *, as_json: bool) -> None:
+def resume(tenant: str, *, reason: str | None, as_json: bool) -> None:
     """Resume a suspended tenant.
 
     TENANT is the tenant's name or ID. Its credentials work again at once.
     """
-    _set_suspended(tenant, suspended=False, as_json=as_json)
+    _set_suspended(tenant, suspended=False, reason=reason, as_json=as_json)
 
 
-def _set_suspended(tenant: str, *, suspended: bool, as_json: bool) -> None:
+def _set_suspended(tenant: str, *, suspended: bool, reason: str | None, as_json: bool) -> None:
     audit = command_audit_context()
     with open_database() as database:
         found, changed = database.run(
-            lambda session: set_suspended(session, tenant, suspended=suspended, audit=audit)
+            lambda session: set_suspended(
+                session, tenant, suspended=suspended, audit=audit, reason=reason
+            )
         )
     tenant_id = encode_id(Prefix.TENANT, found.id)
     print_result(
@@ -84,8 +89,9 @@ def export(tenant: str, path: Path, *, as_json: bool) -> None:
     """Write a tenant's data to a JSON Lines file, without secrets.
 
     TENANT is the tenant's name or ID. If the export is interrupted, run the same command again to
-    continue. No other file is ever overwritten. An export of an active tenant is not a snapshot, so
-    suspend the tenant first if you need one.
+    continue. No other file is ever overwritten, and the command fails if the file holds a finished
+    export that may be out of date. An export of an active tenant is not a snapshot, so suspend the
+    tenant first if you need one.
     """
     if str(path) == "-":
         raise click.UsageError("--to must be a file, because an export has to be resumable.")
@@ -108,8 +114,13 @@ def export(tenant: str, path: Path, *, as_json: bool) -> None:
     footer = result.footer
     text = f"Exported {footer['records']:,} records of tenant {found.name} to {path}."
     if result.already_complete:
-        text = f"Nothing was written. The export in {path} is from {footer['finished_at']}."
-        click.echo(f"{path} is already complete. For a new export, choose another file.", err=True)
+        text = f"Nothing was written. The export in {path} from {footer['finished_at']} is current."
+    elif found.status is TenantStatus.SUSPENDED and not footer["suspended_throughout"]:
+        click.echo(
+            "Warning: the tenant was active for part of this export, so changes may be missing. "
+            "Before you delete the tenant, export it again to another file.",
+            err=True,
+        )
     data = {
         "tenant_id": encode_id(Prefix.TENANT, found.id),
         "file": str(path),

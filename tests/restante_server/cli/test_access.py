@@ -22,6 +22,8 @@ def test_grant_and_revoke_apply_only_the_differences(cli: Cli) -> None:
     revoke = f"agent revoke --tenant acme {alice.id} agent:main:claim"
     assert cli.json(revoke)["grants"] == ["agent:main:read", "agent:other:read"]
     assert not cli.json(revoke)["changed"]
+    shown = cli.json("agent show --tenant acme alice")
+    assert (shown["status"], len(shown["grants"]), shown["max_pending"]) == ("active", 2, None)
     assert alice.post("A/inbox/claim", {}).status_code == 403
     assert cli.list_audited() == ["grant.assign"] * 2
 

@@ -9,7 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pymysql import OperationalError
+from pymysql.constants import CR
 from sqlalchemy import create_engine
+from sqlalchemy.exc import DBAPIError
 
 from restante.auth.server_keys import TokenKeys
 from restante.operations import incarnation
@@ -194,3 +197,19 @@ def test_unreachable_database_is_named_without_its_password(
     assert silent.startswith(f"Cannot connect to the database {url.replace(':hush', '')}: ")
     assert silent.endswith("host, port, user and password in RESTANTE_DATABASE_URL.")
     assert "hush" not in silent
+
+
+def test_tls_error_does_not_blame_the_password(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_: object) -> None:
+        raise DBAPIError(None, None, OperationalError(CR.CR_SSL_CONNECTION_ERROR, "Turn on TLS"))
+
+    monkeypatch.setattr(doctor, "check_server", refuse)
+    monkeypatch.setenv("RESTANTE_DATABASE_URL", "mysql://u:hush@127.0.0.1/mail?ssl-mode=REQUIRED")
+    monkeypatch.setenv("RESTANTE_SECRET_KEY", SECRET_KEY)
+    monkeypatch.setenv("RESTANTE_INSTANCE", str(tmp_path))
+    found = Doctor()
+    found.run(MIGRATIONS, {})
+    (message,) = (f.message for f in found.findings if f.subject == "database")
+    assert message.endswith(": Turn on TLS.")

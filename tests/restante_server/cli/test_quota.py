@@ -25,6 +25,6 @@ def test_quota_command_changes_all_values_or_none(tmp_path: Path) -> None:
     assert (quotas["stored_bytes"], quotas["rooms"], quotas["agents"]) == (5 * 2**30, None, 100_000)
     for invalid in ("agent=5", "agents", "agents=-1", "rooms=2"):
         refused = run(*command, "--set", "rooms=1", "--set", invalid)
-        assert (refused.exit_code, refused.stderr.count("\n")) == (1, 1), refused.stderr
+        assert (refused.exit_code, refused.stderr.count("\n")) == (2, 1), refused.stderr
     assert run(*command, "--json").stdout == changed.stdout
     assert "10,000" in run(*command, "--set", "rooms=default").stdout
