@@ -15,6 +15,9 @@ CPU_WEIGHT = 8
 """The load of one busy core. Requests that never wait queue in their sockets, where none is counted."""
 RECHECK_SECONDS = 0.05
 """How often the first request in a lane checks whether its tenant is still being paced."""
+SHORT_QUEUE = 4
+SHORT_QUEUE_REST_SECONDS = 1.0
+"""The longest rest of a lane with a short queue, so that a few clients are slowed but never refused."""
 
 
 class LaneRules(NamedTuple):
@@ -105,9 +108,10 @@ class Lane:
             ran_seconds, self._charged_until = now - self._charged_until, now
             if self.is_paced():
                 rest = max(ran_seconds, cpu_seconds) * (1 / self._share - 1) + extra_rest_seconds
-                self.rests_until = min(
-                    max(self.rests_until, now) + rest, now + self._rules.max_rest_seconds
-                )
+                longest = self._rules.max_rest_seconds
+                if self.queued <= SHORT_QUEUE:
+                    longest = min(longest, SHORT_QUEUE_REST_SECONDS)
+                self.rests_until = min(max(self.rests_until, now) + rest, now + longest)
         if self.queued:
             self._finished.set()
 

@@ -10,7 +10,7 @@ import pytest
 from restante.errors import Overloaded
 from restante_server.fairness import cpu, scheduler
 from restante_server.fairness.cpu import CpuMeter, CpuUsage
-from restante_server.fairness.lanes import LaneKind
+from restante_server.fairness.lanes import SHORT_QUEUE, LaneKind
 from restante_server.fairness.load import ACTIVE_SECONDS, LoadTable, find_row
 from restante_server.fairness.scheduler import Scheduler, Ticket
 from restante_server.fairness.semaphore import Owner
@@ -129,10 +129,23 @@ def test_paced_lane_rests_three_times_as_long_as_it_ran(paced: Process) -> None:
     assert paced.start()
 
 
+def close_with_queue(ticket: Ticket, queued: int) -> None:
+    ticket.lane.queued = queued
+    ticket.close()
+    ticket.lane.queued = 0
+
+
+def test_lane_with_a_short_queue_rests_for_at_most_a_second(paced: Process) -> None:
+    ticket = paced.start(LaneKind.BULK)
+    paced.usage = CpuUsage(0.5, 0.5)
+    close_with_queue(ticket, SHORT_QUEUE)
+    assert ticket.lane.rests_until == paced.now + 1
+
+
 def test_stall_costs_more_and_delays_only_its_own_lane(paced: Process) -> None:
     ticket = paced.start(LaneKind.BULK)
     paced.usage = CpuUsage(0.05, 0.05)
-    ticket.close()
+    close_with_queue(ticket, SHORT_QUEUE + 1)
     assert ticket.lane.rests_until == pytest.approx(paced.now + 10.15, abs=0.01)
     assert paced.start(LaneKind.BULK) is None
     assert paced.start(LaneKind.SETTLE)
@@ -142,7 +155,7 @@ def test_stall_costs_more_and_delays_only_its_own_lane(paced: Process) -> None:
 def test_rest_ends_when_the_light_tenant_is_idle(paced: Process) -> None:
     ticket = paced.ticket()
     ticket.read_body(lambda: bytes(8 * MIB), 8 * MIB)
-    ticket.close()
+    close_with_queue(ticket, SHORT_QUEUE + 1)
     assert paced.start(LaneKind.BULK) is None
     paced.now += ACTIVE_SECONDS + 0.1
     paced.set_load(NOISY, 1_000)
