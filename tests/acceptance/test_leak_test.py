@@ -60,7 +60,9 @@ def test_nothing_is_lost_when_processes_are_killed(
     report = json.loads(out)
     assert (code, report["ok"]) == (0, True), out
     assert report["seed"] == 11
-    assert err == "seed 11\n"
+    seed, *progress = err.splitlines()
+    assert seed == "seed 11"
+    assert all(line.startswith("Running the leak test: ") for line in progress), err
     assert {check["name"] for check in report["checks"]} >= {
         "no_loss",
         "replay",

@@ -243,13 +243,16 @@ def test_truncated_journal_is_readable(tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", BROKEN)
 def test_broken_build_patches_an_existing_name(name: str) -> None:
     """After a rename, a broken build could otherwise patch nothing and behave correctly."""
-    module, spoil = BROKEN[name]
-    whole = vars(importlib.import_module(module))
-    classes = {k: type(k, (v,), {}) for k, v in whole.items() if k == "RetentionJob"}
-    spoilt = SimpleNamespace(**whole | classes)
+    module, patch = BROKEN[name]
+    original = vars(importlib.import_module(module))
+    # Subclasses take the patched methods, so that the real classes stay intact.
+    classes = {
+        k: type(k, (original[k],), {}) for k in {"RetentionJob", "RewindCheck"} & {*original}
+    }
     members = {k: set(vars(v)) for k, v in classes.items()}
-    spoil(spoilt)
-    changed = {k for k, v in vars(spoilt).items() if k not in classes and whole[k] is not v}
-    changed |= {m for k in classes for m in set(vars(vars(spoilt)[k])) - members[k]}
-    assert len(changed) == 1
-    assert all(hasattr(spoilt, part) or hasattr(whole["RetentionJob"], part) for part in changed)
+    patched = SimpleNamespace(**original | classes)
+    patch(patched)
+    functions = [k for k, v in vars(patched).items() if k not in classes and original[k] is not v]
+    methods = [(k, m) for k, v in classes.items() for m in set(vars(v)) - members[k]]
+    assert len(functions) + len(methods) == 1
+    assert all(hasattr(original[owner], method) for owner, method in methods)

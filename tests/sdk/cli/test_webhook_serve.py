@@ -169,7 +169,7 @@ def test_text_output_with_server_key_verification(tmp_path: Path, jwks_url: str)
         (
             ["--secret-file", "{good}", "--url", "http://127.0.0.1:1", "--give-up", "0"],
             6,
-            "cannot be fetched",
+            "No response from http://127.0.0.1:1",
         ),
         ([], 2, "Missing option '--secret-file'"),
     ],
