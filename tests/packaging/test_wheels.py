@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 import time
 import tomllib
@@ -140,7 +139,10 @@ def test_wheel_installs_only_two_top_level_names(wheels: list[str]) -> None:
 
 
 def test_sdist_builds_the_same_wheel(wheels: list[str], tmp_path: Path) -> None:
-    shutil.unpack_archive(build(ROOT, "sdist", tmp_path / "sdist"), tmp_path / "src", filter="data")
+    sdist = build(ROOT, "sdist", tmp_path / "sdist")
+    (tmp_path / "src").mkdir()
+    # The tarfile module has its safe extraction filter only since Python 3.11.4.
+    subprocess.run(["tar", "-xzf", sdist, "-C", tmp_path / "src"], check=True)
     (project,) = (tmp_path / "src").iterdir()
     rebuilt = build(project, "wheel", tmp_path / "wheel")
     with zipfile.ZipFile(wheels[0]) as expected, zipfile.ZipFile(rebuilt) as actual:
