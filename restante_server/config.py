@@ -117,7 +117,7 @@ class Settings(BaseSettings):
         default=0.0, ge=0, le=1_000_000_000, allow_inf_nan=False
     )  # Per principal. 0 means no limit.
     max_streams: int = Field(default=10_000, ge=1, le=1_000_000)
-    heavy_tenant_percent: int = Field(default=25, ge=1, le=100)
+    heavy_tenant_percent: int = Field(default=10, ge=1, le=100)
 
     oidc_issuer: str = ""
     oidc_client_id: str = ""
