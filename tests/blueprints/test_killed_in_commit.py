@@ -63,6 +63,8 @@ RETRY_RESULTS: dict[tuple[str, str], RetryResult] = {
     ("DELETE", f"{ROOM}/members/<agent_id>"): RetryResult(404),
     ("POST", "/api/v1/events/<event_id>/cancel"): RetryResult(409),
     ("POST", "/api/v1/assignments/<assignment_id>/cancel"): RetryResult(409),
+    # Every request to erase is audited.
+    ("POST", "/api/v1/admin/events/<event_id>/erase"): RetryResult(changes=True),
 }
 BODIES: dict[str, Any] = {
     f"{A}/inbox/claim": {"limit": 1, "claim_id": "a-claim-that-is-repeated"},

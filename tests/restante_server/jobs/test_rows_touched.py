@@ -31,6 +31,7 @@ def touched(database: TestDatabase, work: Callable[[Session], Any]) -> int:
         return sum(int(row[1]) for row in rows if row[0] != "Handler_read_rnd_next")
 
     def counted(session: Session) -> int:
+        work(session)  # MySQL also counts the dictionary rows that it reads to open a table.
         before = count(session)
         work(session)
         return count(session) - before
