@@ -84,7 +84,7 @@ class Console:
             make_operator(self.world, role=Role.TENANT_ADMIN),
             make_operator(self.world, None, Role.PLATFORM_ADMIN, "root@example.com"),
         )
-        self._sampler = SamplerJob(self.world.house.database)
+        self._sampler = SamplerJob(self.world.state.database)
         self._next_sample_at = self._next_sign_in_at = 0.0
         self.refresh()
 
@@ -94,8 +94,8 @@ class Console:
             self._sampler.run_once()
             end = time.monotonic()
             self._next_sample_at = end + self._sampler.next_pause(end - start)
-            house = self.world.house
-            house.metrics.sample = house.database.run(latest_samples)
+            state = self.world.state
+            state.metrics.sample = state.database.run(latest_samples)
         if time.monotonic() >= self._next_sign_in_at:
             self._next_sign_in_at = time.monotonic() + SIGN_IN_INTERVAL_SECONDS
             self._tenant, self._platform = (signed_in(self.world, o) for o in self._operators)

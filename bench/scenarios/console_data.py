@@ -54,14 +54,14 @@ _MESSAGE = (
 
 def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGENTS) -> None:
     """Fill the tenant. The agent of `home` gets the largest inbox."""
-    run = world.house.database.run
+    run = world.state.database.run
     counts = {name: max(1, events * share // 1_000) for name, share in PER_THOUSAND.items()}
     clones = max(0, agents - AGENTS)
     events -= clones * EVENTS_PER_CLONE
     tenant_id = world.tenants["acme"]
     first = decode_id(Prefix.AGENT, home.agent.id)
     others = run(lambda s: [_create_agent(s, tenant_id, number) for number in range(1, AGENTS)])
-    engine = make_engine(world.house.settings.database_url, read_timeout_seconds=900)
+    engine = make_engine(world.state.settings.database_url, read_timeout_seconds=900)
     with engine.connect() as connection:
         connection.execute(text("CREATE TABLE numbers (n INT PRIMARY KEY)"))
         sizes = list(_inbox_sizes(events))
@@ -85,7 +85,7 @@ def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGE
     room_id = decode_id(Prefix.ROOM, home.ids.room_id)
     posts = update(room).where(room.c.room_id == room_id).values(last_number=counts["posts"])
     run(lambda s: s.connection().execute(posts))
-    with world.house.database.engine.connect() as connection:
+    with world.state.database.engine.connect() as connection:
         names = connection.execute(text("SHOW TABLES")).scalars().all()
         connection.execute(text(f"ANALYZE TABLE {', '.join(names)}")).all()
 

@@ -63,9 +63,9 @@ def counted(world: World) -> Callable[[], Any]:
             if not statement.startswith("BEGIN"):
                 seen.append(statement)
 
-        event.listen(world.house.database.engine, "before_cursor_execute", note)
+        event.listen(world.state.database.engine, "before_cursor_execute", note)
         yield seen
-        event.remove(world.house.database.engine, "before_cursor_execute", note)
+        event.remove(world.state.database.engine, "before_cursor_execute", note)
 
     return collect
 

@@ -57,15 +57,15 @@ def world(database: TestDatabase) -> Iterator[World]:
 
 
 def execute(world: World, statement: Executable) -> None:
-    world.house.database.run(lambda session: session.connection().execute(statement))
+    world.state.database.run(lambda session: session.connection().execute(statement))
 
 
 def revoke(world: World, caller: Caller, what: str) -> None:
-    execute(world, REVOCATIONS[what](world.house.authenticator.identify(caller.token).claims))
+    execute(world, REVOCATIONS[what](world.state.authenticator.identify(caller.token).claims))
 
 
 def shift_process_clock(world: World, seconds: float) -> None:
-    world.house.authenticator._monotonic = lambda: time.monotonic() + seconds
+    world.state.authenticator._monotonic = lambda: time.monotonic() + seconds
 
 
 @pytest.mark.parametrize(("name", "transactions"), [("publish", 1), ("read", 1), ("claim", 2)])
@@ -83,7 +83,7 @@ def test_request_after_a_pause_runs_only_its_own_transaction_and_the_nonce(
         send()
     shift_process_clock(world, 20)
     begun: list[object] = []
-    event.listen(world.house.database.engine, "begin", begun.append)
+    event.listen(world.state.database.engine, "begin", begun.append)
     with counted() as cold:
         send()
     assert len(begun) == transactions
@@ -152,7 +152,7 @@ def test_repeated_transaction_uses_the_nonce_and_the_rate_limit_once(
 ) -> None:
     signer = create_signer(alice)
     alice.publish(alice)
-    vars(world.house.rate_limiter).update(vars(RateLimiter(0.001)))
+    vars(world.state.rate_limiter).update(vars(RateLimiter(0.001)))
     execute(world, update(tenant).values(projects_revision=new_id()))
     assert len(signed(alice, signer, "POST", "A/inbox/claim", CLAIM).json["events"]) == 1
 
@@ -160,7 +160,7 @@ def test_repeated_transaction_uses_the_nonce_and_the_rate_limit_once(
 def test_rate_limited_request_runs_no_statement(
     world: World, alice: Caller, counted: Callable[[], Any]
 ) -> None:
-    vars(world.house.rate_limiter).update(vars(RateLimiter(0.001)))
+    vars(world.state.rate_limiter).update(vars(RateLimiter(0.001)))
     alice.claim()
     with counted() as statements:
         assert alice.get("A/inbox").status_code == 429
@@ -182,22 +182,22 @@ def test_only_the_database_clock_ends_a_token_or_a_signature(world: World, alice
     for seconds in (10_000, -10_000):
         shift_process_clock(world, seconds)
         assert signed(alice, signer, "GET", "A/inbox").status_code == 200
-    world.house.database.clock_offset += timedelta(seconds=400)
+    world.state.database.clock_offset += timedelta(seconds=400)
     assert status_and_slug(signed(alice, signer, "GET", "A/inbox")) == (401, "signature-expired")
     assert alice.get("A/inbox").status_code == 200
-    world.house.database.clock_offset += timedelta(seconds=LIFETIME_SECONDS)
+    world.state.database.clock_offset += timedelta(seconds=LIFETIME_SECONDS)
     assert status_and_slug(alice.get("A/inbox")) == UNAUTHENTICATED
 
 
 def test_one_statement_confirms_a_group_and_detects_any_changed_member(
     world: World, alice: Caller, bob: Caller, counted: Callable[[], Any]
 ) -> None:
-    authenticator = world.house.authenticator
+    authenticator = world.state.authenticator
     tokens = [alice.token, bob.token, world.narrowed(bob, ["agent:main:read"]).token]
 
     def confirm_all() -> None:
         callers = [authenticator.identify(token) for token in tokens]
-        world.house.database.run(lambda s: (authenticator.confirm(s, callers), database_now(s)))
+        world.state.database.run(lambda s: (authenticator.confirm(s, callers), database_now(s)))
         assert all(caller.confirmed for caller in callers)
 
     confirm_all()

@@ -79,22 +79,22 @@ class QueryCounter:
 @pytest.fixture
 def world(database: TestDatabase) -> Iterator[World]:
     with open_world(database.url, {}) as world:
-        house = world.house
-        house.database.run(incarnation.current)
-        house.database.detect_rewinds(RewindDetector())  # As in every server process.
+        state = world.state
+        state.database.run(incarnation.current)
+        state.database.detect_rewinds(RewindDetector())  # As in every server process.
 
         def frozen_clock() -> float:
             """Stop the clock, so that cache entries do not expire."""
             return 1000.0
 
-        house.reachability._clock = frozen_clock
+        state.reachability._clock = frozen_clock
         yield world
 
 
 @pytest.fixture
 def counter(world: World, monkeypatch: pytest.MonkeyPatch) -> QueryCounter:
     counter = QueryCounter()
-    event.listen(world.house.database.engine, "before_cursor_execute", counter.statement)
+    event.listen(world.state.database.engine, "before_cursor_execute", counter.statement)
     for owner, name in (
         (protocol, "_send"),
         (pymysql.connections.Connection, "_execute_command"),
@@ -117,8 +117,8 @@ def desk(world: World) -> Desk:
 
 
 def _desk(world: World) -> Desk:
-    (account,) = world.house.database.run(lambda session: hot_requests.enrol(session, 1))
-    authority = world.house.settings.public_url.partition("://")[2]
+    (account,) = world.state.database.run(lambda session: hot_requests.enrol(session, 1))
+    authority = world.state.settings.public_url.partition("://")[2]
     return Desk(lambda request: _send(world, request), account, authority=authority)
 
 
@@ -128,7 +128,7 @@ def _send(world: World, request: Request) -> Answer:
         method=request.method,
         data=request.body,
         headers=dict(request.headers),
-        base_url=world.house.settings.public_url,
+        base_url=world.state.settings.public_url,
     )
     body = b"" if response.mimetype == "text/event-stream" else response.data
     response.close()

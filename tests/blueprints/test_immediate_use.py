@@ -42,7 +42,7 @@ def worker(world: World) -> Caller:
 
 
 def add_project(world: World, slug: str = "new") -> None:
-    world.house.database.run(lambda s: create_project(s, world.tenants["acme"], slug))
+    world.state.database.run(lambda s: create_project(s, world.tenants["acme"], slug))
 
 
 def set_grants(admin: Caller, agent: Caller, grants: list[str]) -> None:
@@ -149,7 +149,7 @@ def test_unsigned_request_passes_as_soon_as_signatures_are_optional(
 def test_changed_project_setting_reaches_cached_callers(
     world: World, admin: Caller, worker: Caller
 ) -> None:
-    authenticator = world.house.authenticator
+    authenticator = world.state.authenticator
     assert not authenticator.identify(worker.token).principal.projects["main"].holds_ordering_key
     admin.call("PATCH", "admin/projects/main", json={"on_quarantine": "hold"})
     worker.claim()
@@ -173,13 +173,13 @@ def test_refusals_and_new_tokens_do_not_reload_the_projects(
 def test_other_revoked_tokens_of_a_principal_are_not_read(
     world: World, worker: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    claims = world.house.authenticator.identify(worker.token).claims
-    until = world.house.database.run(database_now) + timedelta(minutes=10)
+    claims = world.state.authenticator.identify(worker.token).claims
+    until = world.state.database.run(database_now) + timedelta(minutes=10)
     revoked = [
         {"principal_id": claims.principal_id, "token_id": new_id().hex(), "expires_at": until}
         for _ in range(200)
     ]
-    world.house.database.run(lambda s: s.connection().execute(insert(revoked_token), revoked))
+    world.state.database.run(lambda s: s.connection().execute(insert(revoked_token), revoked))
     read: list[Any] = []
     real = CompiledStatement.rows
 
@@ -189,7 +189,7 @@ def test_other_revoked_tokens_of_a_principal_are_not_read(
         return found
 
     monkeypatch.setattr(CompiledStatement, "rows", rows)
-    world.house.authenticator.load_caller(claims)
+    world.state.authenticator.load_caller(claims)
     assert 0 < len(read) < 20
 
 

@@ -86,7 +86,7 @@ class Home:
     """Test data: a set of resources, two workers, and their claimed events and assignments."""
 
     world: World
-    house: Resources
+    resources: Resources
     worker: Caller
     second: Caller
     work: dict[str, Any]
@@ -118,7 +118,7 @@ class Home:
         turn = {"ack": renew, "memory": [{"project": "main", "key": "k", "value": 1}]}
         turn["publish"] = [told]
         yield self.of_call("turn", self.worker, "POST", "A/inbox/turn", turn, headers=KEYED)
-        one = self.house.agent.id
+        one = self.resources.agent.id
         yield self.of_call(
             "tell of memory",
             self.worker,
@@ -127,9 +127,9 @@ class Home:
             {"value": 1},
             again=RetryResult(changes=True),
         )
-        room = self.house.ids.room_id
-        yield self.of_call("read posts", self.house.agent, "GET", f"rooms/{room}/posts?after=1")
-        run = self.world.house.database.run
+        room = self.resources.ids.room_id
+        yield self.of_call("read posts", self.resources.agent, "GET", f"rooms/{room}/posts?after=1")
+        run = self.world.state.database.run
         (due,) = run(lambda s: due_assignments(s, limit=10))
         # The assignment is no longer due after it has been rerouted.
         yield Case("route on", lambda: (200, run(lambda s: run_timer(s, due))), RetryResult(200))
@@ -145,10 +145,10 @@ class Home:
         given: dict[str, Any] = {"headers": KEYED} if view.idempotent else {}
         if route.rule in BODIES:
             given["json"] = BODIES[route.rule]
-        who = self.house.caller(route)
+        who = self.resources.caller(route)
 
         def act() -> tuple[int, Any]:
-            answer = route.call(who, self.house.ids, **given)
+            answer = route.call(who, self.resources.ids, **given)
             return answer.status_code, answer.json
 
         return Case(str(route), act, RETRY_RESULTS.get((route.method, route.rule), RetryResult()))
@@ -191,33 +191,33 @@ def home(
     empty_tables(engine)
     with open_world(tables_on(kind)[0], {}) as world:
         if kind == "sqlite":  # processes die here, not machines
-            event.listen(world.house.database.engine, "connect", _sync_nothing)
-        house = create_resources(world, "acme", "one")
+            event.listen(world.state.database.engine, "connect", _sync_nothing)
+        resources = create_resources(world, "acme", "one")
         grants = [*verbs("main"), "agent:main:peer_memory"]
         worker, second = (world.agent("acme", name, grants) for name in ("w", "s"))
         mail = [worker.publish(worker)[0] for _ in range(4)]
         worker.claim(limit=4, lease_seconds=43_200)
         wanted = {"project": "main", "policy": "in_order", "payload": {}}
         wanted["candidates"] = [worker.id, second.id]
-        work = house.agent.post("assignments", wanted).json
+        work = resources.agent.post("assignments", wanted).json
         worker.claim(lease_seconds=43_200)
-        unread = house.agent.post("assignments", wanted | {"unread_timeout_seconds": 60})
+        unread = resources.agent.post("assignments", wanted | {"unread_timeout_seconds": 60})
         assert unread.status_code == 201, unread.text
-        assert house.agent.post(f"rooms/{house.ids.room_id}/posts", {"content": "a"}).json
+        assert resources.agent.post(f"rooms/{resources.ids.room_id}/posts", {"content": "a"}).json
         world.pass_time(61)
         soon = update(triage_job).values(stagger_ms=0)
-        world.house.database.run(lambda s: s.connection().execute(soon))
+        world.state.database.run(lambda s: s.connection().execute(soon))
         # A token's first request loads its state in a transaction of its own.
-        assert {caller.get("A/inbox/stats").status_code for caller in (house.agent, worker)} == {
-            200
-        }
-        assert house.boss.get("admin/tenant").status_code == 200
-        yield Home(world, house, worker, second, work, mail)
+        assert {
+            caller.get("A/inbox/stats").status_code for caller in (resources.agent, worker)
+        } == {200}
+        assert resources.boss.get("admin/tenant").status_code == 200
+        yield Home(world, resources, worker, second, work, mail)
 
 
 @pytest.mark.timeout(300)
 def test_request_killed_during_commit_is_atomic(home: Home, engine: Engine) -> None:
-    database = home.world.house.database
+    database = home.world.state.database
     engines = [database.engine, engine]
     base = snapshot(database)
     for case in home.cases():

@@ -35,11 +35,11 @@ def loading_at_most(world: World, limit: int, work: Callable[[], T]) -> T:
     def watch(_connection: Any, cursor: Any, *_rest: Any) -> None:
         cursor.row_factory = count
 
-    event.listen(world.house.database.engine, "before_cursor_execute", watch)
+    event.listen(world.state.database.engine, "before_cursor_execute", watch)
     try:
         result = work()
     finally:
-        event.remove(world.house.database.engine, "before_cursor_execute", watch)
+        event.remove(world.state.database.engine, "before_cursor_execute", watch)
     assert 0 < loaded <= limit
     return result
 
@@ -128,7 +128,7 @@ def test_dry_run_of_a_patch(world: World, alice: Caller) -> None:
 def test_scheduled_events_become_due_a_page_at_a_time(world: World, alice: Caller) -> None:
     ids = publish_large(alice, delay_seconds=60)
     world.pass_time(61)
-    inbox, run = decode_id(Prefix.AGENT, alice.id) or b"", world.house.database.run
+    inbox, run = decode_id(Prefix.AGENT, alice.id) or b"", world.state.database.run
     loading_at_most(
         world, ONE_PAGE, lambda: run(lambda s: timers._append_scheduled(s, inbox, nowait=False))
     )
@@ -144,7 +144,7 @@ def test_results_are_archived_a_page_at_a_time(world: World, alice: Caller) -> N
     claims = claim_all(alice)
     settle(alice, "ack", claims, result=LARGE)
     world.pass_time(MONTH)
-    inbox, run = decode_id(Prefix.AGENT, alice.id) or b"", world.house.database.run
+    inbox, run = decode_id(Prefix.AGENT, alice.id) or b"", world.state.database.run
     run(lambda s: retention.advance_oldest_cursor(s, inbox))
     first = loading_at_most(world, ONE_PAGE, lambda: run(lambda s: retention.archive(s, inbox)))
     assert first + run(lambda s: retention.archive(s, inbox)) == COUNT

@@ -38,7 +38,7 @@ def world(database: TestDatabase) -> Iterator[World]:
 
 
 def test_usage_follows_every_kind_of_data(world: World, alice: Caller, bob: Caller) -> None:
-    meter, database = UsageMeter(world.house.database), world.house.database
+    meter, database = UsageMeter(world.state.database), world.state.database
 
     def read() -> tuple[int, int]:
         measured = measure(world, meter)
@@ -75,7 +75,7 @@ def test_usage_follows_every_kind_of_data(world: World, alice: Caller, bob: Call
 
 
 def test_kept_payload_counts_until_it_is_erased(world: World, alice: Caller) -> None:
-    meter, boss = UsageMeter(world.house.database), world.service("acme", "boss", ALL_TENANT)
+    meter, boss = UsageMeter(world.state.database), world.service("acme", "boss", ALL_TENANT)
     boss.call("PATCH", "admin/projects/main", json={"keep_payload_seconds": 600})
     (event,) = boss.publish(alice)
     settle(alice, alice.claim()[0])
@@ -91,7 +91,7 @@ def test_pass_reads_only_changed_segments_and_a_bounded_share_of_the_rest(
     message = {"recipients": ["alice"], "project": "main", "type": "note", "payload": PAYLOAD}
     assert bob.post("events", {"events": [message] * 1000}).status_code == 201
     bob.publish(alice, bob)
-    meter = UsageMeter(world.house.database)
+    meter = UsageMeter(world.state.database)
     assert meter.measure() == {"segments": 3, "tenants": 1}
     monkeypatch.setattr(usage, "RECHECK_BYTES", 0)
     assert meter.measure() == {"segments": 0, "tenants": 0}
@@ -110,7 +110,7 @@ def test_concurrent_creations_stop_exactly_at_the_quota(world: World) -> None:
     def create(number: int) -> None:
         with suppress(QuotaExceeded):
             work = partial(create_agent, tenant_id=world.tenants["acme"], name=f"agent-{number}")
-            world.house.database.run(work)
+            world.state.database.run(work)
 
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(create, range(8)))
@@ -121,7 +121,7 @@ def test_erased_and_pruned_data_is_noticed_in_the_next_pass(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(usage, "RECHECK_BYTES", 0)
-    database, boss = world.house.database, world.service("acme", "boss", ALL_TENANT)
+    database, boss = world.state.database, world.service("acme", "boss", ALL_TENANT)
     meter, why = UsageMeter(database), {"reason": "x"}
     events = [boss.publish(alice)[0] for _ in range(2)]
     room = bob.post("rooms", {"name": "r", "project": "main", "members": []}).json

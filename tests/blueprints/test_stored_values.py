@@ -75,7 +75,7 @@ def test_stored_payload_beyond_the_depth_limit_is_readable(world: World, alice: 
     deep = Publication(
         recipients=recipients, project="main", type="t", payload=nested(200).encode()
     )
-    (made,) = world.house.database.run(lambda s: publish(s, producer_of(s, alice.id), [deep]))
+    (made,) = world.state.database.run(lambda s: publish(s, producer_of(s, alice.id), [deep]))
     for read in read_as_cloud_events(alice, f"evt_{made.event_id.hex()}"):
         assert read["data"] == json.loads(nested(200))
 
@@ -118,7 +118,7 @@ def test_awkward_values_stay_usable_after_the_limit_is_lowered(
     alice.call("PUT", "A/memory/main/k", data=f'{{"value":{payload}}}', content_type=JSON)
 
     lowered = {"payload_limit_bytes": 1024}
-    with open_world(world.house.settings.database_url, lowered, populate=False) as later:
+    with open_world(world.state.settings.database_url, lowered, populate=False) as later:
         alice.client = root.client = later.client
         for read in read_as_cloud_events(alice, failed):
             assert read["data"] == json.loads(payload)

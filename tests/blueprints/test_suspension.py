@@ -22,7 +22,7 @@ from tests.blueprints.support.world import Caller, World, verbs
 
 
 def suspend(world: World, *, suspended: bool = True) -> None:
-    world.house.database.run(
+    world.state.database.run(
         lambda s: set_suspended(s, "acme", suspended=suspended, audit=IN_PROCESS)
     )
 
@@ -74,8 +74,8 @@ def test_code_and_refresh_token_are_refused_without_being_used_up(
 
 
 def test_streams_sources_and_application_publishing_stop(world: World, alice: Caller) -> None:
-    sender, run = create_sender(world), world.house.database.run
-    claims: Claims = world.house.authenticator.identify(alice.token).claims
+    sender, run = create_sender(world), world.state.database.run
+    claims: Claims = world.state.authenticator.identify(alice.token).claims
     suspend(world)
     assert run(lambda session: reauthorize_streams(session, [claims])) == {claims: frozenset()}
     assert sender.send(build_body()).status_code == 401
@@ -94,8 +94,8 @@ def test_platform_admin_suspends_a_tenant_and_locks_out_its_operators(world: Wor
     admin.get("/platform/tenants")
     assert admin.send(f"{path}/suspend").status_code == 303
     assert member.get("/overview").headers["Location"].startswith("/sign-in")
-    link = world.house.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN))
-    assert isinstance(world.house.database.run(lambda s: consume_link(s, link)), LinkRejected)
+    link = world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN))
+    assert isinstance(world.state.database.run(lambda s: consume_link(s, link)), LinkRejected)
     admin.get("/platform/tenants")
     assert "Suspended" in admin.page.text
     assert admin.send(f"{path}/resume").status_code == 303

@@ -14,8 +14,8 @@ from playwright.sync_api import Browser, Page
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import device
 from tests.blueprints.console.support.resources import latest_entry_id
-from tests.browser.furnished import TENANT, Furnished, furnished
 from tests.browser.pages import pages_of
+from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.chromium import chromium
 
 FOLDER = Path(__file__).resolve().parents[2] / "screenshots"
@@ -37,12 +37,12 @@ def main(words: list[str]) -> None:
     for full in (True, False):
         with tempfile.TemporaryDirectory(prefix="restante-") as folder:
             url = f"sqlite:///{folder}/mail.db"
-            with chromium() as browser, furnished(url, Path(folder), full=full) as one:
+            with chromium() as browser, seeded_server(url, Path(folder), full=full) as one:
                 one.ids |= _examples(one)
                 _take(one, browser, FOLDER / ("full" if full else "empty"), words)
 
 
-def _examples(one: Furnished) -> dict[str, str]:
+def _examples(one: SeededServer) -> dict[str, str]:
     """What more pages can show one of."""
     found = {"operator_id": one.operators[Role.OPERATOR].public_id}
     if one.boss is not None:
@@ -52,7 +52,7 @@ def _examples(one: Furnished) -> dict[str, str]:
     return found
 
 
-def _take(one: Furnished, browser: Browser, folder: Path, words: list[str]) -> None:
+def _take(one: SeededServer, browser: Browser, folder: Path, words: list[str]) -> None:
     app = one.world.app
     root = [path for path in pages_of(app, Role.PLATFORM_ADMIN, one.ids) if "/platform" in path]
     own = [path for path in pages_of(app, Role.TENANT_ADMIN, one.ids) if path not in root]
@@ -86,7 +86,7 @@ def _take(one: Furnished, browser: Browser, folder: Path, words: list[str]) -> N
     sys.stdout.write(f"{folder}\n")
 
 
-def _look_up(one: Furnished, page: Page) -> None:
+def _look_up(one: SeededServer, page: Page) -> None:
     """What an operator sees of a device before it is let in."""
     page.get_by_label("Code").fill(device(one.world).user_code)
     page.get_by_label("Code").press("Enter")

@@ -16,7 +16,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from restante.permissions.roles import Role
-from tests.browser.furnished import TENANT, Furnished, furnished, publications, send
+from tests.browser.seeded_server import TENANT, SeededServer, publications, seeded_server, send
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty
 from tests.support.session import known_url
@@ -33,19 +33,19 @@ def wave(pytestconfig: pytest.Config) -> int:
 
 
 @pytest.fixture(scope="module")
-def house(worker_folder: Path, worker_name: str, wave: int) -> Iterator[Furnished]:
+def server(worker_folder: Path, worker_name: str, wave: int) -> Iterator[SeededServer]:
     """A seeded server, on MySQL if available."""
     kind = next(one for one in ("mysql", "mariadb", "sqlite") if one == "sqlite" or known_url(one))
     url = create_empty(kind, f"restante_{worker_name}_jobs", worker_folder)
-    with furnished(url, worker_folder, poison=wave) as one:
+    with seeded_server(url, worker_folder, poison=wave) as one:
         yield one
 
 
 @pytest.fixture
-def page(browser: Browser, house: Furnished) -> Iterator[Page]:
+def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
     """A tenant admin's page. CSP violations and script errors fail the test."""
     how = {"viewport": {"width": 1440, "height": 900}, "timezone_id": "Asia/Kolkata"}
-    context = house.context(browser, Role.TENANT_ADMIN, **how)
+    context = server.context(browser, Role.TENANT_ADMIN, **how)
     context.set_default_timeout(STEP_MILLISECONDS)
     expect.set_options(timeout=STEP_MILLISECONDS)
     one = context.new_page()
@@ -59,15 +59,15 @@ def page(browser: Browser, house: Furnished) -> Iterator[Page]:
     assert thrown == []
 
 
-def status(house: Furnished, path: str) -> Any:
+def status(server: SeededServer, path: str) -> Any:
     """Return the JSON response of an API GET request."""
-    assert house.boss is not None
-    response = house.boss.get(path)
+    assert server.boss is not None
+    response = server.boss.get(path)
     assert response.status_code == 200, response.text
     return response.json
 
 
-def test_bulk_redrive_requeues_failed_events(house: Furnished, page: Page, wave: int) -> None:
+def test_bulk_redrive_requeues_failed_events(server: SeededServer, page: Page, wave: int) -> None:
     page.goto("/overview")
     expect(page).to_have_title(re.compile(r"^\(!\) Overview"))
     page.locator("#alerts").get_by_role("link", name="View events").first.click()
@@ -81,18 +81,18 @@ def test_bulk_redrive_requeues_failed_events(house: Furnished, page: Page, wave:
     expect(page.get_by_text("Completed on")).to_be_visible(
         timeout=WAVE_MILLISECONDS
     )  # without a reload
-    left = status(house, "admin/quarantine?limit=1")
+    left = status(server, "admin/quarantine?limit=1")
     assert sum(group["count"] for group in left["groups"]) == 3
-    clerk = house.agents["invoice-reconciler"]
+    clerk = server.agents["invoice-reconciler"]
     assert clerk.get("A/inbox/stats").json["pending"] >= wave
 
 
-def test_callbacks_can_be_approved_and_rejected(house: Furnished, page: Page) -> None:
+def test_callbacks_can_be_approved_and_rejected(server: SeededServer, page: Page) -> None:
     for name, button, after in (
         ("wanted", "Approve webhook", "active"),
         ("unwanted", "Reject webhook", "rejected"),
     ):
-        callback_id = house.ids[name]
+        callback_id = server.ids[name]
         page.goto(f"/callbacks/{callback_id}")
         page.get_by_label("Reason").fill("asked their owner")
         if after == "rejected":
@@ -100,13 +100,13 @@ def test_callbacks_can_be_approved_and_rejected(house: Furnished, page: Page) ->
             expect(page.get_by_text("You cannot undo this.")).to_be_visible()
         page.get_by_role("button", name=button, exact=True).click()
         expect(page.locator("#steps [aria-current=step]")).to_contain_text(after.capitalize())
-        found = status(house, f"admin/callbacks?status={after}")["callbacks"]
+        found = status(server, f"admin/callbacks?status={after}")["callbacks"]
         assert callback_id in [one["callback_id"] for one in found]
 
 
-def test_changing_scopes_closes_the_agents_stream(house: Furnished, page: Page) -> None:
-    planner = house.agents["route-planner"]
-    stream = http.client.HTTPConnection("127.0.0.1", house.served.port, timeout=60)
+def test_changing_scopes_closes_the_agents_stream(server: SeededServer, page: Page) -> None:
+    planner = server.agents["route-planner"]
+    stream = http.client.HTTPConnection("127.0.0.1", server.served.port, timeout=60)
     headers = {"Authorization": f"Bearer {planner.token}"}
     stream.request("GET", f"/api/v1/agents/{planner.id}/subscribe", headers=headers)
     lines = stream.getresponse()
@@ -129,13 +129,13 @@ def test_changing_scopes_closes_the_agents_stream(house: Furnished, page: Page) 
     expect(page.locator("main")).not_to_contain_text("dispatch")
 
 
-def test_agent_approved_by_device_code_can_claim(house: Furnished, page: Page) -> None:
-    agent = house.agents["translator-eu"]
+def test_agent_approved_by_device_code_can_claim(server: SeededServer, page: Page) -> None:
+    agent = server.agents["translator-eu"]
 
     def said(path: str, **form: str) -> Any:
         body = urlencode({"client_id": agent.id, **form}).encode()
         try:
-            with urllib.request.urlopen(f"{house.served.url}{path}", body) as response:
+            with urllib.request.urlopen(f"{server.served.url}{path}", body) as response:
                 return json.load(response)
         except urllib.error.HTTPError as error:
             return json.load(error)
@@ -154,8 +154,10 @@ def test_agent_approved_by_device_code_can_claim(house: Furnished, page: Page) -
     assert agent.claim(limit=1)
 
 
-def test_event_search_shows_timeline_and_audits_payload_read(house: Furnished, page: Page) -> None:
-    event_id = house.ids["event_id"]
+def test_event_search_shows_timeline_and_audits_payload_read(
+    server: SeededServer, page: Page
+) -> None:
+    event_id = server.ids["event_id"]
     page.goto("/inboxes")
     page.keyboard.press("/")
     page.keyboard.type(event_id)
@@ -169,34 +171,36 @@ def test_event_search_shows_timeline_and_audits_payload_read(house: Furnished, p
     expect(page.locator("tbody tr").first).to_contain_text("payload.read")
 
 
-def test_pages_update_live_and_show_when_offline(house: Furnished, page: Page) -> None:
-    assert house.boss is not None
-    agent = house.agents["report-writer"]
+def test_pages_update_live_and_show_when_offline(server: SeededServer, page: Page) -> None:
+    assert server.boss is not None
+    agent = server.agents["report-writer"]
     page.goto("/inboxes")
     row = page.get_by_role("row").filter(has_text="report-writer")
     before = int(row.locator("td").nth(1).inner_text().split()[0])
-    send(house.boss, publications(agent, "research", "late", 7))
+    send(server.boss, publications(agent, "research", "late", 7))
     expect(row.locator("td").nth(1)).to_contain_text(str(before + 7))
-    another = house.world.agent(TENANT, "another-one", ["agent:research:read"])
+    another = server.world.agent(TENANT, "another-one", ["agent:research:read"])
     newer = page.get_by_role("button", name="Show 1 new inbox")
-    send(house.boss, publications(agent, "research", "late", 1))
+    send(server.boss, publications(agent, "research", "late", 1))
     expect(newer).to_be_visible()
     expect(page.get_by_role("row").filter(has_text="another-one")).to_have_count(0)
     page.keyboard.press("n")
     expect(page.get_by_role("row").filter(has_text="another-one")).to_have_count(1)
     page.goto(f"/inboxes/{another.id}")
     expect(page.locator("#events")).to_contain_text("No open events")
-    send(house.boss, publications(another, "research", "late", 1))
+    send(server.boss, publications(another, "research", "late", 1))
     expect(page.locator("#events tbody tr")).to_have_count(1)
     expect(page.locator("#read")).to_contain_text("Latest #1")
     page.context.set_offline(True)
-    send(house.boss, publications(agent, "research", "late", 1))
+    send(server.boss, publications(agent, "research", "late", 1))
     expect(page.get_by_text("Retrying every 10 s")).to_be_visible()
     page.context.set_offline(False)
     expect(page.get_by_text("Retrying every 10 s")).to_be_hidden()
 
 
-def test_keyboard_shortcuts_navigate_and_toggle_local_time(house: Furnished, page: Page) -> None:
+def test_keyboard_shortcuts_navigate_and_toggle_local_time(
+    server: SeededServer, page: Page
+) -> None:
     page.goto("/overview")
     page.keyboard.press("?")
     expect(page.get_by_role("dialog")).to_be_visible()
@@ -208,13 +212,17 @@ def test_keyboard_shortcuts_navigate_and_toggle_local_time(house: Furnished, pag
     page.keyboard.press("j")
     page.keyboard.press("Enter")
     expect(page).to_have_url(re.compile("/inboxes/agt_"))
-    page.goto(f"/events/{house.ids['event_id']}")
+    page.goto(f"/events/{server.ids['event_id']}")
     expect(page.locator("#timeline [data-zone]")).to_have_text("UTC")
     page.keyboard.press("t")
     expect(page.locator("#clock [value=local]")).to_have_attribute("aria-pressed", "true")
     page.reload()
     expect(page.locator("#clock [value=local]")).to_have_attribute("aria-pressed", "true")
-    for path in (f"/events/{house.ids['event_id']}", "/audit", f"/callbacks/{house.ids['wanted']}"):
+    for path in (
+        f"/events/{server.ids['event_id']}",
+        "/audit",
+        f"/callbacks/{server.ids['wanted']}",
+    ):
         page.goto(path)
         times = page.locator("main time[data-format]:not([data-format=date])").all()
         assert times, path
@@ -222,13 +230,13 @@ def test_keyboard_shortcuts_navigate_and_toggle_local_time(house: Furnished, pag
             at = datetime.fromisoformat(one.get_attribute("datetime") or "")
             expect(one).to_contain_text(at.astimezone(INDIA).strftime("%H:%M"))
     page.keyboard.press("t")
-    page.goto(f"/events/{house.ids['event_id']}")
+    page.goto(f"/events/{server.ids['event_id']}")
     expect(page.locator("#timeline [data-zone]")).to_have_text("UTC")
 
 
-def test_lease_countdown_updates_without_layout_shift(house: Furnished, page: Page) -> None:
+def test_lease_countdown_updates_without_layout_shift(server: SeededServer, page: Page) -> None:
     """A script updates the text and the ring animates itself. Reduced motion hides the ring."""
-    agent = house.agents["night-batch"]
+    agent = server.agents["night-batch"]
     agent.claim(limit=1, lease_seconds=62, consumer="steps")
     page.clock.install()
     # Leave live updates unanswered, because they would replace the element while it is measured.
@@ -258,8 +266,8 @@ def test_lease_countdown_updates_without_layout_shift(house: Furnished, page: Pa
     expect(words).to_be_visible()
 
 
-def test_two_tabs_share_one_stream(house: Furnished, page: Page) -> None:
-    assert house.boss is not None
+def test_two_tabs_share_one_stream(server: SeededServer, page: Page) -> None:
+    assert server.boss is not None
     page.goto("/overview")
     requested: list[str] = []
     other = page.context.new_page()
@@ -267,14 +275,14 @@ def test_two_tabs_share_one_stream(house: Furnished, page: Page) -> None:
     other.goto("/overview")
     pending = other.locator("[data-stat=pending]")
     before = pending.inner_text()
-    send(house.boss, publications(house.agents["report-writer"], "research", "late", 3))
+    send(server.boss, publications(server.agents["report-writer"], "research", "late", 3))
     expect(pending).not_to_have_text(before)
     assert not [url for url in requested if url.endswith("/live")]
     with other.expect_request(re.compile("/live$")):
         page.close()
 
 
-def test_unresponsive_stream_shows_disconnected_notice(house: Furnished, page: Page) -> None:
+def test_unresponsive_stream_shows_disconnected_notice(server: SeededServer, page: Page) -> None:
     page.route(re.compile("/live$"), lambda _: None)
     page.clock.install()
     page.goto("/overview")
@@ -285,7 +293,7 @@ def test_unresponsive_stream_shows_disconnected_notice(house: Furnished, page: P
     expect(page.locator("#live")).to_be_hidden()
 
 
-def test_bracket_keys_go_to_next_and_first_page(house: Furnished, page: Page) -> None:
+def test_bracket_keys_go_to_next_and_first_page(server: SeededServer, page: Page) -> None:
     page.goto("/events")
     page.keyboard.press("]")
     page.wait_for_url(re.compile("page="))
@@ -293,11 +301,11 @@ def test_bracket_keys_go_to_next_and_first_page(house: Furnished, page: Page) ->
     page.wait_for_url(re.compile("/events$"))
 
 
-def test_long_words_do_not_overflow_on_phones(house: Furnished, page: Page) -> None:
+def test_long_words_do_not_overflow_on_phones(server: SeededServer, page: Page) -> None:
     page.set_viewport_size({"width": 360, "height": 800})
-    agent = house.agents["route-planner"].id
+    agent = server.agents["route-planner"].id
     for path, where in (
-        (f"/callbacks/{house.ids['wanted']}", ".facts-line code"),
+        (f"/callbacks/{server.ids['wanted']}", ".facts-line code"),
         (f"/inboxes/{agent}/remove", "label[for=typed] b"),
     ):
         page.goto(path)

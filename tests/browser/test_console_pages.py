@@ -13,8 +13,8 @@ import pytest
 from playwright.sync_api import Browser, Page
 
 from restante.permissions.roles import Role
-from tests.browser.furnished import Furnished, furnished
 from tests.browser.pages import pages_of
+from tests.browser.seeded_server import SeededServer, seeded_server
 from tests.support.axe_core import OF_COLOUR, found_by, script
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty
@@ -38,11 +38,11 @@ VIEWPORTS: dict[tuple[int, int], dict[Literal["light", "dark"], tuple[str, ...]]
 
 
 @pytest.fixture(scope="module")
-def house(worker_folder: Path, worker_name: str) -> Iterator[Furnished]:
+def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
     """A seeded server, on MySQL if available."""
     kind = next(one for one in ("mysql", "mariadb", "sqlite") if one == "sqlite" or known_url(one))
     url = create_empty(kind, f"restante_{worker_name}_pages", worker_folder)
-    with furnished(url, worker_folder) as one:
+    with seeded_server(url, worker_folder) as one:
         yield one
 
 
@@ -70,10 +70,12 @@ def find_problems(page: Page) -> Iterator[str]:
             yield from (f"{theme} {width}: {line}" for line in found_by(page, rules))
 
 
-def test_pages_pass_axe_and_do_not_overflow(browser: Browser, house: Furnished, axe: str) -> None:
+def test_pages_pass_axe_and_do_not_overflow(
+    browser: Browser, server: SeededServer, axe: str
+) -> None:
     faults: list[str] = []
     for role, mine in ((Role.TENANT_ADMIN, True), (Role.PLATFORM_ADMIN, False)):
-        context = house.context(browser, role)
+        context = server.context(browser, role)
         context.set_default_timeout(STEP_MILLISECONDS)
         page = context.new_page()
         page.add_init_script(axe)
@@ -81,7 +83,7 @@ def test_pages_pass_axe_and_do_not_overflow(browser: Browser, house: Furnished, 
         page.on("pageerror", lambda error, told=faults: told.append(str(error)))
         paths = [
             path
-            for path in pages_of(house.world.app, role, house.ids)
+            for path in pages_of(server.world.app, role, server.ids)
             if path.startswith("/platform") is not mine
         ]
         assert len(paths) > (10 if mine else 1)
@@ -96,8 +98,10 @@ def test_pages_pass_axe_and_do_not_overflow(browser: Browser, house: Furnished, 
     assert not faults, "\n".join(faults)
 
 
-def test_sidebar_collapses_and_content_width_is_capped(browser: Browser, house: Furnished) -> None:
-    context = house.context(browser, viewport={"width": 900, "height": 900})
+def test_sidebar_collapses_and_content_width_is_capped(
+    browser: Browser, server: SeededServer
+) -> None:
+    context = server.context(browser, viewport={"width": 900, "height": 900})
     page = context.new_page()
     page.goto("/overview")
     for width, rail, sheet in (
@@ -128,8 +132,10 @@ def test_sidebar_collapses_and_content_width_is_capped(browser: Browser, house: 
     context.close()
 
 
-def test_amend_form_survives_back_and_submits_on_enter(browser: Browser, house: Furnished) -> None:
-    context = house.context(browser, Role.TENANT_ADMIN, java_script_enabled=False)
+def test_amend_form_survives_back_and_submits_on_enter(
+    browser: Browser, server: SeededServer
+) -> None:
+    context = server.context(browser, Role.TENANT_ADMIN, java_script_enabled=False)
     page = context.new_page()
     page.set_default_timeout(STEP_MILLISECONDS)
     page.goto("/quarantine/amend?all=yes")
@@ -151,9 +157,9 @@ def test_amend_form_survives_back_and_submits_on_enter(browser: Browser, house: 
 
 
 def test_form_state_survives_theme_change_and_history_navigation(
-    browser: Browser, house: Furnished
+    browser: Browser, server: SeededServer
 ) -> None:
-    context = house.context(browser, Role.TENANT_ADMIN)
+    context = server.context(browser, Role.TENANT_ADMIN)
     page = context.new_page()
     page.set_default_timeout(STEP_MILLISECONDS)
     page.goto("/quarantine/redrive?all=yes")

@@ -15,9 +15,9 @@ def test_malicious_input_causes_no_error_leak_or_injection(
 ) -> None:
     with (
         open_world(database.url, {}) as world,
-        record_injected_sql(world.house.database.engine) as injected_sql,
+        record_injected_sql(world.state.database.engine) as injected_sql,
     ):
-        send = WSGITransport(world.app, world.house.settings.public_url.removeprefix("http://"))
+        send = WSGITransport(world.app, world.state.settings.public_url.removeprefix("http://"))
         campaign = Campaign(Targets(world), send, seed=7, variants=1)
         campaign.fuzz_api()
         # Fuzz the pages on one backend only. MariaDB is preferred, because it is stricter than SQLite.

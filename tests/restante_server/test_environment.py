@@ -89,7 +89,7 @@ def test_server_works_at_the_bounds_of_every_number(
         assert agent.post("events", message, headers={"Idempotency-Key": "k"}).status_code == 201
         assert agent.post("A/inbox/claim", {}).status_code == 200
         assert agent.get("A/inbox").status_code == 200
-        assert JobGroup(make_maintenance_jobs(world.house.database, None)).run_once()
+        assert JobGroup(make_maintenance_jobs(world.state.database, None)).run_once()
 
 
 def test_values_from_env_files_and_templates_are_understood(

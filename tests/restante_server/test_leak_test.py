@@ -150,13 +150,13 @@ def test_damaged_schema_is_caught(engine: Engine) -> None:
 
 def test_database_in_use_is_rejected_and_untouched(engine: Engine) -> None:
     migrate.upgrade(engine, MIGRATIONS)
-    house = Database(engine)
-    house.run(lambda session: create_tenant(session, "acme", require_signatures=False))
+    database = Database(engine)
+    database.run(lambda session: create_tenant(session, "acme", require_signatures=False))
     with pytest.raises(NotDisposable, match="acme"):
         create_sandbox(engine, MIGRATIONS, seed=1)
     count = text("SELECT COUNT(*) FROM restante_tenant")
-    assert house.run(lambda session: session.connection().execute(count).scalar()) == 1
-    house.run(lambda session: session.connection().execute(delete(tenant)))
+    assert database.run(lambda session: session.connection().execute(count).scalar()) == 1
+    database.run(lambda session: session.connection().execute(delete(tenant)))
 
 
 def test_database_with_foreign_tables_is_rejected(engine: Engine) -> None:

@@ -58,7 +58,7 @@ def test_endpoint_exists_only_while_the_setting_is_on(
 def test_card_describes_the_agent_and_can_be_cached(
     world: World, client: A2AClient, alice: Caller
 ) -> None:
-    url, path = world.house.settings.public_url, card_path(alice.id)
+    url, path = world.state.settings.public_url, card_path(alice.id)
     first = world.client.get(path, headers={"Host": "evil.example"})
     assert all(first.json[name] for name in ("description", "version", "skills"))
     assert first.headers["Cache-Control"] == "public, max-age=60"
@@ -100,7 +100,7 @@ def test_a2a_token_is_valid_only_under_a2a(world: World, client: A2AClient, bob:
             ]
         )
 
-    url = world.house.settings.public_url
+    url = world.state.settings.public_url
     metadata_url = f"{url}/.well-known/oauth-protected-resource/a2a"
     challenge = world.client.post(f"/a2a/{client.agent_id}").headers["WWW-Authenticate"]
     assert challenge == f'Bearer resource_metadata="{metadata_url}"'
@@ -118,8 +118,8 @@ def test_a2a_token_is_valid_only_under_a2a(world: World, client: A2AClient, bob:
 def test_browser_login_for_a2a_needs_no_signature_and_keeps_its_audience(
     world: World, client: A2AClient, bob: Caller
 ) -> None:
-    url = world.house.settings.public_url
-    world.house.database.run(
+    url = world.state.settings.public_url
+    world.state.database.run(
         lambda s: s.connection().execute(tenant.update().values(require_signatures=True))
     )
     assert problem(replace(client, caller=bob).post("ListTasks")) == (401, "signature-missing")
@@ -178,7 +178,7 @@ def test_mistakes_in_a_request_are_json_rpc_errors(client: A2AClient) -> None:
 
 
 def test_message_must_fit_into_a_payload(world: World, client: A2AClient) -> None:
-    limit = world.house.settings.payload_limit_bytes
+    limit = world.state.settings.payload_limit_bytes
     assert client.send("x" * (limit - 300))["id"]
     response = client.post("SendMessage", message=build_message("x" * limit))
     assert (problem(response), response.json["limit_bytes"]) == ((413, "payload-too-large"), limit)

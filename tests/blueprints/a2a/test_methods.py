@@ -257,7 +257,7 @@ def test_blocking_send_returns_the_open_task_within_30_seconds(
     waits.steps = [lambda: alice.claim(lease_seconds=600)]
     assert get_state(client.call("SendMessage", message=build_message())["task"]) == "WORKING"
     assert 29 < waits.now < 30
-    waits.steps = [world.house.hub.drain]
+    waits.steps = [world.state.hub.drain]
     assert get_state(client.call("SendMessage", message=build_message())["task"]) == "SUBMITTED"
 
 

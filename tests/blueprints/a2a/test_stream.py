@@ -51,7 +51,7 @@ def start_idle_stream(client: A2AClient, alice: Caller) -> Iterator[Json]:
 
 def run_heartbeat(world: World, seconds: float = 60) -> None:
     """Run the heartbeat job as if some time had passed."""
-    state = world.house
+    state = world.state
     later = state.streams.clock() + seconds
     state.streams.clock = lambda: later
     AgentHeartbeatJob(state.database, state.streams, state.presence).run_once()
@@ -68,7 +68,7 @@ def test_stream_sends_the_task_and_every_update_in_order(
     (repeat,) = client.stream("SendStreamingMessage", message=message)
     assert get_state(repeat["task"]) == "COMPLETED"
     assert client.fail("SubscribeToTask", id=repeat["task"]["id"]) == -32004
-    assert (len(world.house.streams), world.house.hub.is_empty) == (0, True)
+    assert (len(world.state.streams), world.state.hub.is_empty) == (0, True)
 
 
 def test_only_a_subscription_continues_after_a_request_for_input(
@@ -89,15 +89,15 @@ def test_only_a_subscription_continues_after_a_request_for_input(
 def test_stream_is_woken_by_an_ack_on_another_server(
     world: World, client: A2AClient, alice: Caller
 ) -> None:
-    with open_world(world.house.settings.database_url, {}, populate=False) as other:
+    with open_world(world.state.settings.database_url, {}, populate=False) as other:
         frames = start_idle_stream(
             replace(client, caller=replace(client.caller, client=other.client)), alice
         )
         tailer = Tailer()
-        tailer.advance(other.house.database.run(tailer.read))
+        tailer.advance(other.state.database.run(tailer.read))
         (event,) = alice.get("A/inbox/claims").json["events"]
         settle(alice, event, result="Done.")
-        other.house.hub.deliver(tailer.advance(other.house.database.run(tailer.read)))
+        other.state.hub.deliver(tailer.advance(other.state.database.run(tailer.read)))
         assert list(map(describe, frames)) == ["Done.", "COMPLETED"]
 
 
@@ -105,10 +105,10 @@ def test_heartbeat_sends_a_keep_alive_and_repairs_a_lost_notification(
     world: World, client: A2AClient, alice: Caller
 ) -> None:
     frames = start_idle_stream(client, alice)
-    world.house.presence.take()
+    world.state.presence.take()
     run_heartbeat(world)
-    assert (next(frames), world.house.presence.take()) == ({}, [])
-    world.house.database.context.on_notify = None
+    assert (next(frames), world.state.presence.take()) == ({}, [])
+    world.state.database.context.on_notify = None
     client.call("CancelTask", id=client.call("ListTasks")["tasks"][0]["id"])
     run_heartbeat(world)
     assert list(map(describe, frames)) == ["CANCELED"]
@@ -125,12 +125,12 @@ def test_stream_ends_with_an_error_when_it_may_not_continue(
         "setting": lambda: change(admin, alice, a2a=False),
         "protocol": lambda: admin.call("PATCH", "admin/tenant", json={"protocols": ["mcp"]}),
         "token": lambda: run_heartbeat(world, 600),
-        "shutdown": lambda: world.house.streams.all()[0].end(EndReason.SHUTDOWN),
+        "shutdown": lambda: world.state.streams.all()[0].end(EndReason.SHUTDOWN),
     }[cause]()
     run_heartbeat(world)
     (last,) = frames
     assert "use SubscribeToTask" in last["error"]["message"]
-    assert len(world.house.streams) == 0
+    assert len(world.state.streams) == 0
 
 
 def test_stream_survives_a_short_database_outage(
@@ -155,7 +155,7 @@ def test_streams_count_against_the_limits(world: World, client: A2AClient, alice
         client.stream("SubscribeToTask", id=task["id"]) for _ in range(MAX_STREAMS_PER_AGENT + 1)
     ]
     assert "too many streams" in list(streams[0])[-1]["error"]["message"]
-    world.house.streams.limit = MAX_STREAMS_PER_AGENT
+    world.state.streams.limit = MAX_STREAMS_PER_AGENT
     assert problem(client.post("SubscribeToTask", id=task["id"])) == (503, "overloaded")
     assert problem(client.post("SendStreamingMessage", message=build_message())) == (
         503,
@@ -165,7 +165,7 @@ def test_streams_count_against_the_limits(world: World, client: A2AClient, alice
 
 
 def test_one_caller_cannot_take_all_streams(world: World, client: A2AClient) -> None:
-    world.house.streams.limit = 100
+    world.state.streams.limit = 100
     streams = [client.stream("SendStreamingMessage", message=build_message()) for _ in range(10)]
     task = next(streams[0])["task"]
     for response in (

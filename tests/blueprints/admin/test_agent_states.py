@@ -92,7 +92,7 @@ def test_paused_agent_claims_nothing_until_resumed(
     assert alice.post(f"A/inbox/{held['event_id']}/ack", {"claim_generation": 1}).status_code == 200
     assert len(alice.get("A/inbox?status=open").json["events"]) == 1
     rung: list[Notification] = []
-    world.house.database.context.on_notify = rung.extend
+    world.state.database.context.on_notify = rung.extend
     assert step(admin, alice, "resume")["paused"] is False
     assert [(encode_id(Prefix.AGENT, ring.recipient_id), ring.head) for ring in rung] == [
         (alice.id, 2)

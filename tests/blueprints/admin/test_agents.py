@@ -69,8 +69,8 @@ def test_created_agent_can_publish_and_claim(world: World, admin: Caller) -> Non
 def test_last_seen_at_is_set_after_a_request(world: World, admin: Caller, alice: Caller) -> None:
     assert admin.get(f"admin/agents/{alice.id}").json["last_seen_at"] is None
     alice.get("A/inbox")
-    seen = world.house.presence.take()
-    world.house.database.run(lambda s: write_presence(s, seen))
+    seen = world.state.presence.take()
+    world.state.database.run(lambda s: write_presence(s, seen))
     assert admin.get(f"admin/agents/{alice.id}").json["last_seen_at"] is not None
     (listed,) = admin.get("admin/agents").json["agents"]
     assert listed["last_seen_at"] is not None

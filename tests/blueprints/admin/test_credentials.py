@@ -50,8 +50,8 @@ def new_key() -> tuple[Ed25519PrivateKey, dict[str, str]]:
 
 def assertion_token_status(world: World, who: str, key: Ed25519PrivateKey) -> int:
     """Request a token with a signed assertion and return the status code."""
-    issuer = world.house.settings.public_url
-    now = int(world.house.database.run(database_now).replace(tzinfo=UTC).timestamp())
+    issuer = world.state.settings.public_url
+    now = int(world.state.database.run(database_now).replace(tzinfo=UTC).timestamp())
     claims = {"iss": who, "sub": who, "aud": issuer, "jti": new_id().hex(), "exp": now + 60}
     parts = [{"alg": "EdDSA"}, claims]
     signed = b".".join(urlsafe_b64encode(json.dumps(p).encode()).rstrip(b"=") for p in parts)
@@ -231,7 +231,7 @@ def test_device_login_is_listed_and_can_be_revoked(
 ) -> None:
     raw, tenant_id = decode_id(Prefix.AGENT, alice.id) or b"", world.tenants["acme"]
     login = ApprovedDevice(raw, tenant_id, "restante-agent", (), host="laptop")
-    database = world.house.database
+    database = world.state.database
     family, _ = database.run(lambda s: create_family(s, login, now=database_now(s)))
     path = f"admin/agents/{alice.id}/credentials"
     shown = list_credentials(admin, path)[1]

@@ -164,7 +164,7 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
     assert admin.post("admin/quarantine/redrive", amend | WHY).status_code == 202
     change_project(admin, unread_after_seconds=1, unread_escalate_to=lead.id)
     world.pass_time(30)
-    assert ESCALATIONS_JOB.bind(world.house.database).run_once()["escalated"]
+    assert ESCALATIONS_JOB.bind(world.state.database).run_once()["escalated"]
     assert peer.get(f"events/{failed['event_id']}").json["last_error"]["message"] == marker
     return agent, peer, admin
 
@@ -194,7 +194,7 @@ def test_interrupted_agent_erasure_leaves_no_marker_and_spares_other_tenants(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(agents, "SCAN_SIZE", 3)
-    database = world.house.database
+    database = world.state.database
     world.tenant("rival", "main")
     fill_every_column(world, "rival", "other")
     rival_rows = dump_tables(database)
@@ -246,7 +246,7 @@ def test_batch_that_another_worker_has_done_is_rolled_back(
         return agents.erase_agent_batch(session, job, limit)
 
     with pytest.raises(BatchConflict):
-        world.house.database.run(lambda session: run_batch(session, job_id, erase=race))
+        world.state.database.run(lambda session: run_batch(session, job_id, erase=race))
     run_triage_jobs(world)
     assert admin.get(f"admin/jobs/job_{job_id.hex()}").json["state"] == "completed"
 
@@ -273,7 +273,7 @@ def test_erasing_a_claimed_event_fences_its_holder_and_promotes_the_next(
     )
     assert repeat.json["events"][0]["event_id"] == event["event_id"]
 
-    assert find_marker(world.house.database, MARKER) == set()
+    assert find_marker(world.state.database, MARKER) == set()
     assert [e["event_id"] for e in alice.claim()] == [following["event_id"]]
     (report,) = bob.claim()
     assert (report["payload"]["status"], report["payload"]["reason"]) == ("cancelled", "erased")
@@ -290,7 +290,7 @@ def test_ordering_key_of_one_erased_event_is_deleted_without_reusing_its_fences(
     bob.publish(alice, ordering_key="k")
     first = claim_one(alice)
     erase(admin, first)
-    assert dump_tables(world.house.database)["ordering_key"] == []
+    assert dump_tables(world.state.database)["ordering_key"] == []
     bob.publish(alice, ordering_key="k")
     assert claim_one(alice)["fence"] > first["fence"]
 
@@ -303,7 +303,7 @@ def test_erasing_a_completed_event_keeps_its_report_its_ack_and_other_recipients
     event = claim_one(alice)
     acked = settle(alice, event, result={"n": 10**40, "text": MARKER})
     assert erase(admin, event)["status"] == "completed"
-    assert find_marker(world.house.database, MARKER) == set()
+    assert find_marker(world.state.database, MARKER) == set()
     assert settle(alice, event, result=MARKER) == acked
     (report,) = bob.claim()
     assert (report["payload"]["result"], report["correlation_id"]) == (None, None)
@@ -323,7 +323,7 @@ def test_an_amended_event_and_its_correction_are_erased_together(
     pair = [original, claim_one(alice)]
     settle(alice, pair[1], "reject", reason=MARKER)
     assert erase(admin, pair[erased])["copies"] == [pair[1 - erased]["event_id"]]
-    assert find_marker(world.house.database, MARKER) == set()
+    assert find_marker(world.state.database, MARKER) == set()
     assert admin.get("admin/quarantine").json["events"] == []
 
 
@@ -334,7 +334,7 @@ def test_archived_and_scheduled_events_are_erased_and_cannot_be_republished(
     expire_by_retention(world, alice)
     scheduled = bob.publish(alice, **marked(delay_seconds=5))[0]
     assert [erase(admin, e)["status"] for e in (archived, scheduled)] == ["expired", "cancelled"]
-    assert find_marker(world.house.database, MARKER) == set()
+    assert find_marker(world.state.database, MARKER) == set()
     refused = admin.post(f"admin/events/{archived['event_id']}/republish", WHY)
     assert (refused.status_code, refused.json["reason"]) == (409, "erased")
     world.pass_time(10)
@@ -360,7 +360,7 @@ def test_erasing_an_event_ends_its_assignment_and_its_task(
     assert len(erase(admin, claim_one(alice))["copies"]) == 1
     assert (get_state(client.get(task)), alice.claim()) == ("CANCELED", [])
     assert len(client.call("ListTasks")["tasks"]) == 1
-    assert find_marker(world.house.database, MARKER) == set()
+    assert find_marker(world.state.database, MARKER) == set()
 
 
 def test_erasing_needs_its_own_scope_a_removed_agent_and_the_same_tenant(
@@ -385,7 +385,7 @@ def test_erasing_needs_its_own_scope_a_removed_agent_and_the_same_tenant(
 def apply_retention(world: World, *, after_days: int) -> None:
     world.pass_time(after_days * 86_400)
     for job in (RetentionJob, CleanupJob):
-        job(world.house.database).run_once()
+        job(world.state.database).run_once()
 
 
 def test_ordering_key_is_pruned_although_its_last_event_was_erased(
@@ -395,7 +395,7 @@ def test_ordering_key_is_pruned_although_its_last_event_was_erased(
     erase(admin, bob.publish(alice, ordering_key="k")[0])
     apply_retention(world, after_days=31)
     apply_retention(world, after_days=366)
-    assert dump_tables(world.house.database)["ordering_key"] == []
+    assert dump_tables(world.state.database)["ordering_key"] == []
 
 
 def test_agent_erasure_finds_a_report_that_has_outlived_its_event(
@@ -408,11 +408,11 @@ def test_agent_erasure_finds_a_report_that_has_outlived_its_event(
         settle(bob, bob.claim()[0], "reject", reason="later")
     apply_retention(world, after_days=31)
     apply_retention(world, after_days=366)
-    assert find_marker(world.house.database, MARKER) == {"event_content.payload"}
+    assert find_marker(world.state.database, MARKER) == {"event_content.payload"}
     start_erasure(admin, alice)
     run_triage_jobs(world)
-    assert find_marker(world.house.database, MARKER) == set()
-    assert find_marker(world.house.database, "stays") == {"event_content.payload"}
+    assert find_marker(world.state.database, MARKER) == set()
+    assert find_marker(world.state.database, "stays") == {"event_content.payload"}
     assert len(admin.get("admin/quarantine").json["events"]) == 2
 
 
@@ -425,9 +425,9 @@ def test_erasing_follows_a_rerouted_assignment_that_has_been_pruned(
     second = claim_one(carol)
     settle(carol, second, result=MARKER)
     apply_retention(world, after_days=31)
-    assert dump_tables(world.house.database)["assignment"] == []
+    assert dump_tables(world.state.database)["assignment"] == []
     erase(admin, second)
-    assert find_marker(world.house.database, MARKER) == set()
+    assert find_marker(world.state.database, MARKER) == set()
 
 
 def test_erased_events_can_be_read_over_every_protocol(

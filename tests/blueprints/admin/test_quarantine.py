@@ -40,7 +40,7 @@ def rejected_work(world: World, agent: Caller) -> str:
 
 
 def run_triage_jobs(world: World) -> None:
-    while TRIAGE_JOB.bind(world.house.database).run_once().get("more"):
+    while TRIAGE_JOB.bind(world.state.database).run_once().get("more"):
         pass
 
 

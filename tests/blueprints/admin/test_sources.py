@@ -48,13 +48,13 @@ def world(database: TestDatabase) -> Iterator[World]:
 
 
 def read_rows(world: World, table: Any) -> list[Any]:
-    return world.house.database.run(lambda s: list(s.connection().execute(select(table))))
+    return world.state.database.run(lambda s: list(s.connection().execute(select(table))))
 
 
 def test_create_update_and_delete_are_audited(world: World, alice: Caller, bob: Caller) -> None:
     sender = create_sender(world, recipients=["alice", alice.id, "bob"], types=["push"])
     created, source_id = sender.call("GET").json, sender.source_id
-    assert created["url"] == f"{world.house.settings.public_url}/in/{source_id}"
+    assert created["url"] == f"{world.state.settings.public_url}/in/{source_id}"
     assert (created["recipients"], created["types"]) == ([alice.id, bob.id], ["push"])
     updated = sender.update(name="ci", secret=OTHER_SECRET, types=None, ordering_key_pointer="/id")
     changed = {name for name in created if created[name] != updated[name]} - {"updated_at"}
@@ -148,7 +148,7 @@ def test_secrets_are_encrypted_and_pruned(world: World) -> None:
     stored = read_rows(world, source) + read_rows(world, source_secret)
     assert "whsec_" not in repr([shown, [tuple(row) for row in stored]])
     world.pass_time(25 * 3600)
-    assert CleanupJob(world.house.database).run_once()["source_secret"] == 1
+    assert CleanupJob(world.state.database).run_once()["source_secret"] == 1
     assert sender.deliver(build_body(), secret=OTHER_SECRET) == "accepted"
 
 
@@ -156,10 +156,10 @@ def test_secrets_survive_a_change_of_the_secret_key(world: World, database: Test
     old = create_sender(world)
     (column,) = (c for c in ENCRYPTED_COLUMNS if c.column is source_secret.c.secret_encrypted)
     with open_world(database.url, {"secret_key": NEW_KEY}, populate=False) as restarted:
-        (finding,) = doctor.check_source_secrets(restarted.house.settings, database)
+        (finding,) = doctor.check_source_secrets(restarted.state.settings, database)
         assert (finding.subject, old.source_id in finding.message) == ("source_secrets", True)
         database.run(lambda s: reencrypt_batch(s, column, secret_keys=[NEW_KEY, SECRET_KEY]))
-        assert list(doctor.check_source_secrets(restarted.house.settings, database)) == []
+        assert list(doctor.check_source_secrets(restarted.state.settings, database)) == []
         sender = Sender(restarted, old.admin, old.source_id, "github")
         assert sender.deliver(build_body()) == "accepted"
     # The first application has lost the key now. Setting the secret again repairs the source.

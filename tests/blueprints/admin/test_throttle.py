@@ -23,8 +23,8 @@ def test_raising_the_limit_notifies_the_agent_and_keeps_the_count(
     assert len(alice.claim()) == 1
     refused = alice.post("A/inbox/claim", {"wait_seconds": 30}).json
     assert (refused["events"], refused["reason"], refused["claimable"]) == ([], "throttled", 0)
-    main = world.house.database.run(lambda s: load_projects(s, world.tenants["acme"]))["main"]
-    with world.house.hub.subscribe(decode_id(Prefix.AGENT, alice.id) or b"", [main.id]) as waiter:
+    main = world.state.database.run(lambda s: load_projects(s, world.tenants["acme"]))["main"]
+    with world.state.hub.subscribe(decode_id(Prefix.AGENT, alice.id) or b"", [main.id]) as waiter:
         change(admin, alice, max_in_flight=9)
         assert not waiter.notified
         assert change(admin, alice, max_claims_per_hour=limit).json["max_claims_per_hour"] == limit

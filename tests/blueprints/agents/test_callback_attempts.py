@@ -16,10 +16,10 @@ from tests.support.serving import SECRET_KEY
 
 
 def make_relay(outside: Outside) -> Relay:
-    house = outside.world.house
+    state = outside.world.state
     keys = ServerKeys([SECRET_KEY], KeyPurpose.WEBHOOK)
-    egress = house.challenger.egress
-    return Relay(house.database, egress, CallbackSecrets([SECRET_KEY]), keys, clock=outside.clock)
+    egress = state.challenger.egress
+    return Relay(state.database, egress, CallbackSecrets([SECRET_KEY]), keys, clock=outside.clock)
 
 
 def run_relay_once(outside: Outside) -> int:
@@ -59,7 +59,7 @@ def test_attempts_are_listed_newest_first_until_pruned(
     assert rest["next_page_token"] is None
     assert admin.get(paths[1]).json["attempts"] == reported
     assert "secret text" not in admin.get(paths[1]).text
-    pruner = CleanupJob(world.house.database)
+    pruner = CleanupJob(world.state.database)
     assert pruner.run_once()["callback_attempt"] == 0
     world.pass_time(31 * 86400)
     assert pruner.run_once()["callback_attempt"] == 3

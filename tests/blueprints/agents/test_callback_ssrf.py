@@ -52,13 +52,13 @@ def run_case(world: World, agent: Caller, case: dict[str, Any]) -> tuple[str, li
         assert not [a for one in answers for a in one if a in resp.text and a not in case["url"]]
     if callback_id is not None:
         assert agent.call("DELETE", f"A/callbacks/{callback_id}").status_code == 200
-    world.house.database.run(lambda s: s.connection().execute(delete(callback_challenge)))
+    world.state.database.run(lambda s: s.connection().execute(delete(callback_challenge)))
     return "allow" if resp.status_code == 201 else "reject", receiver.addresses
 
 
 def test_ssrf_cases_connect_only_to_allowed_addresses(world: World, hooked: Caller) -> None:
     wrong = []
-    world.app.extensions["restante"] = replace(world.house)
+    world.app.extensions["restante"] = replace(world.state)
     for case in OTHERS:
         named = [] if case["verdict"] == "reject" else ["93.184.215.14"]
         if "resolves_to" not in case and "dns_error" not in case and named:

@@ -63,7 +63,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
         session = Client("http://127.0.0.1:1", self.agent.id, self.agent.secret).session
         self.calls, self.client = Calls(session), SteppingClient(session)
         self.processes = [Process() for _ in range(3)]
-        self.retention = RetentionJob(self.world.house.database)
+        self.retention = RetentionJob(self.world.state.database)
         self.versions: set[int] = set()
         self.backup: Path | None = None
 
@@ -195,7 +195,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
         assert self.backup is not None
         copy(self.backup, self.file)
         self.world.pass_time(1.0)
-        run = self.world.house.database.run
+        run = self.world.state.database.run
         for verb in (lambda s, a: restore_inboxes(s, a)[0], restore_memory):
             last: bytes | None = b""
             while last is not None:
@@ -216,7 +216,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
     def server(self, project: str) -> dict[str, Any]:
         """Return the server's values for a project, read key by key."""
         agent_id = decode_id(Prefix.AGENT, self.agent.id)
-        keys = self.world.house.database.run(
+        keys = self.world.state.database.run(
             lambda s: (
                 s.connection()
                 .execute(

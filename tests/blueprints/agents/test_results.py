@@ -74,7 +74,7 @@ def test_any_json_value_is_returned_exactly_also_from_the_archive(
 
     check()
     world.pass_time(31 * 86_400)
-    RetentionJob(world.house.database).run_once()
+    RetentionJob(world.state.database).run_once()
     assert alice.get("A/inbox").json["events"] == []
     check()
 

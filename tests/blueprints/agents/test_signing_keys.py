@@ -166,7 +166,7 @@ def test_key_creation_and_revocation_are_audited(world: World, alice: Caller) ->
     key_id = alice.post("A/signing-keys", {}).json["key_id"]
     for _ in range(2):
         alice.call("DELETE", f"A/signing-keys/{key_id}")
-    page = world.house.database.run(
+    page = world.state.database.run(
         lambda s: list_entries(s, world.tenants["acme"], limit=10, target=key_id)
     )
     found = [(entry.action, entry.actor_id) for entry in page.entries]

@@ -38,7 +38,7 @@ def open_stream(caller: Caller, query: str, **kwargs: Any) -> TestResponse:
 
 def count_tickets(world: World) -> int:
     count = select(func.count()).select_from(subscribe_ticket)
-    return int(world.house.database.run(lambda s: s.connection().execute(count).scalar_one()))
+    return int(world.state.database.run(lambda s: s.connection().execute(count).scalar_one()))
 
 
 def comparable_error(response: TestResponse) -> dict[str, Any]:
@@ -59,7 +59,7 @@ def test_ticket_opens_one_stream(world: World, alice: Caller) -> None:
     stream = open_stream(alice, f"ticket={ticket}")
     assert (stream.status_code, stream.mimetype) == (200, "text/event-stream")
     assert b"event: ready" in next(iter(stream.response))
-    assert len(world.house.streams) == 1
+    assert len(world.state.streams) == 1
     again = open_stream(alice, f"ticket={ticket}")
     assert (again.status_code, again.json["type"]) == (401, "/problems/unauthenticated")
     assert count_tickets(world) == 0
@@ -68,7 +68,7 @@ def test_ticket_opens_one_stream(world: World, alice: Caller) -> None:
 
 def test_only_the_ticket_hash_is_stored(world: World, alice: Caller) -> None:
     ticket = create_ticket(alice)
-    rows = world.house.database.run(
+    rows = world.state.database.run(
         lambda s: s.connection().execute(select(subscribe_ticket)).all()
     )
     assert len(rows) == 1
@@ -139,13 +139,13 @@ def test_failed_or_head_request_does_not_consume_the_ticket(world: World, alice:
     assert open_stream(alice, f"ticket={ticket}&ticket={ticket}").status_code == 422
     head = world.client.head(alice.address(f"A/subscribe?ticket={ticket}"))
     assert (head.status_code, head.mimetype) == (200, "text/event-stream")
-    world.house.streams.limit = 0
+    world.state.streams.limit = 0
     assert open_stream(alice, f"ticket={ticket}").status_code == 503
-    world.house.streams.limit = 10
+    world.state.streams.limit = 10
     stream = open_stream(alice, f"ticket={ticket}&after_cursor=0")
     assert stream.status_code == 200
     stream.close()
-    assert len(world.house.streams) == 0
+    assert len(world.state.streams) == 0
 
 
 def test_concurrent_use_of_a_ticket_opens_one_stream(world: World, alice: Caller) -> None:
@@ -158,12 +158,12 @@ def test_concurrent_use_of_a_ticket_opens_one_stream(world: World, alice: Caller
         for _ in range(5):
             statuses = sorted(pool.map(subscribe, [create_ticket(alice)] * 4))
             assert statuses == [200, 401, 401, 401]
-    assert len(world.house.streams) == 0
+    assert len(world.state.streams) == 0
 
 
 def withdraw(world: World, statement: Executable) -> None:
     """Run `statement` in a transaction of its own."""
-    world.house.database.run(lambda s: s.connection().execute(statement))
+    world.state.database.run(lambda s: s.connection().execute(statement))
 
 
 @pytest.mark.parametrize("what", ["disabled", "credential", "token", "grant", "key"])
@@ -171,7 +171,7 @@ def test_ticket_is_invalid_once_its_token_loses_access(
     world: World, alice: Caller, what: str
 ) -> None:
     ticket = create_ticket(alice)
-    claims = world.house.authenticator.identify(alice.token).claims
+    claims = world.state.authenticator.identify(alice.token).claims
     now = datetime(2030, 1, 1)
     statement: dict[str, Executable] = {
         "disabled": update(principal).values(status="disabled"),
@@ -185,7 +185,7 @@ def test_ticket_is_invalid_once_its_token_loses_access(
     withdraw(world, statement[what])
     response = open_stream(alice, f"ticket={ticket}")
     assert response.status_code == (403 if what == "grant" else 401)
-    assert len(world.house.streams) == 0
+    assert len(world.state.streams) == 0
 
 
 def test_ticket_needs_the_read_scope(world: World, alice: Caller) -> None:
@@ -195,10 +195,10 @@ def test_ticket_needs_the_read_scope(world: World, alice: Caller) -> None:
 
 def test_stream_expires_with_the_token_behind_its_ticket(world: World, alice: Caller) -> None:
     stream = open_stream(alice, f"ticket={create_ticket(alice)}")
-    (opened,) = world.house.streams.all()
-    token = world.house.authenticator.identify(alice.token).claims
+    (opened,) = world.state.streams.all()
+    token = world.state.authenticator.identify(alice.token).claims
     assert opened.subscriber == token
-    now = world.house.streams.clock()
+    now = world.state.streams.clock()
     assert opened.expiry_reason.value == "token_expired"
     assert 590 < opened.ends_at - now < 600
     stream.close()
@@ -218,7 +218,7 @@ def test_agents_get_tickets_only_for_their_own_inbox(
 
 def test_expired_tickets_are_deleted(world: World, alice: Caller) -> None:
     create_ticket(alice)
-    assert CleanupJob(world.house.database).run_once()["subscribe_ticket"] == 0
+    assert CleanupJob(world.state.database).run_once()["subscribe_ticket"] == 0
     world.pass_time(31)
-    assert CleanupJob(world.house.database).run_once()["subscribe_ticket"] == 1
+    assert CleanupJob(world.state.database).run_once()["subscribe_ticket"] == 1
     assert count_tickets(world) == 0

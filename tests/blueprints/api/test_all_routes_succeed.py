@@ -21,6 +21,6 @@ def test_every_route_has_a_baseline_request(world: World) -> None:
 
 def test_every_baseline_request_succeeds(world: World) -> None:
     for number, route in enumerate(routes(world.app)):
-        house = create_resources(world, "acme", f"n{number}")
-        response = route.call(house.caller(route), house.ids)
+        resources = create_resources(world, "acme", f"n{number}")
+        response = route.call(resources.caller(route), resources.ids)
         assert response.status_code in (200, 201, 202), (str(route), response.text)

@@ -43,7 +43,7 @@ def rival(world: World) -> Caller:
 
 def expire_origin_cache(world: World) -> None:
     """Expire the cache of allowed origins."""
-    world.house.origins._loaded_at -= CACHE_SECONDS
+    world.state.origins._loaded_at -= CACHE_SECONDS
 
 
 def preflight(world: World, path: str, origin: str) -> TestResponse:
@@ -182,7 +182,7 @@ def test_origin_list_change_applies_after_the_cache_expires(world: World, alice:
     known = alice.get("A/inbox/stats", headers={"Origin": OURS})
     assert known.headers[ALLOW] == OURS
     assert admin.call("PATCH", "admin/tenant", json={"allowed_origins": []}).status_code == 200
-    world.house.origins._monotonic = lambda: 1e9  # much later than half a second
+    world.state.origins._monotonic = lambda: 1e9  # much later than half a second
     assert ALLOW not in alice.get("A/inbox/stats", headers={"Origin": OURS}).headers
     assert ALLOW not in preflight(world, alice.address("A/inbox"), OURS).headers
 
@@ -193,7 +193,7 @@ def test_failed_origin_lookup_omits_cors_headers(
     def broken(origin: str) -> frozenset[bytes]:
         raise RuntimeError
 
-    monkeypatch.setattr(world.house.origins, "tenants", broken)
+    monkeypatch.setattr(world.state.origins, "tenants", broken)
     response = alice.get("A/inbox/stats", headers={"Origin": OURS})
     assert response.status_code == 200
     assert cors_headers(response) == {"Vary": "Origin"}
@@ -216,6 +216,6 @@ def test_streams_apply_cors_with_token_or_ticket(world: World, alice: Caller) ->
 def test_request_without_origin_skips_the_lookup(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(world.house.origins, "tenants", None)
+    monkeypatch.setattr(world.state.origins, "tenants", None)
     response = alice.get("A/inbox/stats")
     assert cors_headers(response) == {"Vary": "Origin"}

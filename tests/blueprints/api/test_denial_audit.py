@@ -33,7 +33,7 @@ class Clock:
 @pytest.fixture
 def clock(world: World) -> Clock:
     """Replace the clock of the denial recorder."""
-    found, refusals = Clock(), world.house.denials
+    found, refusals = Clock(), world.state.denials
     for rates in (refusals._per_caller, refusals._per_network, refusals._all_anonymous):
         rates._clock = found
     return found
@@ -42,8 +42,8 @@ def clock(world: World) -> Clock:
 def refusals(world: World) -> list[Any]:
     """Return the audit entries of denied requests, oldest first."""
     found = select(audit_entry).where(audit_entry.c.action == Action.REQUEST_REFUSE.value)
-    assert world.house.database.run(verify) is None
-    return world.house.database.run(
+    assert world.state.database.run(verify) is None
+    return world.state.database.run(
         lambda s: list(s.connection().execute(found.order_by(audit_entry.c.at)).all())
     )
 
@@ -143,7 +143,7 @@ def test_audit_failure_does_not_change_the_response(
 
 def test_rate_limit_is_per_process(world: World, alice: Caller) -> None:
     """A shared counter would cause the database writes that the limit avoids."""
-    database = world.house.database
+    database = world.state.database
     refused = DeniedRequest(AuditContext(Actor(ActorKind.CLIENT)), alice.id, "k", "GET /", "why")
     for one in (DenialRecorder(database), DenialRecorder(database)):
         one.record(refused)

@@ -34,7 +34,7 @@ def noisy(world: World, monkeypatch: pytest.MonkeyPatch) -> Caller:
 def test_paced_tenant_gets_503_but_can_settle(world: World, noisy: Caller, alice: Caller) -> None:
     noisy.publish(noisy)
     (event,) = noisy.claim()
-    shared, tenant_id = world.house.scheduler, world.tenants["noisy"]
+    shared, tenant_id = world.state.scheduler, world.tenants["noisy"]
     lane = shared.get_lane(tenant_id, LaneKind.NORMAL)
     lane.rests_until, lane.is_paced = shared.clock() + 3_600, lambda: True
 
@@ -44,13 +44,13 @@ def test_paced_tenant_gets_503_but_can_settle(world: World, noisy: Caller, alice
     assert alice.get("A/inbox").status_code == 200
     generation = {"claim_generation": event["claim_generation"]}
     assert noisy.post(f"A/inbox/{event['event_id']}/ack", generation).status_code == 200
-    assert b'request_queue_timeouts_total{queue="normal"}' in world.house.metrics.render()
+    assert b'request_queue_timeouts_total{queue="normal"}' in world.state.metrics.render()
 
 
 def test_stuck_tenant_leaves_connections_for_others(
     world: World, noisy: Caller, alice: Caller
 ) -> None:
-    connections = world.house.scheduler.connections = FairSemaphore(10)
+    connections = world.state.scheduler.connections = FairSemaphore(10)
     for member in range(10):
         connections.acquire(Owner(world.tenants["noisy"], member), timeout=0)
     assert noisy.get("A/inbox").status_code == 503
@@ -60,7 +60,7 @@ def test_stuck_tenant_leaves_connections_for_others(
 
 
 def test_requests_return_their_turns_and_memory(world: World, noisy: Caller) -> None:
-    shared, text = world.house.scheduler, "x" * 200_000
+    shared, text = world.state.scheduler, "x" * 200_000
     noisy.publish(noisy, payload={"text": text})
     assert noisy.post("events", {"unknown": text}).status_code == 422
     assert noisy.post("events", data=text, content_type="text/plain").status_code == 415
@@ -77,7 +77,7 @@ def test_settle_endpoints_exist(world: World) -> None:
 def test_one_event_does_not_make_every_held_poll_query(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    count, attempts, hub = 4 * MAX_CONCURRENT_ATTEMPTS, [], world.house.hub
+    count, attempts, hub = 4 * MAX_CONCURRENT_ATTEMPTS, [], world.state.hub
     settle_then_claim, raw_id = claim.settle_then_claim, decode_id(Prefix.AGENT, alice.id)
 
     may_attempt = threading.Event()

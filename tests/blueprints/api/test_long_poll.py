@@ -55,17 +55,17 @@ def held(world: World, threads: ThreadPoolExecutor, still: None) -> Iterator[Hel
 
     def start(caller: Caller, method: str, path: str, **given: object) -> Future[TestResponse]:
         raw = decode_id(Prefix.AGENT, caller.id)
-        before = len(world.house.hub.get_subscriptions(raw or b""))
+        before = len(world.state.hub.get_subscriptions(raw or b""))
         apart = Caller(world.app.test_client(), caller.id, caller.secret, caller.token)
         future = threads.submit(apart.call, method, path, **given)
         wait_until(
-            lambda: future.done() or len(world.house.hub.get_subscriptions(raw or b"")) > before,
+            lambda: future.done() or len(world.state.hub.get_subscriptions(raw or b"")) > before,
             "the call is held",
         )
         return future
 
     yield start
-    world.house.hub.drain()
+    world.state.hub.drain()
 
 
 def test_claim_waits_for_a_publish(world: World, alice: Caller, bob: Caller, held: Held) -> None:
@@ -74,7 +74,7 @@ def test_claim_waits_for_a_publish(world: World, alice: Caller, bob: Caller, hel
     response = call.result(timeout=PATIENCE_SECONDS)
     assert [e["sequence_number"] for e in response.json["events"]] == [1]
     raw = decode_id(Prefix.AGENT, alice.id)
-    assert world.house.hub.get_subscriptions(raw or b"") == ()
+    assert world.state.hub.get_subscriptions(raw or b"") == ()
 
 
 def test_read_waits_for_a_publish(alice: Caller, bob: Caller, held: Held) -> None:
@@ -126,11 +126,11 @@ def test_long_poll_ends_at_its_timeout(
 
 def test_long_poll_holds_no_database_connection(world: World, alice: Caller, held: Held) -> None:
     calls = [held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 20}) for _ in range(3)]
-    pool = world.house.database.engine.pool
+    pool = world.state.database.engine.pool
     assert isinstance(pool, QueuePool)
     wait_until(lambda: pool.checkedout() == 0, "no connection is in use")
     assert not any(call.done() for call in calls)
-    world.house.hub.drain()
+    world.state.hub.drain()
     assert [call.result(timeout=PATIENCE_SECONDS).json["events"] for call in calls] == [[], [], []]
 
 
@@ -139,7 +139,7 @@ def test_drain_ends_long_polls_with_empty_responses(
 ) -> None:
     claiming = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
     reading = held(alice, "GET", "A/inbox?wait_seconds=30")
-    world.house.hub.drain()
+    world.state.hub.drain()
     for call in (claiming, reading):
         response = call.result(timeout=PATIENCE_SECONDS)
         assert (response.status_code, response.json["events"]) == (200, [])
@@ -153,7 +153,7 @@ def test_revoked_credential_ends_long_poll_with_401(
 ) -> None:
     call = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
     raw = decode_id(Prefix.AGENT, alice.id)
-    world.house.database.run(
+    world.state.database.run(
         lambda s: s.connection().execute(
             update(credential)
             .where(credential.c.principal_id == raw)
@@ -167,7 +167,7 @@ def test_revoked_credential_ends_long_poll_with_401(
 def test_removed_grant_ends_long_poll_with_401(world: World, alice: Caller, held: Held) -> None:
     call = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
     raw = decode_id(Prefix.AGENT, alice.id)
-    world.house.database.run(
+    world.state.database.run(
         lambda s: s.connection().execute(
             granted_scope.delete().where(granted_scope.c.principal_id == raw)
         )

@@ -39,7 +39,7 @@ def boss(world: World, alice: Caller) -> Caller:
 def stop_the_clock(world: World) -> TenantLimiter:
     """Keep the rate limit from refilling, however slowly the test runs."""
     limiter = TenantLimiter(clock=lambda: 0.0)
-    world.app.extensions["restante"] = replace(world.house, tenant_limiter=limiter)
+    world.app.extensions["restante"] = replace(world.state, tenant_limiter=limiter)
     return limiter
 
 
@@ -48,7 +48,7 @@ def lease_of(event: dict[str, Any]) -> dict[str, Any]:
 
 
 def count_slots(world: World) -> tuple[int, int]:
-    usage = world.house.tenant_limiter.get_usage(world.tenants["acme"])
+    usage = world.state.tenant_limiter.get_usage(world.tenants["acme"])
     return usage[Quota.STREAMS], usage[Quota.HELD_REQUESTS]
 
 
@@ -214,7 +214,7 @@ def test_tenant_cannot_raise_the_limits_of_the_server(
         refused = boss.call("PATCH", path, json={name: 3})
         assert (refused.status_code, refused.json["errors"][0]["pointer"]) == (422, f"/{name}")
     # The agent's values are stored while the server's are higher.
-    context = world.house.database.context
+    context = world.state.database.context
     lowered, context.limits = (
         context.limits,
         replace(context.limits, max_pending=9, max_in_flight=9),
@@ -229,7 +229,7 @@ def test_metrics_show_usage_limits_and_refusals(world: World, boss: Caller) -> N
     set_quotas(world, agents=1, streams=5)
     measure(world)
     boss.post("admin/agents", {"name": "extra"})
-    state, alice = world.house, world.signed_in[0][0]
+    state, alice = world.state, world.signed_in[0][0]
     with alice.get("A/subscribe"):
         MetricsJob(state.database, state.metrics, [], None, state.tenant_limiter).run_once()
     families = text_string_to_metric_families(state.metrics.render().decode())

@@ -130,7 +130,7 @@ def test_head_never_waits(world: World, alice: Caller, monkeypatch: pytest.Monke
     def listen(*_: object) -> None:
         raise AssertionError("it listened")
 
-    monkeypatch.setattr(world.house.hub, "subscribe", listen)
+    monkeypatch.setattr(world.state.hub, "subscribe", listen)
     assert alice.call("HEAD", "A/inbox?wait_seconds=30").status_code == 200
 
 
@@ -269,7 +269,7 @@ def test_metrics_scrape_runs_no_queries(
 
 def test_readiness_ends_when_draining_begins(world: World) -> None:
     assert world.client.get("/health/ready").status_code == 200
-    world.house.hub.drain()
+    world.state.hub.drain()
     response = world.client.get("/health/ready")
     assert (response.status_code, response.json) == (503, {"status": "draining"})
     assert world.client.get("/health/live").json == {"status": "live"}

@@ -153,7 +153,7 @@ def test_every_stream_error_is_documented(served: Served) -> None:
     world, alice = served.world, served.alice
     claimer = world.agent("acme", "claimer", verbs("main", "claim"))
     stranger = Caller(world.client, alice.id, "", claimer.token)
-    world.house.hub.drain()
+    world.state.hub.drain()
     responses = [
         world.client.get(alice.address("A/subscribe")),
         alice.get("A/subscribe?access_token=x"),

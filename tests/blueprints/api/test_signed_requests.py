@@ -43,7 +43,7 @@ def signer(alice: Caller) -> Signer:
 
 def require(world: World, *, wanted: bool = True) -> None:
     """Set whether tenants require signatures."""
-    world.house.database.run(
+    world.state.database.run(
         lambda s: s.connection().execute(tenants.update().values(require_signatures=wanted))
     )
 
@@ -165,7 +165,7 @@ def test_revoking_a_credential_revokes_its_signing_keys(
     world: World, alice: Caller, signer: Signer
 ) -> None:
     agent_id = bytes.fromhex(alice.id.removeprefix("agt_"))
-    second = world.house.database.run(lambda s: add_client_secret(s, agent_id))
+    second = world.state.database.run(lambda s: add_client_secret(s, agent_id))
     other = world.narrowed(replace(alice, secret=second), verbs("main"))
     newer = create_signer(other)
     assert signed(other, signer, "GET", "A/inbox/stats").status_code == 200
@@ -176,7 +176,7 @@ def test_revoking_a_credential_revokes_its_signing_keys(
             credential.update().where(mine).values(revoked_at=database_now(session))
         )
 
-    world.house.database.run(revoke)
+    world.state.database.run(revoke)
     assert status_and_slug(signed(other, signer, "GET", "A/inbox/stats")) == (
         401,
         "signature-unknown-key",
@@ -188,7 +188,7 @@ def test_revoking_a_credential_revokes_its_signing_keys(
 def test_key_that_cannot_be_decrypted_is_unknown(
     world: World, alice: Caller, signer: Signer
 ) -> None:
-    world.house.authenticator._signing_keys = SigningKeys(
+    world.state.authenticator._signing_keys = SigningKeys(
         ["another secret key than that of before"]
     )
     response = signed(alice, signer, "GET", "A/inbox/stats")
@@ -224,7 +224,7 @@ def test_optional_signature_is_still_verified(alice: Caller, signer: Signer) -> 
 
 def test_rejected_signature_is_audited_once(world: World, alice: Caller, signer: Signer) -> None:
     signed(alice, signer, "GET", "A/inbox/stats", fields={"Signature": "sig1=:AAAA:"})
-    page = world.house.database.run(
+    page = world.state.database.run(
         lambda s: list_entries(s, world.tenants["acme"], limit=10, action=Action.SIGNATURE_REFUSE)
     )
     (entry,) = page.entries
@@ -256,7 +256,7 @@ def test_signatures_from_before_a_restore_count_as_replayed(
     """A restore loses nonces, so any earlier signature may have been used."""
     earlier = int(time.time()) - 10
     assert signed(alice, signer, "GET", "A/inbox/stats", created=earlier).status_code == 200
-    world.house.database.run(incarnation.begin)
+    world.state.database.run(incarnation.begin)
     before = signed(alice, signer, "GET", "A/inbox/stats", created=earlier)
     assert status_and_slug(before) == (401, "signature-nonce-replayed")
     after = signed(alice, signer, "GET", "A/inbox/stats", created=int(time.time()) + 2)

@@ -126,7 +126,7 @@ def test_unreachable_collector_does_not_block_shutdown(monkeypatch: pytest.Monke
 def test_without_a_collector_nothing_is_traced(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert world.house.tracer_provider is None
+    assert world.state.tracer_provider is None
     alice.publish(alice)
     assert alice.claim()[0]["traceparent"] is None
     assert make_tracer_provider({}) is None

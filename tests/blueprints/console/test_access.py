@@ -114,7 +114,7 @@ def test_disabled_operator_loses_access_immediately(world: World) -> None:
     who = make_operator(world, role=Role.TENANT_ADMIN)
     browser = signed_in(world, who)
     assert browser.get("/device").status_code == 200
-    world.house.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
+    world.state.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
     assert browser.get("/device").status_code == 303
 
 
@@ -244,7 +244,7 @@ def test_wu_048_failed_sign_in_is_audited(world: World) -> None:
     browser.get("/sign-in/rstl_none")
     assert len(audit_entries(world)) == count, "a GET is not audited"
     link = Browser(world)
-    fresh = world.house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
+    fresh = world.state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     link.get(f"/sign-in/{fresh}")
     token = link.page.one("input", name="csrf").attributes["value"]
     link.post(f"/sign-in/{secret}", {"csrf": token})

@@ -46,7 +46,7 @@ def placeholder_url(rule: Rule) -> str:
 
 def dump_tables(world: World, *left_out: str) -> dict[str, list[Any]]:
     """Return the rows of every table except those in `left_out`."""
-    return world.house.database.run(
+    return world.state.database.run(
         lambda s: {
             table.name: sorted(map(repr, s.connection().execute(select(table)).all()))
             for table in metadata.sorted_tables
@@ -84,7 +84,7 @@ def test_wu_002_csrf_token_is_bound_to_one_session(world: World) -> None:
 
 def test_wu_002_pre_login_token_is_invalid_after_sign_in(world: World) -> None:
     who = make_operator(world)
-    secret = world.house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
+    secret = world.state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     browser = Browser(world)
     browser.get(f"/sign-in/{secret}")
     token = browser.page.one("input", name="csrf").attributes["value"]
@@ -139,7 +139,7 @@ def test_wu_004_cross_site_form_is_refused_despite_valid_token(
     good = {"csrf": browser.token()}
     assert browser.post("/sign-out", good, headers=headers).status_code == 403
     assert browser.get("/account").status_code == 200
-    own = {"Origin": world.house.settings.public_url, "Sec-Fetch-Site": "same-origin"}
+    own = {"Origin": world.state.settings.public_url, "Sec-Fetch-Site": "same-origin"}
     assert browser.post("/sign-out", good, headers=own).status_code == 303
 
 

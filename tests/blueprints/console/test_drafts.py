@@ -107,7 +107,7 @@ def test_unknown_switch_target_is_treated_as_a_submit(
 def test_drafts_per_session_are_limited(world: World) -> None:
     browser = signed_in(world)
     token = browser.cookie() or ""
-    database = world.house.database
+    database = world.state.database
 
     def kept(number: int) -> str:
         who = database.run(lambda s: resume_session(s, token))

@@ -73,15 +73,15 @@ def test_wu_027_untrusted_text_is_escaped(world: World, attack: str) -> None:
     """Hostile and harmless text must produce the same elements and attributes."""
     skeletons = []
     for name, text in (("harmless", "harmless"), (attack[:100], attack)):
-        tenant = world.house.database.run(
+        tenant = world.state.database.run(
             lambda s, n=name: create_tenant(s, n, require_signatures=False)
         )
-        created = world.house.database.run(
+        created = world.state.database.run(
             lambda s, n=name, t=tenant.id: create_agent(s, t, name=n, grants=())
         )
         world.tenants[name] = tenant.id
         email = "a@example.com" if text == "harmless" else "<svg/onload=x>@b.example"
-        who = world.house.database.run(
+        who = world.state.database.run(
             lambda s, t=tenant.id, e=email: invite_operator(s, t, email=e, role=Role.TENANT_ADMIN)
         )
         browser = Browser(world, address="192.0.2.9" if text == "harmless" else "192.0.2.10")
@@ -197,4 +197,4 @@ def test_wu_049_secrets_are_absent_from_pages_and_audit_log(world: World) -> Non
         waiting.user_code.replace("-", ""),
     ):
         assert secret not in actual
-    assert world.house.database.run(lambda s: find_operator(s, who.email)).id == who.id
+    assert world.state.database.run(lambda s: find_operator(s, who.email)).id == who.id

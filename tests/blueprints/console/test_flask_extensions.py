@@ -78,7 +78,7 @@ def test_unknown_session_is_rejected_by_flask_login(world: World) -> None:
     client, rejected = world.app.test_client(), []
     client.set_cookie(SESSION, "unknown", domain="127.0.0.1")
     with flask_login.user_unauthorized.connected_to(rejected.append, world.app):
-        response = client.get("/account", base_url=world.house.settings.public_url)
+        response = client.get("/account", base_url=world.state.settings.public_url)
     assert (response.status_code, len(rejected)) == (303, 1)
 
 
@@ -102,7 +102,7 @@ def test_flask_htmx_detects_requests_and_builds_redirects(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(flask_htmx.HTMX, "__bool__", lambda _: True)
-    response = world.app.test_client().get("/account", base_url=world.house.settings.public_url)
+    response = world.app.test_client().get("/account", base_url=world.state.settings.public_url)
     assert (response.status_code, response.headers["HX-Redirect"]) == (401, "/sign-in")
 
 

@@ -23,10 +23,10 @@ Opened = tuple[Stream[Watcher], Iterator[bytes]]
 
 def open_live_stream(world: World, browser: Browser) -> Opened:
     """Open a stream that lasts for the rest of the test, and return it with its frames."""
-    before = {stream.stream_id for stream in world.house.console_streams.all()}
+    before = {stream.stream_id for stream in world.state.console_streams.all()}
     response = browser.get("/live")
     assert (response.status_code, response.mimetype) == (200, "text/event-stream")
-    (stream,) = [item for item in world.house.console_streams.all() if item.stream_id not in before]
+    (stream,) = [item for item in world.state.console_streams.all() if item.stream_id not in before]
     frames: Iterator[bytes] = iter(response.response)  # type: ignore[arg-type] # as it is passed on
     world.app.extensions.setdefault("opened", []).append(frames)
     return stream, frames
@@ -44,19 +44,19 @@ def reason(stream: Stream[Watcher]) -> EndReason | None:
 
 def count_notifications(world: World) -> int:
     counted = select(func.count()).select_from(notification)
-    found: int = world.house.database.run(lambda s: s.connection().execute(counted).scalar_one())
+    found: int = world.state.database.run(lambda s: s.connection().execute(counted).scalar_one())
     return found
 
 
 @pytest.fixture
 def watching(world: World) -> ConsoleFeedJob:
-    here = world.house
+    here = world.state
     return ConsoleFeedJob(here.database, here.console_changes, here.console_streams)
 
 
 @pytest.fixture
 def beats(world: World) -> ConsoleHeartbeatJob:
-    return ConsoleHeartbeatJob(world.house.database, world.house.console_streams)
+    return ConsoleHeartbeatJob(world.state.database, world.state.console_streams)
 
 
 def test_change_notifies_only_streams_of_its_tenant(
@@ -116,14 +116,14 @@ def test_stream_ends_at_next_heartbeat_after_session_ends(
     else:
         values = {"role": {"role": "tenant_admin"}, "disabled": {"status": "disabled"}}[what]
         change = update(operator).where(mine).values(values)
-        world.house.database.run(lambda s: s.connection().execute(change))
+        world.state.database.run(lambda s: s.connection().execute(change))
     for item in (stream, theirs):
         item.heartbeat_at = 0.0
     assert beats.run_once() == {"beats": 1, "revoked": 1}
     assert (reason(stream), reason(theirs)) == (EndReason.REVOKED, None)
     next(frames)
     assert parse_frame(next(frames)) == ("revoked", {})
-    assert world.house.console_streams.get(stream.stream_id) is None
+    assert world.state.console_streams.get(stream.stream_id) is None
 
 
 def test_stream_limit_closes_the_sessions_oldest_stream(world: World) -> None:
@@ -137,7 +137,7 @@ def test_stream_limit_closes_the_sessions_oldest_stream(world: World) -> None:
 def test_shutdown_sends_a_reconnect_event(world: World) -> None:
     _, frames = open_live_stream(world, signed_in(world))
     next(frames)
-    world.house.hub.drain()
+    world.state.hub.drain()
     event, data = parse_frame(next(frames))
     assert (event, data["reason"]) == ("reconnect", "shutdown")
     assert list(frames) == []
@@ -147,13 +147,13 @@ def test_stream_requires_a_session_and_is_not_cached(world: World) -> None:
     stranger = Browser(world)
     assert stranger.get("/live").status_code == 303
     assert stranger.get("/live", headers={"HX-Request": "true"}).status_code == 401
-    assert len(world.house.console_streams) == 0
+    assert len(world.state.console_streams) == 0
     browser = signed_in(world)
     open_live_stream(world, browser)
     assert "no-store" in browser.answer.headers["Cache-Control"]
     assert browser.answer.headers["Content-Security-Policy"].startswith("default-src 'none'")
     assert browser.ask("HEAD", "/live").status_code == 200
-    assert len(world.house.console_streams) == 1
+    assert len(world.state.console_streams) == 1
 
 
 def test_wu_016_live_refresh_does_not_extend_the_session(world: World) -> None:
@@ -174,6 +174,6 @@ def test_wu_016_live_refresh_does_not_extend_the_session(world: World) -> None:
 def test_stream_refuses_a_foreign_origin(world: World, headers: dict[str, str]) -> None:
     browser = signed_in(world)
     assert browser.get("/live", headers=headers).status_code == 403
-    assert not world.house.console_streams.all()
-    own = {"Origin": world.house.settings.public_url, "Sec-Fetch-Site": "same-origin"}
+    assert not world.state.console_streams.all()
+    own = {"Origin": world.state.settings.public_url, "Sec-Fetch-Site": "same-origin"}
     assert browser.ask("HEAD", "/live", headers=own).status_code == 200

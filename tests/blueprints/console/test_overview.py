@@ -91,7 +91,7 @@ def alert_link(browser: Browser, begins: str) -> str:
 def test_full_growing_and_abandoned_inboxes_raise_alerts(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    database = world.house.database
+    database = world.state.database
     limit = update(principal).where(principal.c.name == "bob").values(max_pending=MIN_GROWTH + 20)
     database.run(lambda s: s.connection().execute(limit))
     alice.publish(bob)
@@ -130,7 +130,7 @@ def test_grouped_alert_links_to_a_filtered_sorted_list(
     alice.publish(bob)
     for _ in range(2):
         bob.publish(alice)
-    SamplerJob(world.house.database).run_once()
+    SamplerJob(world.state.database).run_once()
     world.pass_time(3_600)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for state, begins in (
@@ -193,14 +193,14 @@ def test_incident_banner_shows_on_other_pages_until_it_ends(
 def test_history_is_shown_as_charts_and_as_tables(
     world: World, alice: Caller, bob: Caller, name: str
 ) -> None:
-    database = world.house.database
+    database = world.state.database
     for seconds in (0, 60):
         world.pass_time(seconds)
         alice.publish(bob)
         (event,) = bob.claim(limit=1)
         settled = {"claim_generation": event["claim_generation"]}
         assert bob.post(f"A/inbox/{event['event_id']}/ack", settled).status_code == 200
-        HISTORY_JOB.bind(database, world.house.counters).run_once()
+        HISTORY_JOB.bind(database, world.state.counters).run_once()
         SamplerJob(database).run_once()
     browser = signed_in(world)
     browser.get(f"/overview?range={name}")

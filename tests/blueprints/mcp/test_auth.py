@@ -18,7 +18,7 @@ from tests.blueprints.support.world import Caller, World
 
 @pytest.fixture
 def resource(world: World) -> str:
-    return f"{world.house.settings.public_url}/mcp"
+    return f"{world.state.settings.public_url}/mcp"
 
 
 def request_token(caller: Caller, resource: str) -> TestResponse:
@@ -29,7 +29,7 @@ def request_token(caller: Caller, resource: str) -> TestResponse:
 def test_challenge_leads_to_the_authorization_server(
     world: World, alice: Caller, resource: str
 ) -> None:
-    issuer, path = world.house.settings.public_url, "/.well-known/oauth-protected-resource/mcp"
+    issuer, path = world.state.settings.public_url, "/.well-known/oauth-protected-resource/mcp"
     challenge = f'Bearer resource_metadata="{issuer}{path}"'
     response = world.client.post("/mcp", json={})
     assert (response.status_code, response.headers["WWW-Authenticate"]) == (401, challenge)
@@ -72,7 +72,7 @@ def test_only_a_browser_login_frees_an_agent_from_signing(
 ) -> None:
     earlier = replace(alice, token=request_token(alice, resource).json["access_token"])
     assert mcp.send(earlier, "tools/list").status_code == 200
-    world.house.database.run(
+    world.state.database.run(
         lambda s: s.connection().execute(tenant.update().values(require_signatures=True))
     )
     for caller in (alice, earlier):

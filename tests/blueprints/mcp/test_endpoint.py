@@ -285,7 +285,7 @@ def test_database_outage_gets_503(
         raise error
 
     assert alice.post("/mcp", PING).status_code == 200
-    monkeypatch.setattr(type(world.house.database), "run", fail)
+    monkeypatch.setattr(type(world.state.database), "run", fail)
     response = send(alice, "tools/call", {"name": "claim"})
     assert status_and_slug(response) == (503, "overloaded")
     assert response.headers["Retry-After"]

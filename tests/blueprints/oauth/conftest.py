@@ -62,7 +62,7 @@ class Server:
     moments: list[float] = field(default_factory=lambda: [1000.0])
 
     @property
-    def house(self) -> extensions.AppState:
+    def state(self) -> extensions.AppState:
         found: extensions.AppState = self.app.extensions["restante"]
         return found
 
@@ -129,7 +129,7 @@ def sqlite_database(tables_on: Callable[[str], tuple[str, Engine]]) -> TestDatab
 def server(database: TestDatabase) -> Iterator[Server]:
     app = make_app(database)
     one = Server(app, database, app.test_client())
-    one.house.authenticator._monotonic = lambda: one.moments[0]
+    one.state.authenticator._monotonic = lambda: one.moments[0]
     yield one
     with app.app_context():
         extensions.db.engine.dispose()

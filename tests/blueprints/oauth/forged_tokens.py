@@ -29,7 +29,7 @@ def payload_of(token: str) -> dict[str, Any]:
 
 def server_private_key(server: Server) -> OKPKey:
     """The private key that the server signs with."""
-    opened = server.house.token_keys.keys._cached_key
+    opened = server.state.token_keys.keys._cached_key
     assert opened is not None
     return opened[1]
 

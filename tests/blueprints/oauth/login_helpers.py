@@ -44,10 +44,10 @@ class Login:
     operator: Operator
 
     def run(self, work: Any) -> Any:
-        return self.server.house.database.run(work)
+        return self.server.state.database.run(work)
 
     def pass_time(self, seconds: float) -> None:
-        self.server.house.database.clock_offset += timedelta(seconds=seconds)
+        self.server.state.database.clock_offset += timedelta(seconds=seconds)
 
     def start(self, client: str | None = None, asked: str | None = None) -> DeviceAuthorization:
         named = client or encode_id(Prefix.AGENT, self.bob.id)

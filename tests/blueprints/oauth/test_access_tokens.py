@@ -112,7 +112,7 @@ def test_invalid_time_claims_are_rejected(server: Server, token: str) -> None:
 def test_expired_token_is_rejected(server: Server, token: str) -> None:
     assert not is_rejected(server, token)
     server.pass_time(601)
-    server.house.database.clock_offset = timedelta(seconds=601)
+    server.state.database.clock_offset = timedelta(seconds=601)
     assert is_rejected(server, token)
 
 

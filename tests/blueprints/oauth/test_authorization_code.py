@@ -48,7 +48,7 @@ def test_rejected_redemption_changes_nothing(
     world: World, client: McpClient, alice: Caller
 ) -> None:
     code = client.approve(alice)
-    rows = world.house.database.run(
+    rows = world.state.database.run(
         lambda s: s.connection().execute(select(authorization_code)).all()
     )
     assert code not in repr(rows)
@@ -64,7 +64,7 @@ def test_rejected_redemption_changes_nothing(
     assert get_error(client.redeem(code, resource="https://a.example")) == (400, "invalid_target")
     assert get_error(client.redeem(code, client_id=None)) == (401, "invalid_client")
 
-    response = client.redeem(code, resource=f"{world.house.settings.public_url}/mcp")
+    response = client.redeem(code, resource=f"{world.state.settings.public_url}/mcp")
     assert (response.status_code, response.headers["Cache-Control"]) == (200, "no-store")
     for overrides in ({}, *attempts):
         assert get_error(client.redeem(code, **overrides)) == (400, "invalid_grant"), overrides
@@ -80,7 +80,7 @@ def test_concurrent_redemptions_start_one_login(client: McpClient, alice: Caller
 
 @pytest.mark.parametrize("cause", ["expired", "agent disabled", "approver removed", "restored"])
 def test_code_stops_working(world: World, client: McpClient, alice: Caller, cause: str) -> None:
-    code, run = client.approve(alice), world.house.database.run
+    code, run = client.approve(alice), world.state.database.run
     if cause == "expired":
         world.pass_time(300)
     elif cause == "agent disabled":
@@ -98,7 +98,7 @@ def test_code_stops_working(world: World, client: McpClient, alice: Caller, caus
 def test_refresh_keeps_the_audience_and_the_client(
     world: World, client: McpClient, alice: Caller
 ) -> None:
-    first, issuer = client.log_in(alice), world.house.settings.public_url
+    first, issuer = client.log_in(alice), world.state.settings.public_url
     assert get_error(client.refresh(first, resource=issuer)) == (400, "invalid_target")
     second = client.refresh(first, scope="offline_access agent:main:read").json
     assert second["scope"] == "agent:main:read"
@@ -127,7 +127,7 @@ def test_login_is_a_credential_that_can_be_revoked(
     elif by == "client":
         client.post("/oauth/revoke", token=tokens["refresh_token"])
     else:
-        world.house.database.run(lambda s: delete_registered_client(s, client.id, audit=IN_PROCESS))
+        world.state.database.run(lambda s: delete_registered_client(s, client.id, audit=IN_PROCESS))
     assert list_tools(alice, tokens) == 401
     assert client.refresh(tokens).status_code in (400, 401)
     assert len(admin.get(path).json["credentials"]) == 1
@@ -143,6 +143,6 @@ def test_access_token_can_be_introspected_and_revoked(
         return world.client.post("/oauth/introspect", data=form, auth=(alice.id, alice.secret)).json
 
     client.post("/oauth/revoke", token=tokens["access_token"], client_id=register(world))
-    assert introspect()["aud"] == f"{world.house.settings.public_url}/mcp"
+    assert introspect()["aud"] == f"{world.state.settings.public_url}/mcp"
     client.post("/oauth/revoke", token=tokens["access_token"])
     assert (introspect(), list_tools(alice, tokens)) == ({"active": False}, 401)

@@ -22,7 +22,7 @@ def key_set(server: Server) -> tuple[set[str], float]:
 
 
 def wait(server: Server, seconds: float) -> None:
-    pass_time(server.house.database, seconds)
+    pass_time(server.state.database, seconds)
     server.pass_time(seconds + KEY_RELOAD_SECONDS)
 
 

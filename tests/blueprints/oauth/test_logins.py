@@ -124,7 +124,7 @@ def test_refresh_token_reuse_revokes_the_family(login: Login, seconds: int) -> N
     client = AuthenticatedClient(
         login.bob.id, login.tenant.id, PrincipalKind.AGENT, found.family_id
     )
-    access = login.run(lambda s: login.server.house.token_keys.issue(s, client, found.scopes))
+    access = login.run(lambda s: login.server.state.token_keys.issue(s, client, found.scopes))
     assert login.server.call(access.access_token).status_code == 200
     assert login.refresh(found.refresh_token) is None
     assert login.audited("refresh.reuse") == 1
@@ -190,7 +190,7 @@ def test_revoking_an_access_token_leaves_others_valid(login: Login) -> None:
     """JO-050: for requests and for open streams."""
     server = login.server
     one, other = server.token(login.bob), server.token(login.bob)
-    claims = [server.house.authenticator.identify(token).claims for token in (one, other)]
+    claims = [server.state.authenticator.identify(token).claims for token in (one, other)]
     row = insert(revoked_token).values(
         principal_id=login.bob.id,
         token_id=claims[0].token_id,

@@ -97,7 +97,7 @@ def test_user_code_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> 
 
 def test_sign_in_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> None:
     who = make_operator(worlds[0])
-    good = worlds[0].house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
+    good = worlds[0].state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     statuses = []
     for number in range(MAX_FAILURES + 2):
         browser = Browser(worlds[number % 2], f"198.51.100.{2 + number}")
@@ -119,7 +119,7 @@ def record_statements(world: World, work: Callable[[], Any]) -> tuple[list[str],
     def note(connection: object, cursor: object, statement: str, *rest: object) -> None:
         seen.append(statement)
 
-    engine = world.house.database.engine
+    engine = world.state.database.engine
     event.listen(engine, "before_cursor_execute", note)
     try:
         return seen, work()

@@ -274,7 +274,7 @@ def test_overloaded_database_returns_503_as_json(
     def no_slot(work: object) -> None:
         raise Overloaded
 
-    monkeypatch.setattr(server.house.database, "run", no_slot)
+    monkeypatch.setattr(server.state.database, "run", no_slot)
     response = server.ask(bob)
     assert (response.status_code, response.json["error"]) == (503, "temporarily_unavailable")
     assert response.headers["Retry-After"]
@@ -286,7 +286,7 @@ def test_internal_error_leaks_no_details(server: Server, monkeypatch: pytest.Mon
     def broken(work: object) -> None:
         raise RuntimeError("secret detail")
 
-    monkeypatch.setattr(server.house.database, "run", broken)
+    monkeypatch.setattr(server.state.database, "run", broken)
     response = server.ask(bob)
     assert response.status_code == 500
     assert "secret detail" not in response.text
@@ -314,5 +314,5 @@ def test_failed_attempts_block_only_the_address_and_expire(server: Server) -> No
     right = {"Authorization": basic(public_id(bob), bob.client_secret)}
     response = server.client.post("/oauth/token", data=FORM, headers=right, environ_base=elsewhere)
     assert response.status_code == 200
-    server.house.database.clock_offset = timedelta(seconds=61)
+    server.state.database.clock_offset = timedelta(seconds=61)
     assert server.ask(bob).status_code == 200

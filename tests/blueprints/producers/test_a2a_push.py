@@ -136,8 +136,8 @@ def test_invalid_tokens_get_identical_401_responses(
     assert all(one == reported[0] for one in reported)
     assert "/a2a/receivers" in reported[0]["detail"]
     assert notify(alice, "").json["type"] == "/problems/unauthenticated"
-    receivers = PushTokenCodec(world.house.settings.secret_keys)
-    now = world.house.authenticator.estimate_time()
+    receivers = PushTokenCodec(world.state.settings.secret_keys)
+    now = world.state.authenticator.estimate_time()
     assert receivers.read_claims(short, now) is not None
     assert receivers.read_claims(short, now + 61) is None
     assert PushTokenCodec(["another key that is long enough to be one"]).decode(token) is None
@@ -328,5 +328,5 @@ def test_live_tokens_are_limited_and_expired_ones_are_pruned(
     assert push_credentials(admin, ci) == []
     kept = receiver(ci, alice, expires_in_seconds=7 * 86_400)
     world.pass_time(86_400)
-    assert CleanupJob(world.house.database).run_once()["credential"] == MAX_LIVE
+    assert CleanupJob(world.state.database).run_once()["credential"] == MAX_LIVE
     assert notify(alice, kept["token"]).status_code == 204

@@ -36,7 +36,7 @@ def two(world: World) -> Caller:
 
 def count_rows(world: World, table: Table) -> int:
     counted = select(func.count()).select_from(table)
-    return int(world.house.database.run(lambda s: s.connection().execute(counted).scalar_one()))
+    return int(world.state.database.run(lambda s: s.connection().execute(counted).scalar_one()))
 
 
 def test_payload_is_dropped_when_the_assignment_ends(
@@ -47,7 +47,7 @@ def test_payload_is_dropped_when_the_assignment_ends(
     def kept(made: dict[str, Any]) -> bytes:
         assignment_id = decode_id(Prefix.ASSIGNMENT, made["assignment_id"])
         query = select(assignment.c.payload).where(assignment.c.assignment_id == assignment_id)
-        found: bytes = world.house.database.run(lambda s: s.connection().execute(query).scalar())
+        found: bytes = world.state.database.run(lambda s: s.connection().execute(query).scalar())
         return found
 
     open_one = assign(producer, two)
@@ -69,7 +69,7 @@ def test_finished_assignment_is_pruned_after_event_retention(
     settle(one, "ack")
     for days, kept in ((29, 2), (2, 1)):
         world.pass_time(days * 86_400)
-        CleanupJob(world.house.database).run_once()
+        CleanupJob(world.state.database).run_once()
         for table in (assignment, assignment_event, assignment_routing):
             assert count_rows(world, table) == kept
 
@@ -78,5 +78,5 @@ def test_sticky_key_is_pruned_after_90_days(world: World, one: Caller, producer:
     assign(producer, one, policy="sticky", sticky_key="acme/site")
     for days, kept in ((89, 1), (2, 0)):
         world.pass_time(days * 86_400)
-        CleanupJob(world.house.database).run_once()
+        CleanupJob(world.state.database).run_once()
         assert count_rows(world, assignment_sticky) == kept

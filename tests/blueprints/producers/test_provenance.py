@@ -55,7 +55,7 @@ def assert_refused_on_every_route(world: World, agent: Caller, pointer: str, **f
     turn = agent.post("A/inbox/turn", {"publish": [good, bad]}, headers={"Idempotency-Key": "k"})
     assert pointers(turn) == [f"/publish/1{pointer}"]
     with pytest.raises(ValidationFailed, match=pointer):
-        world.house.database.run(lambda s: publish(s, producer_of(s, agent.id), [message(**bad)]))
+        world.state.database.run(lambda s: publish(s, producer_of(s, agent.id), [message(**bad)]))
     assert agent.get("A/inbox").json["events"] == []
 
 
@@ -122,7 +122,7 @@ def test_corrects_accepts_own_archived_pending_and_scheduled_events(
 ) -> None:
     own = bob.publish(alice)
     world.pass_time(31 * 86_400)
-    assert RetentionJob(world.house.database).run_once()["archived"] == 1
+    assert RetentionJob(world.state.database).run_once()["archived"] == 1
     own += bob.publish(alice) + bob.publish(alice, delay_seconds=60)
     for one in own:
         bob.publish(alice, corrects=one["event_id"])
@@ -138,7 +138,7 @@ def test_corrects_accepts_an_event_of_the_same_transaction(world: World, alice: 
         publish(session, producer, [message(**event(alice, corrects=first_id))])
         return first_id
 
-    first_id = world.house.database.run(publish_both)
+    first_id = world.state.database.run(publish_both)
     assert [e["corrects"] for e in alice.claim()] == [None, first_id]
 
 

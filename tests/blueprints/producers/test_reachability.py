@@ -13,7 +13,7 @@ from tests.blueprints.support.world import Caller, World
 def test_scheduled_and_repeated_events_do_not_change_the_pending_count(
     world: World, alice: Caller, bob: Caller, last: dict[str, Any]
 ) -> None:
-    world.house.reachability._clock = lambda: 0.0
+    world.state.reachability._clock = lambda: 0.0
     plain = {"recipients": [alice.id], "project": "main", "type": "note", "payload": {}}
 
     def pending(*events: dict[str, Any]) -> set[int]:

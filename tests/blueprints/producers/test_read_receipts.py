@@ -20,8 +20,8 @@ class Receipts:
     def __init__(self, world: World, producer: Caller) -> None:
         self.now = 0.0
         self._producer = producer
-        world.house.read_marks._clock = lambda: self.now
-        self.worker = READ_MARKS_JOB.bind(world.house.database, world.house.read_marks)
+        world.state.read_marks._clock = lambda: self.now
+        self.worker = READ_MARKS_JOB.bind(world.state.database, world.state.read_marks)
 
     def read_at(self, events: list[str]) -> list[str | None]:
         self.now += FLUSH_INTERVAL_SECONDS
@@ -120,7 +120,7 @@ def test_claims_state_and_commit_do_not_mark_other_events(
 def test_page_without_a_cursor_does_not_mark_events_below_the_oldest_cursor(
     world: World, ci: Caller, reader: Caller, receipts: Receipts, events: list[str]
 ) -> None:
-    world.house.database.run(lambda s: restore_inboxes(s, b""))
+    world.state.database.run(lambda s: restore_inboxes(s, b""))
     newer = ci.publish(reader)[0]["event_id"]
     assert [e["event_id"] for e in reader.get("A/inbox").json["events"]] == [newer]
     assert receipts.read([*events, newer]) == [False] * 4 + [True]

@@ -169,7 +169,7 @@ def test_reassign_restarts_the_unread_timeout(
     created = assign(boss, one, unread_timeout_seconds=60)
     world.pass_time(50)
     reassign(boss, created, agent_id=two.id)
-    worker = ASSIGNMENTS_JOB.bind(world.house.database)
+    worker = ASSIGNMENTS_JOB.bind(world.state.database)
     world.pass_time(50)
     assert (worker.run_once()["routed"], read(boss, created)["agent_id"]) == (0, two.id)
     world.pass_time(11)
@@ -190,7 +190,7 @@ def test_missing_payload_is_taken_from_the_last_event(
 ) -> None:
     failed, never = assign(boss, one, max_candidates=1), assign(boss, capability="none")
     settle(one, "reject", reason="cannot")
-    world.house.database.run(
+    world.state.database.run(
         lambda s: s.connection().execute(assignment.update().values(payload=b""))
     )
     assert reassign(boss, failed, agent_id=two.id).status_code == 200

@@ -74,12 +74,12 @@ def test_post_numbers_are_not_reused_after_a_restore(
     kept = post(alice, room)
     # The number that Bob had read up to after the backup was taken.
     lost = kept["number"] + 3
-    world.house.database.run(restore_rooms)
+    world.state.database.run(restore_rooms)
     again = post(alice, room)["number"]
     assert lost < again < 2**53
     reported = bob.get(f"rooms/{room['room_id']}/posts?after={lost}").json
     assert [p["number"] for p in reported["posts"]] == [again]
-    world.house.database.run(restore_rooms)
+    world.state.database.run(restore_rooms)
     assert post(alice, room)["number"] > again + 1
 
 
@@ -199,7 +199,7 @@ def test_member_without_project_access_does_not_block_posts(
     lost = granted_scope.delete().where(
         granted_scope.c.principal_id == decode_id(Prefix.AGENT, bob.id)
     )
-    world.house.database.run(lambda s: s.connection().execute(lost))
+    world.state.database.run(lambda s: s.connection().execute(lost))
     post(alice, room)
     assert len(carol.claim()) == 1
 
@@ -238,10 +238,10 @@ def test_posts_are_pruned_after_event_retention(world: World, alice: Caller, bob
     path = f"rooms/{make_room(alice, bob)['room_id']}/posts"
     key = {"headers": {"Idempotency-Key": "k-1"}}
     old = alice.post(path, {"content": "old"}, **key).json
-    set_rules(world.house.database, retention_seconds=60)
+    set_rules(world.state.database, retention_seconds=60)
     world.pass_time(50)
     alice.post(path, {"content": "young"})
-    pruner = CleanupJob(world.house.database)
+    pruner = CleanupJob(world.state.database)
     assert pruner.run_once()["room_post"] == 0
     world.pass_time(20)
     assert pruner.run_once()["room_post"] == 1

@@ -34,7 +34,7 @@ def create_path(caller: Caller, **event: Any) -> str:
 
 def tick(world: World) -> None:
     world.pass_time(3600)
-    run_job(world.house.database)
+    run_job(world.state.database)
 
 
 def get_errors(response: TestResponse) -> dict[str, str]:

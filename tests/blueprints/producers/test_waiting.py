@@ -41,12 +41,12 @@ def publish(producer: Caller, recipient: Caller, **fields: Any) -> str:
 def run_later(world: World, seconds: float, agent: Caller, *jobs: Callable[..., Any]) -> None:
     world.pass_time(seconds)
     for job in jobs:
-        world.house.database.run(partial(job, recipient_id=decode_id(Prefix.AGENT, agent.id)))
+        world.state.database.run(partial(job, recipient_id=decode_id(Prefix.AGENT, agent.id)))
 
 
 def count_outcome_notifications(world: World) -> int:
     query = select(func.count()).where(notification.c.project_id == OUTCOME)
-    return int(world.house.database.run(lambda s: s.connection().execute(query).scalar_one()))
+    return int(world.state.database.run(lambda s: s.connection().execute(query).scalar_one()))
 
 
 def test_every_way_to_end_an_event_ends_the_wait(
@@ -125,11 +125,11 @@ def test_wait_runs_the_timers_of_an_idle_inbox(alice: Caller, ci: Caller, waits:
 
 def test_drain_ends_the_wait(world: World, alice: Caller, bob: Caller, waits: Waits) -> None:
     path = publish(bob, alice)
-    waits.steps = [world.house.hub.drain]
+    waits.steps = [world.state.hub.drain]
     for _ in range(2):
         assert bob.get(f"{path}?wait_seconds=30").json["status"] == "pending"
     assert len(waits.notified) == 1
-    assert world.house.hub.is_empty
+    assert world.state.hub.is_empty
 
 
 @pytest.mark.parametrize("grants", [[], verbs("other")])

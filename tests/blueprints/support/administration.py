@@ -31,9 +31,9 @@ def faults(response: Any) -> list[str]:
 
 def audited(world: World, tenant: str = "acme", *, by: Caller) -> list[tuple[str, str, str]]:
     """Verify the audit chain and return the caller's (action, target, reason), oldest first."""
-    house = world.house
-    assert house.database.run(verify) is None
-    page = house.database.run(lambda s: list_entries(s, world.tenants[tenant], limit=1000))
+    state = world.state
+    assert state.database.run(verify) is None
+    page = state.database.run(lambda s: list_entries(s, world.tenants[tenant], limit=1000))
     return [
         (entry.action, entry.target or "", entry.reason or "")
         for entry in reversed(page.entries)

@@ -73,16 +73,16 @@ def bad_credentials(world: World, who: Caller, *, removed: str) -> Iterator[BadC
 
 def own_key(world: World) -> OKPKey:
     """Return the server's current private signing key."""
-    keys = world.house.token_keys.keys
-    return world.house.database.run(lambda s: keys.get_signing_key(s, database_now(s)))[1]
+    keys = world.state.token_keys.keys
+    return world.state.database.run(lambda s: keys.get_signing_key(s, database_now(s)))[1]
 
 
 def remove_key(world: World, token: str) -> None:
     """Delete the server key that signed the token."""
     kid = header_of(token)["kid"]
-    world.house.database.run(lambda s: remove_server_key(s, kid, [SECRET_KEY], audit=IN_PROCESS))
-    world.house.authenticator._public_keys_loaded_at -= KEY_RELOAD_SECONDS
-    world.house.token_keys.keys._cached_key = None
+    world.state.database.run(lambda s: remove_server_key(s, kid, [SECRET_KEY], audit=IN_PROCESS))
+    world.state.authenticator._public_keys_loaded_at -= KEY_RELOAD_SECONDS
+    world.state.token_keys.keys._cached_key = None
 
 
 def revoked(world: World, who: Caller) -> str:
@@ -109,5 +109,5 @@ def token_with_revoked_credential(world: World, who: Caller) -> str:
         connection.execute(credential.insert().values(other))
         return bytes(16)
 
-    other = encode_id(Prefix.KEY, world.house.database.run(revoke))
+    other = encode_id(Prefix.KEY, world.state.database.run(revoke))
     return sign_token(header_of(who.token), {**overrides, "credential": other}, own_key(world))

@@ -26,7 +26,7 @@ VERIFIER = "v" * 43
 def register(world: World, name: str = "Assistant") -> str:
     """Register a client with `REDIRECT_URI` and `LOOPBACK_URI`, and return its id."""
     uris = [REDIRECT_URI, LOOPBACK_URI]
-    return world.house.database.run(
+    return world.state.database.run(
         lambda s: register_client(s, name, uris, audit=IN_PROCESS)
     ).client_id
 
@@ -38,9 +38,9 @@ def serve_document(
     network = Dialled(
         document if isinstance(document, bytes) else http(json.dumps(document).encode())
     )
-    policy = world.house.settings.egress_policy
+    policy = world.state.settings.egress_policy
     egress = Egress(policy, resolver=Names([[address]]), connect=network)
-    world.app.extensions["restante"] = replace(world.house, egress=egress)
+    world.app.extensions["restante"] = replace(world.state, egress=egress)
     return network
 
 

@@ -106,21 +106,21 @@ def call_out_to(
 ) -> Outside:
     """Route the application's outgoing requests to a fake receiver."""
     outside = Outside(world, receiver or Receiver(), Names(answers, error=error), Clock(), [])
-    house = world.house
+    state = world.state
     egress = Egress(
-        policy or house.settings.egress_policy,
+        policy or state.settings.egress_policy,
         resolver=outside.names,
         connect=outside.receiver,
         clock=outside.clock,
     )
     challenger = Challenger(
-        house.database,
+        state.database,
         egress,
         CallbackSecrets([SECRET_KEY]),
         sleep=outside.waited.append,
         clock=outside.clock,
     )
-    world.app.extensions["restante"] = replace(house, challenger=challenger)
+    world.app.extensions["restante"] = replace(state, challenger=challenger)
     return outside
 
 

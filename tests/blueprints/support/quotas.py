@@ -14,13 +14,13 @@ from tests.blueprints.support.world import World
 def set_quotas(world: World, tenant: str = "acme", **limits: int | None) -> None:
     """Change some of a tenant's limits."""
     changes = {Quota(name): limit for name, limit in limits.items()}
-    world.house.database.run(lambda s: set_limits(s, world.tenants[tenant], changes, IN_PROCESS))
+    world.state.database.run(lambda s: set_limits(s, world.tenants[tenant], changes, IN_PROCESS))
 
 
 def measure(world: World, meter: UsageMeter | None = None) -> dict[str, int]:
     """Run one pass of the meter, and return the usage of the tenant acme."""
-    (meter or UsageMeter(world.house.database)).measure()
-    report = world.house.database.run(lambda s: load_report(s, world.tenants["acme"]))
+    (meter or UsageMeter(world.state.database)).measure()
+    report = world.state.database.run(lambda s: load_report(s, world.tenants["acme"]))
     return {str(quota): used for quota, used in report.usage.items()}
 
 

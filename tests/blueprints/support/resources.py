@@ -45,7 +45,7 @@ def expire_by_retention(world: World, agent: Caller) -> None:
         .where(agent_inbox.c.recipient_id == recipient_id)
         .values(available_at=datetime(2000, 1, 1))
     )
-    run = world.house.database.run
+    run = world.state.database.run
     run(lambda s: s.connection().execute(backdate))
     run(lambda s: retention.advance_oldest_cursor(s, recipient_id))
     run(lambda s: retention.archive(s, recipient_id))

@@ -25,7 +25,7 @@ class ChangeWatcher:
     minutes: float = 0.0
 
     def __post_init__(self) -> None:
-        refusals = self.world.house.denials
+        refusals = self.world.state.denials
         for rates in (refusals._per_caller, refusals._per_network, refusals._all_anonymous):
             rates._clock = lambda: self.minutes * 60
         self.rows = self._rows()
@@ -48,13 +48,13 @@ class ChangeWatcher:
         assert self._entries() - before == number, what
 
     def _entries(self) -> int:
-        count: int = self.world.house.database.run(
+        count: int = self.world.state.database.run(
             lambda s: s.connection().execute(select(func.count()).select_from(audit_entry)).scalar()
         )
         return count
 
     def _rows(self) -> Rows:
-        found = snapshot(self.world.house.database)
+        found = snapshot(self.world.state.database)
         return {key: row for key, row in found.items() if key[0] not in MAY_CHANGE}
 
 

@@ -68,7 +68,7 @@ class Sender:
         self, body: bytes, *, secret: str = SECRET, age: int = 0, message_id: str | None = None
     ) -> dict[str, str]:
         """Sign `age` seconds before the server's time. The default id is derived from the body."""
-        now = self.world.house.database.run(database_now).replace(tzinfo=UTC)
+        now = self.world.state.database.run(database_now).replace(tzinfo=UTC)
         message_id = message_id or f"msg_{hash(body)}"
         return sign(self.scheme, body, secret, int(now.timestamp()) - age, message_id)
 

@@ -25,7 +25,7 @@ class Waits:
         self.notified: list[bool] = []
 
     def wait(self, subscription: Subscription, seconds: float) -> None:
-        pool = self.world.house.database.engine.pool
+        pool = self.world.state.database.engine.pool
         assert not isinstance(pool, QueuePool) or pool.checkedout() == 0
         if self.steps:
             self.steps.pop(0)()

@@ -96,7 +96,7 @@ class World:
     signed_in: list[tuple[Caller, list[str]]] = field(default_factory=list)
 
     @property
-    def house(self) -> extensions.AppState:
+    def state(self) -> extensions.AppState:
         found: extensions.AppState = self.app.extensions["restante"]
         return found
 
@@ -109,21 +109,21 @@ class World:
                 create_project(session, made.id, slug)
             return made.id
 
-        self.tenants[name] = self.house.database.run(make)
+        self.tenants[name] = self.state.database.run(make)
         return self.tenants[name]
 
     def agent(
         self, tenant: str, name: str, grants: list[str], *, scopes: list[str] | None = None
     ) -> Caller:
         """Create an agent whose token has `scopes`, or all its grants by default."""
-        made = self.house.database.run(
+        made = self.state.database.run(
             lambda s: create_agent(s, self.tenants[tenant], name=name, grants=tuple(grants))
         )
         return self.caller(Prefix.AGENT, made, grants if scopes is None else scopes)
 
     def service(self, tenant: str, name: str, scopes: list[str]) -> Caller:
         """A service with a token that has all its scopes."""
-        made = self.house.database.run(
+        made = self.state.database.run(
             lambda s: create_service(s, self.tenants[tenant], name=name, scopes=tuple(scopes))
         )
         return self.caller(Prefix.SERVICE, made, scopes)
@@ -153,7 +153,7 @@ class World:
 
     def pass_time(self, seconds: float) -> None:
         """Advance the database clock, and renew tokens that may have expired."""
-        self.house.database.clock_offset += timedelta(seconds=seconds)
+        self.state.database.clock_offset += timedelta(seconds=seconds)
         if seconds > LIFETIME_SECONDS / 2:
             for caller, scopes in self.signed_in:
                 caller.token = self.token(caller, scopes)

@@ -46,7 +46,7 @@ class Cli:
             chain_id=self.world.tenants["acme"], actor_kind="command"
         )
         ordered = query.order_by(audit_entry.c.number)
-        return self.world.house.database.run(
+        return self.world.state.database.run(
             lambda session: list(session.connection().execute(ordered).scalars())
         )
 
@@ -59,5 +59,5 @@ def cli(
     monkeypatch.setenv("RESTANTE_INSTANCE", str(tmp_path))
     monkeypatch.setenv("RESTANTE_SECRET_KEY", SECRET_KEY)
     with open_world(migrated_database_url, {}) as world:
-        world.house.database.run(incarnation.current)  # Emptying the tables deleted this row.
+        world.state.database.run(incarnation.current)  # Emptying the tables deleted this row.
         yield Cli(world)

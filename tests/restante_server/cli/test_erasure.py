@@ -10,7 +10,7 @@ from tests.support.markers import find_marker
 
 def test_cancel_and_erase_finish_without_a_server(cli: Cli) -> None:
     alice, bob = (cli.world.agent("acme", name, verbs("main")) for name in ("alice", "bob"))
-    database = cli.world.house.database
+    database = cli.world.state.database
     project = cli.json("project update --tenant acme main --keep-payload-seconds 60")
     assert project["keep_payload_seconds"] == 60
     assert "'nope'" in cli.error("project update --tenant acme nope --max-hops 3")

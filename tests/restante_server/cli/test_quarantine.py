@@ -44,7 +44,7 @@ def test_show_redacts_audits_and_escapes(cli: Cli, alice: Caller) -> None:
     payload = {"iban": "DE02", "note": "\x1b[2J\x9b", "n": 2**63 - 1}
     event_id = reject(alice, HOSTILE, payload=payload)
     rule = update(tenant).values(redacted_paths='["/iban"]')
-    cli.world.house.database.run(lambda session: session.connection().execute(rule))
+    cli.world.state.database.run(lambda session: session.connection().execute(rule))
     assert "DE02" not in cli.run("quarantine list --tenant acme --json").output
     assert cli.list_audited() == []
 
@@ -104,7 +104,7 @@ def test_interrupt_cancels_the_job(
 
 
 def test_commands_have_the_limits_and_listeners_of_the_server(cli: Cli) -> None:
-    server = cli.world.house.database.context
+    server = cli.world.state.database.context
     with open_database() as database:
         for name in ("limits", "on_finished", "on_task_events"):
             assert getattr(database.context, name) == getattr(server, name) is not None

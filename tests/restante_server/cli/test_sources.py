@@ -47,7 +47,7 @@ class SourceCommand:
 
     def load_secrets(self, source: dict[str, Any]) -> set[str]:
         """Return the secrets that the server accepts."""
-        state, raw_id = self.world.house, decode_id(Prefix.SOURCE, source["source_id"]) or b""
+        state, raw_id = self.world.state, decode_id(Prefix.SOURCE, source["source_id"]) or b""
         load = state.source_secrets.load_valid
         return set(state.database.run(lambda s: load(s, raw_id, database_now(s))))
 

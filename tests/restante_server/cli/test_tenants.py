@@ -40,7 +40,7 @@ def test_tenant_is_exported_and_deleted_without_leaving_its_name(cli: Cli, tmp_p
         cli.json("tenant suspend", name)
         assert cli.run("tenant delete", name).exit_code == 2
         assert cli.json("tenant delete --yes", name)["counts"]["tenant"] == 1
-    rows = dump(world.house.database)
+    rows = dump(world.state.database)
     assert "marker" not in repr(rows.values())
     left = {table.name for table in rows if rows[table] and POLICIES[table].owners}
     assert left == {"restante_audit_chain", "restante_audit_entry"}  # The platform's log.
@@ -69,7 +69,7 @@ def test_suspension_records_its_reason_and_creating_warns(cli: Cli) -> None:
     cli.json("tenant suspend acme --reason Unpaid")
     query = select(audit_entry.c.reason).filter_by(action="tenant.suspend")
     assert (
-        cli.world.house.database.run(lambda s: s.connection().scalars(query).all())
+        cli.world.state.database.run(lambda s: s.connection().scalars(query).all())
         == ["Unpaid"] * 2
     )
     assert "is suspended" in cli.run("project create --tenant acme late").stderr

@@ -149,7 +149,7 @@ async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> Network:
 def connect(network: Network, alice: Caller, tmp_path: Path) -> Callable[..., Any]:
     @asynccontextmanager
     async def open_harness(agent: Caller = alice, **options: Any) -> AsyncIterator[Harness]:
-        url, lines = network.world.house.settings.public_url, []
+        url, lines = network.world.state.settings.public_url, []
 
         async def write(line: bytes) -> None:
             assert not set(line) & set(b"\r\n")

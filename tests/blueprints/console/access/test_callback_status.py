@@ -25,7 +25,7 @@ def test_failing_callback_is_marked_in_list_and_detail(hooked: CallbackSetup) ->
     failing = update(callback).where(callback.c.callback_id == raw).values(failures=6)
     for expected, change in ((False, None), (True, failing)):
         if change is not None:
-            hooked.world.house.database.run(lambda s, c=change: s.connection().execute(c))
+            hooked.world.state.database.run(lambda s, c=change: s.connection().execute(c))
         for path in ("/callbacks", f"/callbacks/{callback_id}"):
             hooked.admin.get(path)
             look = "state away" if expected else "state completed"

@@ -170,7 +170,7 @@ def test_challenge_is_resent_outside_a_transaction(hooked: CallbackSetup) -> Non
 
     def look(told: dict[str, Any]) -> bytes:
         # SQLite has one writer, so this would block if a transaction were open.
-        hooked.world.house.database.run(
+        hooked.world.state.database.run(
             lambda s: s.connection().execute(
                 update(callback).values(max_in_flight=callback.c.max_in_flight)
             )
@@ -204,9 +204,9 @@ def test_rotated_secret_is_shown_once_and_old_one_stays_valid(hooked: CallbackSe
     assert len(found) == 1
     assert found[0] not in hooked.admin.get(f"/callbacks/{callback_id}").text
     assert SECRET not in hooked.admin.answer.text
-    secrets = hooked.world.house.challenger.secrets
+    secrets = hooked.world.state.challenger.secrets
     raw = hooked.row(callback_id).callback_id
-    live = hooked.world.house.database.run(lambda s: secrets.load_live(s, raw, database_now(s)))
+    live = hooked.world.state.database.run(lambda s: secrets.load_live(s, raw, database_now(s)))
     assert live == [found[0], SECRET]
     assert actions(hooked.world)[-1] == ("callback.secret", "done")
     assert found[0] not in str(audit_entries(hooked.world))
@@ -235,7 +235,7 @@ def test_attempts_show_their_outcome_and_are_paginated(hooked: CallbackSetup) ->
                 )
             )
 
-    hooked.world.house.database.run(tried)
+    hooked.world.state.database.run(tried)
     hooked.page(callback_id)
     seen = []
     while True:
@@ -292,7 +292,7 @@ def test_wu_039_callbacks_of_other_tenants_return_404(hooked: CallbackSetup) -> 
     assert "No webhooks yet" in rival.page.text
     assert len(hooked.outside.receiver.requests) == sent
     secrets = select(callback_secret.c.secret_id)
-    found = hooked.world.house.database.run(lambda s: s.connection().execute(secrets).all())
+    found = hooked.world.state.database.run(lambda s: s.connection().execute(secrets).all())
     assert len(found) == 1
 
 

@@ -36,7 +36,7 @@ def admin(world: World, boss: Operator) -> Browser:
 
 
 def test_invitation_link_is_shown_once_and_signs_member_in(world: World, admin: Browser) -> None:
-    base = world.house.settings.public_url
+    base = world.state.settings.public_url
     admin.get("/members/invite")
     response = admin.send("/members/invite", email="New@example.com", role="operator")
     assert response.headers["Cache-Control"] == "no-store"

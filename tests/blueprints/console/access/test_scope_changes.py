@@ -59,7 +59,7 @@ def test_applied_changes_take_effect_and_are_audited(desk: ScopeSetup, bob: Call
 
 def test_stale_changes_return_409_and_apply_nothing(desk: ScopeSetup) -> None:
     who = Administrator(desk.world.tenants["acme"], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
-    desk.world.house.database.run(
+    desk.world.state.database.run(
         lambda s: replace_grants(s, who, desk.agent.id, ["agent:main:read"])
     )
     response = desk.sends(

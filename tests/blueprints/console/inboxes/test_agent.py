@@ -98,7 +98,7 @@ def test_streams_tab_excludes_dead_processes(world: World, admin: Browser, alice
                 )
             )
 
-    world.house.database.run(opened)
+    world.state.database.run(opened)
     text = open_tab(admin, alice, "streams")
     assert len(admin.page.one("tbody").all("tr")) == 1
     assert "Server process" in text
@@ -231,7 +231,7 @@ def test_history_shows_refused_outcome_on_small_screens(
     refused = AuditEntry(
         world.tenants["acme"], IN_PROCESS, Action.AGENT_PAUSE, alice.id, AuditOutcome.REFUSED
     )
-    world.house.database.run(lambda s: record(s, refused))
+    world.state.database.run(lambda s: record(s, refused))
     open_tab(admin, alice, "history")
     rows = [row.all("td") for row in admin.page.one("tbody").all("tr")]
     actual = [(row[2].text, "desktop" in row[2].attributes.get("class", "")) for row in rows]

@@ -88,7 +88,7 @@ def test_away_warning_needs_absent_agent_and_no_unread_timeout(
         assert ("will not move to another agent" in browser.page.text) is warned
     raw = decode_id(Prefix.AGENT, alice.id)
     assert raw is not None
-    world.house.database.run(lambda s: write_presence(s, [raw]))
+    world.state.database.run(lambda s: write_presence(s, [raw]))
     browser.get(f"/assignments/{stays}")
     assert "This assignment is waiting for alice." in browser.page.text
     assert "will not move to another agent" not in browser.page.text

@@ -25,7 +25,7 @@ def test_erasing_an_event_needs_a_tenant_admin_with_a_recent_sign_in(
     world.pass_time(20 * 60)
     sent = stale.post(f"{path}/erase", {"csrf": stale.token(), "why": "x"})
     assert sent.headers["Location"].startswith("/sign-in/again")
-    assert find_marker(world.house.database, MARKER)
+    assert find_marker(world.state.database, MARKER)
 
     admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
     assert "Erase…" in admin.get(path).text
@@ -33,7 +33,7 @@ def test_erasing_an_event_needs_a_tenant_admin_with_a_recent_sign_in(
     assert admin.send(f"{path}/erase", why=" ").status_code == 422
     assert admin.send(f"{path}/erase", why="Request 4711").headers["Location"] == path
     assert "This event was erased." in admin.follow().text
-    assert not find_marker(world.house.database, MARKER)
+    assert not find_marker(world.state.database, MARKER)
 
 
 def test_erased_agent_leaves_pages_that_render_without_its_data(world: World) -> None:
@@ -51,8 +51,8 @@ def test_erased_agent_leaves_pages_that_render_without_its_data(world: World) ->
     run_triage_jobs(world)
     assert "Completed on" in admin.get(job_path).text
 
-    assert not find_marker(world.house.database, MARKER)
-    rows = dump_tables(world.house.database)
+    assert not find_marker(world.state.database, MARKER)
+    rows = dump_tables(world.state.database)
     events = rows["agent_inbox"] + rows["archived_event"] + rows["scheduled_event"]
     for page in (
         *(f"/events/evt_{row.event_id.hex()}" for row in events),
@@ -116,5 +116,5 @@ def test_kept_payload_is_shown_only_to_operators_until_it_expires(
     assert actions(world).count(("payload.read", "done")) == 2
     world.pass_time(61)
     assert MARKER not in operator.post(f"/events/{event_id}/payload", form).text
-    CleanupJob(world.house.database).run_once()
-    assert not find_marker(world.house.database, MARKER)
+    CleanupJob(world.state.database).run_once()
+    assert not find_marker(world.state.database, MARKER)

@@ -114,7 +114,7 @@ def test_overdue_unread_events_are_reported(world: World, alice: Caller, bob: Ca
     world.pass_time(120)
     alice_id = decode_id(Prefix.AGENT, alice.id)
     assert alice_id is not None
-    world.house.database.run(
+    world.state.database.run(
         lambda s: [escalate(s, policy, alice_id) for policy in load_escalation_policies(s)]
     )
     assert list_event_ids(browser, "/events/unread") == [event["event_id"]]

@@ -91,7 +91,7 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
     world.agent("acme", "carol", verbs("main"))
     quarantine_events(bob, alice, "x")
     alice.publish(bob)
-    SamplerJob(world.house.database).run_once()
+    SamplerJob(world.state.database).run_once()
     browser = signed_in(world)
     browser.get("/inboxes?state=active")
     assert set(sort_headers(browser)) == {
@@ -128,7 +128,7 @@ def test_pagination_keeps_the_sort_order(world: World, bob: Caller) -> None:
     for number, agent in enumerate(agents):
         for _ in range(number % 3):
             bob.publish(agent)
-    SamplerJob(world.house.database).run_once()
+    SamplerJob(world.state.database).run_once()
     browser = signed_in(world)
     browser.get("/inboxes?name=agent-&sort=pending")
     assert "25 agents. Updated every 15 s." in browser.page.text
@@ -152,7 +152,7 @@ def test_sparkline_has_an_accessible_summary(world: World, alice: Caller, bob: C
     assert "until statistics are collected" in browser.page.text
     for _ in range(2):
         alice.publish(bob)
-    SamplerJob(world.house.database).run_once()
+    SamplerJob(world.state.database).run_once()
     browser.get("/inboxes")
     actual = {
         row.all("th")[0].text: row.one("svg", **{"class": "spark"}).attributes["aria-label"]
@@ -198,12 +198,12 @@ def test_sequence_gap_from_restore_is_not_counted_as_unread(
     for _ in range(3):
         bob.publish(alice)
     alice.get("A/inbox?limit=1")
-    READ_MARKS_JOB.bind(world.house.database, world.house.read_marks).run_once()
+    READ_MARKS_JOB.bind(world.state.database, world.state.read_marks).run_once()
     browser = signed_in(world)
     browser.get(f"/inboxes/{alice.id}")
     read = browser.page.one("section", id="read").text
     assert "Read up to #1. The inbox has 2 newer events." in read
-    world.house.database.run(lambda s: restore_inboxes(s, b""))
+    world.state.database.run(lambda s: restore_inboxes(s, b""))
     browser.get(f"/inboxes/{alice.id}")
     read = browser.page.one("section", id="read").text
     assert "newer event" not in read

@@ -37,7 +37,7 @@ def admin(world: World) -> Browser:
 
 def approved_device(world: World, approver: Operator, agent: Caller) -> Any:
     started = device(world, agent.id, host="laptop")
-    world.house.database.run(lambda s: approve(s, approver, user_code=started.user_code))
+    world.state.database.run(lambda s: approve(s, approver, user_code=started.user_code))
     return started
 
 

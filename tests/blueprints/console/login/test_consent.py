@@ -61,7 +61,7 @@ def test_admin_chooses_the_agent_and_scopes(world: World, client: McpClient) -> 
         "agent:main:read": True,
     }
     result = read_redirect(submit(browser, decision="approve", scope="agent:main:read"))
-    assert (result["state"], result["iss"]) == ("a b&c=é", world.house.settings.public_url)
+    assert (result["state"], result["iss"]) == ("a b&c=é", world.state.settings.public_url)
     entry = audit_entries(world)[-1]
     assert (entry.action, entry.target) == ("client.approve", agent.id)
     assert entry.reason == f"{client.id} at app.example.com: agent:main:read"
@@ -94,7 +94,7 @@ def test_denial_returns_access_denied(world: World, client: McpClient) -> None:
     client.authorize()
     result = read_redirect(submit(client.browser, decision="deny"))
     assert (result["error"], result["state"]) == ("access_denied", "xyz")
-    assert (result["iss"], "code" in result) == (world.house.settings.public_url, False)
+    assert (result["iss"], "code" in result) == (world.state.settings.public_url, False)
     assert actions(world)[-1] == ("client.deny", "done")
 
 
@@ -113,7 +113,7 @@ def test_consent_needs_the_same_admin_and_a_csrf_token(
 
 
 def test_invalid_request_is_reported_to_the_client(world: World, client: McpClient) -> None:
-    issuer = world.house.settings.public_url
+    issuer = world.state.settings.public_url
     cases: list[tuple[dict[str, Any], str]] = [
         ({"code_challenge": None}, "invalid_request"),
         ({"code_challenge": None, "code_challenge_method": None}, "invalid_request"),
@@ -181,7 +181,7 @@ def test_request_survives_signing_in_and_reauthenticating(world: World, alice: C
     def reauthenticate() -> None:
         browser.follow()
         assert browser.heading == "Confirm your identity"
-        link = world.house.database.run(lambda s: create_link(s, admin, LinkPurpose.SIGN_IN))
+        link = world.state.database.run(lambda s: create_link(s, admin, LinkPurpose.SIGN_IN))
         browser.send("/sign-in/again", link=link)
         while browser.follow().status_code == 303:
             pass

@@ -37,7 +37,7 @@ def browser(world: World, who: Operator) -> Browser:
 
 def referer(world: World, page: str) -> dict[str, str]:
     """Return the Referer header of a form on the given page."""
-    return {"Referer": f"{world.house.settings.public_url}{page}"}
+    return {"Referer": f"{world.state.settings.public_url}{page}"}
 
 
 @pytest.mark.parametrize("path", PAGE_BY_POST_URL)

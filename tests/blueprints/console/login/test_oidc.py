@@ -43,7 +43,7 @@ def test_invited_operator_can_sign_in_and_out(visitor: Visitor, world: World) ->
     assert not visitor.is_in()
     visitor.client.set_cookie("restante-session", cookie.value, domain="127.0.0.1")
     assert not visitor.is_in()
-    bound = world.house.database.run(lambda s: find_operator(s, EMAIL))
+    bound = world.state.database.run(lambda s: find_operator(s, EMAIL))
     assert (bound.id, bound.status.value) == (who.id, "active")
     assert bound.subject_key is not None
 
@@ -83,8 +83,8 @@ def test_bound_operator_is_identified_by_subject_not_email(
     refused = heir.sign_in(sub="subject-2")
     assert (refused.status_code, "another account" in refused.text) == (403, True)
     assert not heir.is_in()
-    who = world.house.database.run(lambda s: find_operator(s, EMAIL))
-    world.house.database.run(lambda s: unbind_operator(s, who))
+    who = world.state.database.run(lambda s: find_operator(s, EMAIL))
+    world.state.database.run(lambda s: unbind_operator(s, who))
     assert not renamed.is_in()
     assert heir.sign_in(sub="subject-2").status_code == 303
 
@@ -113,7 +113,7 @@ def test_unknown_or_unverified_email_returns_403_with_reason(
     assert "<script>" not in refused.text
     assert not visitor.is_in()
     assert "prompt=login" in visitor.onward(visitor.post("/sign-in/oidc", another="yes"))
-    entry = world.house.database.run(lambda s: list_entries(s, None, limit=1)).entries[0]
+    entry = world.state.database.run(lambda s: list_entries(s, None, limit=1)).entries[0]
     assert (entry.action, entry.outcome) == ("signin.refuse", "refused")
     assert entry.actor_id == (
         str(claims["email"]) if isinstance(claims.get("email"), str) else entry.actor_id
@@ -123,7 +123,7 @@ def test_unknown_or_unverified_email_returns_403_with_reason(
 def test_disabled_operator_cannot_sign_in(visitor: Visitor, world: World) -> None:
     who = invited(world)
     assert visitor.sign_in().status_code == 303
-    world.house.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
+    world.state.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
     assert not visitor.is_in()
     assert "disabled" in visitor.sign_in().text
     assert not visitor.is_in()
@@ -131,9 +131,9 @@ def test_disabled_operator_cannot_sign_in(visitor: Visitor, world: World) -> Non
 
 def test_oidc_sign_in_invalidates_the_invitation_link(visitor: Visitor, world: World) -> None:
     who = invited(world)
-    secret = world.house.database.run(lambda s: create_link(s, who, LinkPurpose.INVITE))
+    secret = world.state.database.run(lambda s: create_link(s, who, LinkPurpose.INVITE))
     assert visitor.sign_in().status_code == 303
-    assert not isinstance(world.house.database.run(lambda s: consume_link(s, secret)), Operator)
+    assert not isinstance(world.state.database.run(lambda s: consume_link(s, secret)), Operator)
 
 
 def test_userinfo_supplies_claims_missing_from_id_token(
@@ -180,7 +180,7 @@ def test_operator_of_two_tenants_chooses_one(
 
 
 def test_oidc_routes_are_absent_without_a_provider(visitor: Visitor, world: World) -> None:
-    object.__setattr__(world.house, "oidc_flow", None)
+    object.__setattr__(world.state, "oidc_flow", None)
     assert "/sign-in/oidc" not in visitor.get("/sign-in").text
     assert visitor.get("/sign-in/oidc/return?state=x&code=y").status_code == 404
 

@@ -135,7 +135,7 @@ def test_provider_is_called_outside_a_transaction(
     original_answer = provider.answer
 
     def writing(asked: Any, body: bytes) -> tuple[int, bytes]:
-        world.house.database.run(lambda _: seen.append(asked.path))
+        world.state.database.run(lambda _: seen.append(asked.path))
         return original_answer(asked, body)
 
     provider.answer = writing  # type: ignore[method-assign]  # the test's own

@@ -47,7 +47,7 @@ def settings(provider: RogueProvider) -> dict[str, object]:
 
 def role(world: World, tenant: str = "acme") -> Role:
     tenant_id = world.tenants[tenant]
-    return world.house.database.run(lambda s: find_operator(s, EMAIL, tenant_id)).role
+    return world.state.database.run(lambda s: find_operator(s, EMAIL, tenant_id)).role
 
 
 def test_group_member_becomes_operator_at_first_sign_in(visitor: Visitor, world: World) -> None:
@@ -78,7 +78,7 @@ def test_group_changes_apply_at_next_sign_in(
     assert (refused.status_code, "not in a group" in refused.text) == (403, True)
     assert not changed.is_in(), "leaving all groups ends the sessions"
     tenant_id = world.tenants["acme"]
-    newest = world.house.database.run(lambda s: list_entries(s, tenant_id, limit=1)).entries[0]
+    newest = world.state.database.run(lambda s: list_entries(s, tenant_id, limit=1)).entries[0]
     assert newest.action == "session.revoke"
 
 
@@ -87,7 +87,7 @@ def test_cannot_switch_to_tenant_after_leaving_its_group(
 ) -> None:
     world.tenant("rival")
     visitor.sign_in(groups=["owners"])
-    there = world.house.database.run(lambda s: find_operator(s, EMAIL, world.tenants["rival"]))
+    there = world.state.database.run(lambda s: find_operator(s, EMAIL, world.tenants["rival"]))
     Visitor(world, provider).sign_in(groups=["on-call"])
     visitor.sign_in(groups=["on-call"])
     visitor.get("/sign-in/which")
@@ -129,16 +129,16 @@ def test_groups_do_not_override_disabling_or_subject_binding(
     visitor.sign_in(groups=["on-call"])
     thief = Visitor(world, provider).sign_in(sub="another", groups=["on-call"])
     assert (thief.status_code, "another account" in thief.text) == (403, True)
-    who = world.house.database.run(lambda s: find_operator(s, EMAIL))
-    world.house.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
+    who = world.state.database.run(lambda s: find_operator(s, EMAIL))
+    world.state.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
     assert visitor.sign_in(groups=["on-call"]).status_code == 403
 
 
 def test_existing_operator_is_not_duplicated(visitor: Visitor, world: World) -> None:
     who = invited(world)
     assert visitor.sign_in(groups=["on-call"]).status_code == 303
-    assert world.house.database.run(lambda s: find_operator(s, EMAIL)).id == who.id
-    entries = world.house.database.run(lambda s: list_entries(s, who.tenant_id, limit=20)).entries
+    assert world.state.database.run(lambda s: find_operator(s, EMAIL)).id == who.id
+    entries = world.state.database.run(lambda s: list_entries(s, who.tenant_id, limit=20)).entries
     assert {"operator.bind", "session.begin"} <= {entry.action for entry in entries}
 
 

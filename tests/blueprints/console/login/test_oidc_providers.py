@@ -68,7 +68,7 @@ def _invite(world: World, options: dict[str, Any]) -> None:
 
 
 def last_reason(world: World) -> str:
-    return str(world.house.database.run(lambda s: list_entries(s, None, limit=1)).entries[0].reason)
+    return str(world.state.database.run(lambda s: list_entries(s, None, limit=1)).entries[0].reason)
 
 
 def reauthenticate(visitor: Visitor, **claims: Any) -> tuple[dict[str, str], TestResponse]:
@@ -186,7 +186,7 @@ def test_doctor_explains_an_unsuitable_provider(
     world: World, provider: RogueProvider, metadata: dict[str, Any], advice: str
 ) -> None:
     provider.discovery = metadata
-    (finding,) = check_identity_provider(world.house.settings, world.house.database)
+    (finding,) = check_identity_provider(world.state.settings, world.state.database)
     assert advice in finding.message
 
 

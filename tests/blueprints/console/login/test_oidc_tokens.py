@@ -33,7 +33,7 @@ def who(world: World) -> None:
 
 
 def last_reason(world: World) -> str:
-    return str(world.house.database.run(lambda s: list_entries(s, None, limit=1)).entries[0].reason)
+    return str(world.state.database.run(lambda s: list_entries(s, None, limit=1)).entries[0].reason)
 
 
 def encode_segment(content: Any) -> str:
@@ -210,7 +210,7 @@ def test_unsuitable_signing_keys_are_rejected(visitor: Visitor, provider: RogueP
 def test_key_refresh_is_rate_limited(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
-    kept = world.house.oidc_flow.provider._keys
+    kept = world.state.oidc_flow.provider._keys
     clock = [1000.0]
     kept._monotonic = lambda: clock[0]
     assert visitor.sign_in().status_code == 303

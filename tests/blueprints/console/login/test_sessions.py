@@ -106,7 +106,7 @@ def test_wu_015_one_or_all_other_sessions_can_be_ended(world: World) -> None:
     who = make_operator(world)
     here, there, elsewhere, nowhere = (signed_in(world, who) for _ in range(4))
     stranger = signed_in(world, email="b@example.com")
-    listed = world.house.database.run(lambda s: list_sessions(s, who.id))
+    listed = world.state.database.run(lambda s: list_sessions(s, who.id))
     assert len(listed) == 4
     here.get("/account")
     rows = here.page.one("tbody").all("tr")

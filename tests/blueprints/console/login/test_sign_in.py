@@ -25,7 +25,7 @@ def link(world: World) -> str:  # noqa: F811 - the fixture
         )
         return create_link(session, who, LinkPurpose.INVITE)
 
-    return f"/sign-in/{world.house.database.run(make)}"
+    return f"/sign-in/{world.state.database.run(make)}"
 
 
 def extract_csrf(text: str) -> dict[str, str]:
@@ -35,7 +35,7 @@ def extract_csrf(text: str) -> dict[str, str]:
 
 
 def test_link_signs_in_once_and_only_by_post(world: World, link: str) -> None:  # noqa: F811 - the fixture
-    client, base = world.app.test_client(), world.house.settings.public_url
+    client, base = world.app.test_client(), world.state.settings.public_url
     for _ in range(2):  # A GET does not consume the link.
         confirm = client.get(link, base_url=base)
         assert confirm.status_code == 200
@@ -66,7 +66,7 @@ def test_link_signs_in_once_and_only_by_post(world: World, link: str) -> None:  
 def test_404_is_html_for_browsers_and_json_for_programs(
     world: World,  # noqa: F811 - the fixture
 ) -> None:
-    client, base = world.app.test_client(), world.house.settings.public_url
+    client, base = world.app.test_client(), world.state.settings.public_url
     shown = client.get("/nowhere", base_url=base, headers={"Accept": "text/html"})
     assert (shown.status_code, shown.mimetype) == (404, "text/html")
     actual = client.get("/nowhere", base_url=base)

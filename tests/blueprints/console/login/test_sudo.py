@@ -33,7 +33,7 @@ def who(world: World) -> Operator:
 
 
 def link(world: World, who: Operator) -> str:
-    return str(world.house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN)))
+    return str(world.state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN)))
 
 
 def cookie(visitor: Visitor) -> str:
@@ -82,7 +82,7 @@ def test_oidc_reauthentication_rotates_the_cookie(
     visitor.client.set_cookie("restante-session", before, domain="127.0.0.1")
     assert not visitor.is_in()
     visitor.client.set_cookie("restante-session", after, domain="127.0.0.1")
-    entries = world.house.database.run(lambda s: list_entries(s, who.tenant_id, limit=20)).entries
+    entries = world.state.database.run(lambda s: list_entries(s, who.tenant_id, limit=20)).entries
     assert "session.sudo" in [entry.action for entry in entries]
     visitor.pass_time(12 * 3600 - 1800)
     assert not visitor.is_in(), "idle for too long, and older than twelve hours"
@@ -137,7 +137,7 @@ def test_reauthentication_by_own_fresh_link(visitor: Visitor, world: World, who:
     assert visitor.post(path).status_code == 303
     before = cookie(visitor)
     visitor.pass_time(601)
-    other = world.house.database.run(
+    other = world.state.database.run(
         lambda s: invite_operator(s, who.tenant_id, email="other@example.com", role=Role.OPERATOR)
     )
     foreign, mine = link(world, other), link(world, who)
@@ -146,7 +146,7 @@ def test_reauthentication_by_own_fresh_link(visitor: Visitor, world: World, who:
         refused = visitor.post("/sign-in/again", link=wrong, next="/account")
         assert (refused.status_code, "That link is invalid" in refused.text) == (403, True)
         assert foreign not in refused.text
-    assert isinstance(world.house.database.run(lambda s: consume_link(s, foreign)), Operator)
+    assert isinstance(world.state.database.run(lambda s: consume_link(s, foreign)), Operator)
     visitor.get(AGAIN)
     proved = visitor.post(
         "/sign-in/again", link=f" {visitor.base}/sign-in/{mine}\n", next="/account"
@@ -154,7 +154,7 @@ def test_reauthentication_by_own_fresh_link(visitor: Visitor, world: World, who:
     assert (proved.status_code, proved.headers["Location"]) == (303, "/account")
     assert cookie(visitor) != before
     assert end_others(visitor, world) == "/account"
-    assert isinstance(world.house.database.run(lambda s: consume_link(s, mine)), LinkRejected)
+    assert isinstance(world.state.database.run(lambda s: consume_link(s, mine)), LinkRejected)
 
 
 @pytest.mark.parametrize("wanted", ["//evil.example", "https://evil.example", "/sign-out", ""])

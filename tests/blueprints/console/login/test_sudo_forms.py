@@ -46,7 +46,7 @@ def late(world: World, who: Operator) -> Browser:
 def reauthenticate(browser: Browser, who: Operator) -> None:
     """Reauthenticate with a new link and follow the redirect."""
     browser.follow()
-    link = browser.world.house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
+    link = browser.world.state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     browser.send("/sign-in/again", link=str(link))
     assert browser.answer.status_code == 303
     browser.follow()
@@ -74,7 +74,7 @@ def test_restored_form_keeps_reason_and_offers_cancel(
     late: Browser, who: Operator, world: World
 ) -> None:
     path = f"/callbacks/cb_{'0' * 32}/approve"
-    base = world.house.settings.public_url
+    base = world.state.settings.public_url
     form = {"csrf": late.token(), "why": "agreed & <checked>"}
     late.post(path, form, headers={"Referer": f"{base}/members"})
     late.follow()
@@ -110,13 +110,13 @@ def test_form_with_possibly_secret_field_is_not_saved(
     path = f"/inboxes/{world.agent('acme', 'anna', verbs('main')).id}/credentials/key"
     late.post(path, {"csrf": late.token(), **secret})
     assert "kept" not in late.answer.headers["Location"]
-    rows = world.house.database.run(lambda s: s.connection().execute(select(form_draft)).all())
+    rows = world.state.database.run(lambda s: s.connection().execute(select(form_draft)).all())
     assert rows == []
 
 
 def test_draft_is_private_and_omits_the_csrf_token(late: Browser, world: World) -> None:
     late.send(INVITE, email="new@example.com")
-    (row,) = world.house.database.run(lambda s: s.connection().execute(select(form_draft)).all())
+    (row,) = world.state.database.run(lambda s: s.connection().execute(select(form_draft)).all())
     assert late.token().encode() not in row.fields
     path = f"/sign-in/again/kept/{row.draft_id.hex()}"
     assert late.get(path).status_code == 200
@@ -127,7 +127,7 @@ def test_draft_is_private_and_omits_the_csrf_token(late: Browser, world: World) 
         "the CSRF token is required"
     )
     assert (
-        len(world.house.database.run(lambda s: s.connection().execute(select(form_draft)).all()))
+        len(world.state.database.run(lambda s: s.connection().execute(select(form_draft)).all()))
         == 1
     )
 

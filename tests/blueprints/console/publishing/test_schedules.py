@@ -59,7 +59,7 @@ def test_operator_cannot_change_a_schedule(world: World, alice: Caller, bob: Cal
     raw_id = decode_id(Prefix.SCHEDULE, schedule_id)
     for change in (pause_schedule, resume_schedule, delete_schedule):
         with pytest.raises(PermissionDenied):
-            world.house.database.run(lambda s, c=change: c(s, operator, IN_PROCESS, raw_id))
+            world.state.database.run(lambda s, c=change: c(s, operator, IN_PROCESS, raw_id))
 
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.TENANT_ADMIN])

@@ -24,7 +24,7 @@ def admin(world: World) -> Browser:
 
 
 def dump_database(world: World) -> str:
-    return world.house.database.run(
+    return world.state.database.run(
         lambda s: repr([s.connection().execute(select(t)).all() for t in metadata.sorted_tables])
     )
 

@@ -41,7 +41,7 @@ def test_new_source_shows_its_url_and_asks_for_the_secret_at_the_providers_step(
     path = admin.send(NEW, scheme=scheme, **FIELDS).headers["Location"]
     admin.follow()
     assert admin.heading == "hub needs a secret"
-    url = path.replace("/sources/", f"{world.house.settings.public_url}/in/")
+    url = path.replace("/sources/", f"{world.state.settings.public_url}/in/")
     assert admin.page.one("code", id="url").text == url
     steps = admin.page.one("ol", **{"class": "setup"}).all("li")
     assert steps[secret_step].one("a").attributes["href"] == f"{path}/secret"
@@ -96,7 +96,7 @@ def test_deliveries_are_counted_by_outcome_with_a_remedy(
     assert admin.heading == "hub active"
     deliver(world, source_id, secret="forged")
     deliver(world, source_id, b"[]")
-    deliver(world, source_id, b" " * (world.house.settings.payload_limit_bytes + 1))
+    deliver(world, source_id, b" " * (world.state.settings.payload_limit_bytes + 1))
     assert admin.get(f"/sources/{source_id}").status_code == 200
     assert read_counts(admin) == {
         "accepted": "1",

@@ -48,7 +48,7 @@ class Browser:
 
     def ask(self, method: str, path: str, **kwargs: Any) -> TestResponse:
         """Send a request and make its response the current page. Redirects are not followed."""
-        kwargs.setdefault("base_url", self.world.house.settings.public_url)
+        kwargs.setdefault("base_url", self.world.state.settings.public_url)
         kwargs.setdefault("environ_base", {"REMOTE_ADDR": self.address})
         self.answer = self.client.open(path, method=method, **kwargs)
         return self.answer
@@ -78,7 +78,7 @@ class Browser:
 
     def signs_in(self, who: Operator, purpose: LinkPurpose = LinkPurpose.SIGN_IN) -> TestResponse:
         """Sign in with a new one-time link."""
-        secret = self.world.house.database.run(lambda s: create_link(s, who, purpose))
+        secret = self.world.state.database.run(lambda s: create_link(s, who, purpose))
         assert self.get(f"/sign-in/{secret}").status_code == 200
         data = {"csrf": self.page.one("input", name="csrf").attributes["value"]}
         return self.post(f"/sign-in/{secret}", data)
@@ -92,7 +92,7 @@ def make_operator(
 ) -> Operator:
     """Invite an operator to a tenant, or to the platform if `tenant` is None."""
     tenant_id = None if tenant is None else world.tenants[tenant]
-    return world.house.database.run(lambda s: invite_operator(s, tenant_id, email=email, role=role))
+    return world.state.database.run(lambda s: invite_operator(s, tenant_id, email=email, role=role))
 
 
 def signed_in(world: World, who: Operator | None = None, **kwargs: Any) -> Browser:
@@ -111,14 +111,14 @@ def device(world: World, client: str = ANY_AGENT, **overrides: Any) -> DeviceAut
         "address": "192.0.2.1",
         **overrides,
     }
-    started = world.house.database.run(lambda s: start_device_login(s, client, **fields))
+    started = world.state.database.run(lambda s: start_device_login(s, client, **fields))
     assert started is not None
     return started
 
 
 def poll_device(world: World, started: DeviceAuthorization, client: str = ANY_AGENT) -> Any:
     """Poll a device login and return the result."""
-    return world.house.database.run(
+    return world.state.database.run(
         lambda s: poll_device_login(s, started.device_code, client=client, audit=IN_PROCESS)
     )
 
@@ -126,7 +126,7 @@ def poll_device(world: World, started: DeviceAuthorization, client: str = ANY_AG
 def audit_entries(world: World) -> list[Any]:
     """Return all audit entries, oldest first."""
     return list(
-        world.house.database.run(
+        world.state.database.run(
             lambda s: s.connection().execute(select(audit_entry).order_by(audit_entry.c.at)).all()
         )
     )

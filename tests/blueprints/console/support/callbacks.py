@@ -39,7 +39,7 @@ class CallbackSetup:
     def row(self, callback_id: str) -> Any:
         raw = decode_id(Prefix.CALLBACK, callback_id)
         query = select(callback).where(callback.c.callback_id == raw)
-        return self.world.house.database.run(lambda s: s.connection().execute(query).one())
+        return self.world.state.database.run(lambda s: s.connection().execute(query).one())
 
 
 def make_callback_setup(world: World) -> CallbackSetup:

@@ -22,7 +22,7 @@ class Visitor:
     def __init__(self, world: World, provider: RogueProvider) -> None:
         self.world = world
         self.provider = provider
-        self.base = world.house.settings.public_url
+        self.base = world.state.settings.public_url
         self.client = world.app.test_client()
         self.shown: TestResponse | None = None
 
@@ -72,6 +72,6 @@ class Visitor:
 
 def invited(world: World, tenant: str = "acme", *, email: str = EMAIL) -> Operator:
     """Invite a tenant admin who has not signed in yet."""
-    return world.house.database.run(
+    return world.state.database.run(
         lambda s: invite_operator(s, world.tenants[tenant], email=email, role=Role.TENANT_ADMIN)
     )

@@ -46,5 +46,5 @@ def make_template(world: World, tenant: str, project: str = "main") -> str:
     """Create a scope template for a project and return its ID."""
     who = Administrator(world.tenants[tenant], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
     rules = [TemplateRule(project, (ScopeAction.READ,))]
-    template = world.house.database.run(lambda s: add_template(s, who, "readers", rules))
+    template = world.state.database.run(lambda s: add_template(s, who, "readers", rules))
     return template.public_id

@@ -21,8 +21,8 @@ def make_source(world: World, recipient: Caller, tenant: str = "acme", **setting
     admin = Administrator(world.tenants[tenant], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
     fields: dict[str, Any] = {"name": "hub", "project": "main", "recipients": [recipient.id]}
     fields |= {"scheme": Scheme.GITHUB, "secret": SECRET, **settings}
-    secrets = world.house.source_secrets
-    return world.house.database.run(lambda s: create_source(s, admin, secrets, **fields)).public_id
+    secrets = world.state.source_secrets
+    return world.state.database.run(lambda s: create_source(s, admin, secrets, **fields)).public_id
 
 
 def deliver(
@@ -48,4 +48,4 @@ def make_schedule(
 
 def publish_due_occurrences(world: World) -> None:
     """Run the maintenance job for schedules once."""
-    OccurrenceJob(world.house.database).run_once()
+    OccurrenceJob(world.state.database).run_once()

@@ -25,7 +25,7 @@ def seed_resources(
     who = make_operator(world, tenant, email=f"{name}@example.com")
     signed_in(world, who)
     session = select(operator_session.c.session_id).where(operator_session.c.operator_id == who.id)
-    raw = world.house.database.run(lambda s: s.connection().execute(session).scalar_one())
+    raw = world.state.database.run(lambda s: s.connection().execute(session).scalar_one())
     return home, {
         "session_id": encode_id(Prefix.SESSION, raw),
         "job_id": home.ids.job_id,
@@ -42,7 +42,7 @@ def seed_resources(
         "operator_id": who.public_id,
         "entry_id": latest_entry_id(world, tenant),
         "template_id": make_template(world, tenant),
-        "draft_id": world.house.database.run(lambda s: save_draft(s, who, DRAFT)),
+        "draft_id": world.state.database.run(lambda s: save_draft(s, who, DRAFT)),
         "slug": slug,
         "tenant_id": encode_id(Prefix.TENANT, world.tenants[tenant]),
     }
@@ -50,5 +50,5 @@ def seed_resources(
 
 def latest_entry_id(world: World, tenant: str) -> str:
     """Return the ID of the tenant's newest audit entry."""
-    page = world.house.database.run(lambda s: list_entries(s, world.tenants[tenant], limit=1))
+    page = world.state.database.run(lambda s: list_entries(s, world.tenants[tenant], limit=1))
     return page.entries[0].entry_id

@@ -32,7 +32,7 @@ def add_entries(
         AuditEntry(world.tenants[tenant], by, Action.AGENT_PAUSE, "agt_1", reason=reason)
         for reason in reasons
     ]
-    world.house.database.run(lambda s: record(s, *entries))
+    world.state.database.run(lambda s: record(s, *entries))
 
 
 def reasons(browser: Browser) -> list[str]:
@@ -54,7 +54,7 @@ def test_entries_are_filtered_by_action_actor_and_time(world: World) -> None:
     refused = AuditEntry(
         world.tenants["acme"], CONTEXT, Action.KEYS_ROTATE, None, AuditOutcome.REFUSED, "no"
     )
-    world.house.database.run(lambda s: record(s, refused))
+    world.state.database.run(lambda s: record(s, refused))
     at = {entry.reason: entry.at for entry in audit_entries(world)}
     day, before = at["late"].date().isoformat(), at["early"].date().isoformat()
     for query, expected in (
@@ -105,7 +105,7 @@ def test_entry_page_shows_details_and_detects_tampering(world: World) -> None:
     before = browser.page.one("a", rel="prev").attributes["href"]
     browser.get(before)
     assert browser.page.one("a", rel="next").attributes["href"] == link
-    world.house.database.run(
+    world.state.database.run(
         lambda s: s.connection().execute(
             update(audit_entry).where(audit_entry.c.reason == "because").values(reason="another")
         )
@@ -134,7 +134,7 @@ def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPa
     assert steps >= 3
     assert browser.get("/audit/verification", headers={"Restante-Live": "1"}).status_code == 204
     assert len(audit_entries(world)) == before
-    world.house.database.run(
+    world.state.database.run(
         lambda s: s.connection().execute(
             update(audit_entry).where(audit_entry.c.reason == "h").values(reason="H")
         )
@@ -213,7 +213,7 @@ def test_wu_034_export_is_per_tenant_bounded_and_ends_with_session(
     response = browser.client.post(
         "/audit/export",
         data={"csrf": browser.token(), "format": "jsonl", "action": "agent.pause"},
-        base_url=world.house.settings.public_url,
+        base_url=world.state.settings.public_url,
         buffered=False,
     )
     sent = response.iter_encoded()
@@ -245,7 +245,7 @@ def test_callback_name_is_resolved_only_in_its_tenant(world: World) -> None:
     cells = [cell.text for cell in browser.page.one("tbody").all("td")]
     assert cells[2] == "webhook of planner"
     world.tenant("rival", "main")
-    names = world.house.database.run(
+    names = world.state.database.run(
         lambda s: display_names(s, world.tenants["rival"], [callback_id])
     )
     assert names == {}

@@ -27,7 +27,7 @@ def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str
             record(session, AuditEntry(tenant_id, by, Action.TOKEN_REFUSE, text, reason=text))
         return encode_id(Prefix.SERVICE, created[0].id)
 
-    service_id = world.house.database.run(fill)
+    service_id = world.state.database.run(fill)
     boss = make_operator(world, tenant, Role.TENANT_ADMIN, f"<svg/onload=x>@{tenant}.example")
     browser = Browser(world)
     browser.client.environ_base["HTTP_USER_AGENT"] = texts[0]

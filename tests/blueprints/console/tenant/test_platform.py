@@ -20,7 +20,7 @@ def test_status_page_shows_version_database_and_maintenance(world: World, alice:
     browser.get("/platform")
     text = browser.page.text
     assert "Restante 0.1.0" in text
-    assert world.house.settings.public_url in text
+    assert world.state.settings.public_url in text
     assert "SQLite" in text or "MySQL" in text or "MariaDB" in text
     assert text.count("Up to date") == 5
     assert "Maintenance is not running" in text
@@ -54,7 +54,7 @@ def test_creating_a_tenant_requires_recent_authentication(world: World, alice: C
     world.pass_time(1200)
     browser.send("/platform/tenants", name="new-one")
     assert browser.answer.headers["Location"].startswith("/sign-in/again")
-    secret = world.house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
+    secret = world.state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     browser.get("/sign-in/again")
     assert browser.send("/sign-in/again", link=secret).status_code == 303
     browser.get("/platform/tenants")

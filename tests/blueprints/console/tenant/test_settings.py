@@ -172,7 +172,7 @@ def test_settings_are_validated_and_saved(world: World, admin: Browser) -> None:
 
 def test_admin_pages_pass_markup_and_size_checks(world: World, admin: Browser, ci: Caller) -> None:
     staff = make_operator(world)
-    world.house.database.run(lambda s: disable_operator(s, staff.tenant_id, staff.id))
+    world.state.database.run(lambda s: disable_operator(s, staff.tenant_id, staff.id))
     invited = make_operator(world, email="new@example.com")
     for path in (
         "/projects/main",

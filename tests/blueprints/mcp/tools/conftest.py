@@ -36,7 +36,7 @@ def while_waiting(world: World, monkeypatch: pytest.MonkeyPatch) -> WhileWaiting
                 return False
             timeouts.append(timeout_seconds)
             if len(timeouts) == 1:
-                assert world.house.database.engine.pool.checkedout() == 0
+                assert world.state.database.engine.pool.checkedout() == 0
                 thread = threading.Thread(target=action)
                 thread.start()
                 thread.join()

@@ -165,7 +165,7 @@ def test_token_that_expires_during_the_wait_does_not_hide_the_request(
 ) -> None:
     def expire() -> None:
         world.pass_time(700)
-        world.house.hub.request_recheck()
+        world.state.hub.request_recheck()
 
     while_waiting(expire)
     asked = model.ok("ask", payload={}, to="bob")

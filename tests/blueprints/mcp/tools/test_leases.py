@@ -32,7 +32,7 @@ def test_wait_is_woken_by_a_publish_and_marks_nothing_as_read(
     timeouts = while_waiting(lambda: bob.publish(alice))
     assert model.ok("wait", seconds=55)["claimable"] == 1
     assert len(timeouts) == 1
-    assert not world.house.read_marks.due(throttled=False)
+    assert not world.state.read_marks.due(throttled=False)
 
 
 def test_project_option_limits_wait_and_claim(world: World, ci: Caller) -> None:

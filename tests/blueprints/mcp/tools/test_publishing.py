@@ -78,7 +78,7 @@ def test_missing_or_unknown_recipient_is_explained(model: Model) -> None:
 def test_result_for_the_most_recipients_fits(world: World, model: Model) -> None:
     names = [f"agent-{n}" for n in range(50)]
     tenant_id, grants = world.tenants["acme"], tuple(verbs("main"))
-    world.house.database.run(
+    world.state.database.run(
         lambda session: [create_agent(session, tenant_id, name=n, grants=grants) for n in names]
     )
     assert len(model.ok("publish", payload={"type": "t"}, recipients=names)["events"]) == 50

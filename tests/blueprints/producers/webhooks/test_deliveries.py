@@ -75,7 +75,7 @@ def test_replay_under_another_github_type_publishes_nothing(
 
 
 def test_key_lasts_as_long_as_an_idempotency_key(world: World) -> None:
-    sender, cleanup = create_sender(world), CleanupJob(world.house.database)
+    sender, cleanup = create_sender(world), CleanupJob(world.state.database)
     assert sender.deliver(BODY) == "accepted"
     for days, outcome in ((59, "duplicate"), (2, "accepted")):
         world.pass_time(days * 86_400)
@@ -113,7 +113,7 @@ def test_events_keep_their_producer_after_the_source_is_gone(world: World, alice
         assert (page.status_code, "hooks" in page.text) == (200, True), path
     redrive = {"event_ids": [event_id], "reason": "fixed"}
     assert boss.post("admin/quarantine/redrive", redrive).status_code == 202
-    TRIAGE_JOB.bind(world.house.database).run_once()
+    TRIAGE_JOB.bind(world.state.database).run_once()
     assert f"source {sender.source_id} (signed request)" in json.dumps(call_tool(alice, "claim"))
 
 

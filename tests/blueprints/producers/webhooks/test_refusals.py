@@ -80,7 +80,7 @@ def test_api_key_is_refused_as_a_secret(world: World) -> None:
 def test_flood_of_forgeries_causes_few_writes_and_blocks_no_delivery(
     world: World, counted: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sender, state = create_sender(world), world.house
+    sender, state = create_sender(world), world.state
     monkeypatch.setattr(state.source_refusals._writes, "per_second", 1e-9)  # No time passes.
     forged = sender.sign(BODY, secret=OTHER_SECRET)
     with counted() as statements:
@@ -102,7 +102,7 @@ def test_refusal_is_counted_later_if_its_write_fails(
     def fail(*_: object) -> None:
         raise Overloaded
 
-    sender, state = create_sender(world), world.house
+    sender, state = create_sender(world), world.state
     with monkeypatch.context() as patch:
         patch.setattr(refusals, "add_count", fail)
         assert sender.post(BODY, {}).status_code == 401

@@ -214,7 +214,7 @@ def test_unusual_server_defaults_do_not_reach_the_session(managed: ManagedServer
         alice.publish(alice, payload=payload, ordering_key="it's \\ 😀")
         assert answer(alice, "done")["payload"] == payload
         statement = text("SELECT @@wait_timeout, NOW() = UTC_TIMESTAMP()")
-        row = world.house.database.run(lambda s: s.connection().execute(statement).one())
+        row = world.state.database.run(lambda s: s.connection().execute(statement).one())
     assert tuple(row) == (RECYCLE_SECONDS, 1)
 
 

@@ -71,7 +71,7 @@ def test_proxy_that_takes_one_command_at_a_time_needs_no_configuration(
     with open_world(proxy.url, {}) as world:
         alice = world.agent("acme", "alice", verbs("main"))
         publish_claim_ack(alice)
-        world.house.database.engine.dispose()
+        world.state.database.engine.dispose()
         assert world.client.get("/health/ready").status_code == 200
     verbs_logged = [vars(r)["verb"] for r in caplog.records if r.name == "restante.storage"]
     assert verbs_logged == ["pipelining_off"]
@@ -212,5 +212,5 @@ def test_failed_write_is_reported_and_not_committed_later(
     response = try_publish(alice)
     proxy.errors = {}
     assert response.json["type"].endswith(f"/{problem}")
-    world.house.database.run(lambda session: session.connection().execute(text("DO 0")))
+    world.state.database.run(lambda session: session.connection().execute(text("DO 0")))
     assert alice.claim() == []

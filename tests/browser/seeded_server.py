@@ -41,8 +41,8 @@ TENANT = "Alder Freight"
 COOKIE = "restante-session"
 FIREFOX = "Mozilla/5.0 (X11; Linux x86_64; rv:143.0) Gecko/20100101 Firefox/143.0"
 PROJECTS = ("customs", "billing", "dispatch", "support", "research")
-SERVES = ["tenant:events:publish", "tenant:quarantine:read", "tenant:quarantine:write"]
-SERVES += ["tenant:callbacks:read", "tenant:callbacks:write", "tenant:agents:read"]
+SERVICE_SCOPES = ["tenant:events:publish", "tenant:quarantine:read", "tenant:quarantine:write"]
+SERVICE_SCOPES += ["tenant:callbacks:read", "tenant:callbacks:write", "tenant:agents:read"]
 AGENTS = {
     "customs-classifier": "customs",
     "invoice-reconciler": "billing",
@@ -52,13 +52,13 @@ AGENTS = {
     "support-drafter": "support",
     "report-writer": "research",
 }
-A_TURN = 500
-NEAR = "localhost:8443"
+BATCH_SIZE = 500
+WEBHOOK_HOST = "localhost:8443"
 """A callback host that needs no DNS. Nothing listens there."""
 
 
 @dataclass
-class Furnished:
+class SeededServer:
     """The seeded server. `ids` holds sample IDs by URL variable name."""
 
     world: World
@@ -69,7 +69,7 @@ class Furnished:
     boss: Caller | None = None
 
     def run(self, work: Any) -> Any:
-        return self.world.house.database.run(work)
+        return self.world.state.database.run(work)
 
     def context(
         self, browser: Browser, role: Role = Role.TENANT_ADMIN, **how: Any
@@ -86,20 +86,22 @@ class Furnished:
 
 
 @contextmanager
-def furnished(
+def seeded_server(
     url: str, folder: Path, *, full: bool = True, poison: int = 120
-) -> Iterator[Furnished]:
+) -> Iterator[SeededServer]:
     """Serve a database that has no tables yet; `poison`: how many events fail by one cause."""
     settings = {
         "RESTANTE_INSTANCE": str(folder / "instance"),
         "RESTANTE_HEARTBEAT_SECONDS": "2",  # streams are checked at every one
-        "RESTANTE_EGRESS_ALLOW": NEAR,
+        "RESTANTE_EGRESS_ALLOW": WEBHOOK_HOST,
     }
     RestanteCommand(url, settings=settings).upgrade()
     port = free_port()
-    with open_world(url, {"public_url": f"http://127.0.0.1:{port}", "egress_allow": NEAR}) as world:
-        one = Furnished(world)
-        _settle(one)
+    with open_world(
+        url, {"public_url": f"http://127.0.0.1:{port}", "egress_allow": WEBHOOK_HOST}
+    ) as world:
+        one = SeededServer(world)
+        _create_tenant(one)
         one.ids["tenant_id"] = encode_id(Prefix.TENANT, world.tenants[TENANT])
         if full:
             _fill(one, poison)
@@ -112,7 +114,7 @@ def furnished(
             one.served.process.kill_group()
 
 
-def _settle(one: Furnished) -> None:
+def _create_tenant(one: SeededServer) -> None:
     world = one.world
     world.tenant(TENANT, *PROJECTS)
     tenant_id = world.tenants[TENANT]
@@ -128,11 +130,11 @@ def _settle(one: Furnished) -> None:
     one.run(lambda s: s.connection().execute(active))
 
 
-def _fill(one: Furnished, poison: int) -> None:
+def _fill(one: SeededServer, poison: int) -> None:
     world = one.world
     for name, project in AGENTS.items():
         one.agents[name] = world.agent(TENANT, name, verbs(project, *ALL_VERBS, "callback"))
-    boss = one.boss = world.service(TENANT, "alder-erp", SERVES)
+    boss = one.boss = world.service(TENANT, "alder-erp", SERVICE_SCOPES)
     clerk, planner = one.agents["invoice-reconciler"], one.agents["route-planner"]
     waits = publications(clerk, "billing", "invoice.reconcile", poison)
     send(boss, waits)
@@ -157,10 +159,12 @@ def _fill(one: Furnished, poison: int) -> None:
     call_out_to(world)
     callback_id = registered(clerk, mode="notify", url="https://hooks.example.com/mail")
     unwanted = registered(drafter, mode="notify", url="https://elsewhere.example.net/mail")
-    wanted = registered(one.agents["translator-eu"], mode="notify", url=f"https://{NEAR}/mail")
+    wanted = registered(
+        one.agents["translator-eu"], mode="notify", url=f"https://{WEBHOOK_HOST}/mail"
+    )
     active = registered(planner, mode="deliver", url="https://push.example.com/restante")
     assert decided(boss, active, "approve").status_code == 200
-    one.run(lambda s: _remember(s, world.tenants[TENANT]))
+    one.run(lambda s: _write_history(s, world.tenants[TENANT]))
     group = boss.get("admin/quarantine").json["groups"][0]
     one.ids |= {
         "agent_id": clerk.id,
@@ -179,7 +183,7 @@ def _fill(one: Furnished, poison: int) -> None:
     }
 
 
-def _add_sources(one: Furnished) -> str:
+def _add_sources(one: SeededServer) -> str:
     """Create sources that are new, healthy and refusing. Return the ID of the refusing one."""
     add = partial(make_source, one.world, one.agents["report-writer"], TENANT, project="research")
     add(name="payments", scheme=Scheme.STRIPE, secret=None)
@@ -194,7 +198,7 @@ def _add_sources(one: Furnished) -> str:
     return source_id
 
 
-def _add_schedules(one: Furnished, boss: Caller) -> str:
+def _add_schedules(one: SeededServer, boss: Caller) -> str:
     """Create a schedule that paused itself and an active one. Return the ID of the active one."""
     writer, event = one.agents["report-writer"], {"project": "research"}
     make_schedule(writer, writer, event, name="Refresh the index", cron="*/15 * * * *")
@@ -219,15 +223,15 @@ def publications(agent: Caller, project: str, type_: str, count: int) -> list[di
 
 def send(producer: Caller, many: list[dict[str, Any]]) -> None:
     """Publish the events in batches."""
-    for start in range(0, len(many), A_TURN):
-        answer = producer.post("events", {"events": many[start : start + A_TURN]})
+    for start in range(0, len(many), BATCH_SIZE):
+        answer = producer.post("events", {"events": many[start : start + BATCH_SIZE]})
         assert answer.status_code == 201, answer.text
 
 
 def fail(agent: Caller, count: int, reason: str) -> None:
     """Claim and reject `count` events."""
-    for start in range(0, count, A_TURN):
-        taken = agent.claim(limit=min(A_TURN, count - start), lease_seconds=600)
+    for start in range(0, count, BATCH_SIZE):
+        taken = agent.claim(limit=min(BATCH_SIZE, count - start), lease_seconds=600)
         rejected = [
             {
                 "event_id": event["event_id"],
@@ -240,7 +244,7 @@ def fail(agent: Caller, count: int, reason: str) -> None:
         assert answer.status_code == 200, answer.text
 
 
-def _remember(session: Session, tenant_id: bytes) -> None:
+def _write_history(session: Session, tenant_id: bytes) -> None:
     """Insert sample tenant and inbox history."""
     now = database_now(session)
     connection = session.connection()
