@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from time import perf_counter
 
-from flask import Flask, Response, request, send_from_directory
+from flask import Flask, Response, request
 from jinja2.ext import Extension
 
 from blueprints import console, oauth
@@ -15,7 +15,7 @@ from blueprints.admin import admin
 from blueprints.agents import EventConverter, KeyConverter, agents
 from blueprints.api import middleware, problems
 from blueprints.api.admission import install_admission
-from blueprints.api.auth import needs_token, public, requires
+from blueprints.api.auth import needs_token
 from blueprints.api.body_limits import SMALL_BODY_BYTES
 from blueprints.api.call import REQUEST_ID_HEADER, request_id
 from blueprints.api.endpoint import LATENCY_START_KEY
@@ -23,7 +23,7 @@ from blueprints.mcp import endpoint as mcp
 from blueprints.producers import a2a_push, coordination, publish, webhooks
 from blueprints.public import health, home, manual, openapi, reference
 from blueprints.public import problems as problem_pages
-from blueprints.public.problems import add_security_headers
+from blueprints.public.static_files import serve_static
 from restante import __version__
 from restante_server import extensions
 from restante_server.app_root import APP_ROOT
@@ -91,17 +91,10 @@ def create_app(settings: Settings | None = None) -> Flask:
     middleware.install_tracing(app, state.tracer_provider)
     if settings.log_requests == "on":
         middleware.install_request_log(app)
-    app.add_url_rule("/static/<path:filename>", "static", _serve_static)
+    app.add_url_rule("/static/<path:filename>", "static", serve_static)
     if hops := settings.trusted_proxies:
         app.wsgi_app = ForwardedMiddleware(app.wsgi_app, hops, settings.forwarded_header)  # type: ignore[method-assign]  # This is how Flask installs WSGI middleware.
     return app
-
-
-@requires(public("style sheets of public pages"))
-def _serve_static(filename: str) -> Response:
-    # An invalid range would raise an error. A server may ignore ranges (RFC 9110, section 14.2).
-    request.environ.pop("HTTP_RANGE", None)
-    return add_security_headers(send_from_directory(APP_ROOT / "static", filename, max_age=300))
 
 
 def add_response_headers(response: Response) -> Response:

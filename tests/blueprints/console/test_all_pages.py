@@ -9,7 +9,11 @@ import pytest
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html import Element
-from tests.blueprints.console.support.html_checks import STATIC, check_markup, check_style_size
+from tests.blueprints.console.support.html_checks import (
+    check_markup,
+    check_style_size,
+    transfer_size,
+)
 from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.support.resources import create_resources
@@ -17,7 +21,7 @@ from tests.blueprints.support.world import World
 from tests.browser.pages import pages_of
 
 MAX_PAGE_BYTES = 120 * 1024
-"""The size limit for a page and its assets, with an empty cache."""
+"""The most that a browser with an empty cache downloads for a page and its assets."""
 STANDALONE_PATHS = ("/account", "/device", "/sign-in")
 """Standalone pages, which have their own tests."""
 
@@ -54,8 +58,7 @@ def check_page(browser: Browser, path: str) -> None:
         assert len(cell.all("caption")) == 1, path
     addresses = asset_urls(page)
     assert all(address.startswith("/static/") for address in addresses), path
-    files = [STATIC / address.removeprefix("/static/") for address in addresses]
-    size = len(browser.answer.data) + sum(len(file.read_bytes()) for file in files)
+    size = len(browser.answer.data) + sum(map(transfer_size, addresses))
     assert size <= MAX_PAGE_BYTES, (path, size)
     rules = parse_csp(browser.answer)
     assert rules["default-src"] == "'none'"

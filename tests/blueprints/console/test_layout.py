@@ -56,7 +56,6 @@ def test_page_passes_markup_checks(world: World, path: str) -> None:
 
 @pytest.mark.parametrize("path", [*PAGES, "/account", "/device"])
 def test_stylesheets_stay_within_the_size_limit(world: World, path: str) -> None:
-    """At most 20 KiB raw, whatever page it is."""
     browser = signed_in(world)
     browser.get(path)
     check_style_size(browser.page)

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import gzip
 import re
+from functools import cache
 from pathlib import Path
 
+from blueprints.public.static_files import GZIP_LEVEL
 from tests.blueprints.console.support.html import Element
 
 STATIC = Path(__file__).parents[4] / "static"
-MAX_STYLE_BYTES = 20 * 1024 - 400
-"""20 KiB, less some headroom for future rules."""
+MAX_STYLE_BYTES = 12 * 1024
+"""The limit for a page's style sheets, compressed as the server sends them."""
+
+
+@cache
+def transfer_size(url: str) -> int:
+    """Return the number of bytes that a browser downloads for a static file."""
+    return len(gzip.compress((STATIC / url.removeprefix("/static/")).read_bytes(), GZIP_LEVEL))
 
 
 def check_markup(page: Element) -> None:
@@ -36,7 +45,7 @@ def check_markup(page: Element) -> None:
 
 
 def check_style_size(page: Element) -> None:
-    """Assert that the page's uncompressed stylesheets are within the size limit."""
+    """Assert that the page's style sheets are within the size limit."""
     sheets = [item.attributes["href"] for item in page.all("link", rel="stylesheet")]
-    sizes = [len((STATIC / href.removeprefix("/static/")).read_bytes()) for href in sheets]
+    sizes = [transfer_size(href) for href in sheets]
     assert 0 < sum(sizes) <= MAX_STYLE_BYTES, dict(zip(sheets, sizes, strict=True))
