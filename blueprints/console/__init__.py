@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from flask import Blueprint, Flask
 
-from blueprints.console import errors, filters, layout, live, overview, search
+from blueprints.console import errors, filter_bar, filters, layout, live, overview, search
 from blueprints.console.access import callbacks, members, scopes, services, templates
 from blueprints.console.access.callback_status import callback_status_label
 from blueprints.console.inboxes import (
@@ -63,6 +63,9 @@ def install(app: Flask) -> None:
         full_stop=filters.full_stop,
         plural=filters.plural,
         milliseconds=filters.milliseconds,
+        with_query=filter_bar.with_query,
+        pairs=filter_bar.pair_with_labels,
+        datetime_field=filter_bar.format_datetime_field,
     )
     app.register_blueprint(blueprint)
     errors.register_routing_errors(app)

@@ -30,7 +30,7 @@
     x: () => currentRow()?.querySelector("input[type=checkbox]")?.click(),
     ".": () => currentRow()?.querySelector("summary, button, .button")?.focus(),
     n: () => click(".newer"),
-    f: () => document.querySelector("main .filters input, main .filters select, main .filters a")?.focus(),
+    f: () => document.querySelector("main .filters :is(.search input, summary, select, a)")?.focus(),
     "[": () => firstPage(),
     "]": () => click("a[rel=next]"),
     t: () => document.dispatchEvent(new Event("restante:toggle-time-zone")),
