@@ -14,13 +14,14 @@ from blueprints.console.access.callback_status import callback_status_label
 from blueprints.console.inboxes import (
     a2a,
     agent,
+    agent_settings,
     assignments,
     bulk_cancel,
     credentials,
     erasure,
     events,
     rooms,
-    throttle,
+    send_event,
 )
 from blueprints.console.inboxes import listing as inboxes
 from blueprints.console.login import account, consent, device, oidc, sign_in, sudo
@@ -37,8 +38,9 @@ errors.register_error_pages(blueprint)
 for _module in (
     *(overview, search, live, layout),
     *(sign_in, oidc, sudo, account, device, consent),
-    *(inboxes, agent, credentials, a2a, throttle, events, assignments, rooms),
+    *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
     *(bulk_cancel, erasure),
+    *(send_event,),
     *(sources, source_secrets, schedules),
     *(quarantine, redrive, amend, jobs),
     *(scopes, templates, members, services, callbacks),

@@ -95,6 +95,18 @@ def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:
     return frozenset(scope for text in texts.scalars() if (scope := parse_scope(text)) is not None)
 
 
+def list_granted_projects(
+    session: Session, tenant_id: bytes, agent_id: bytes, action: ScopeAction
+) -> list[str]:
+    """Return the sorted slugs of the projects in which an agent's grants allow an action."""
+    grants = get_grants(session, agent_id)
+    return [
+        slug
+        for slug in sorted(load_projects(session, tenant_id))
+        if any(covers(grant, ProjectScope(slug, action)) for grant in grants)
+    ]
+
+
 def list_publishable_projects(session: Session, client: Principal) -> list[str]:
     """Return the sorted slugs of the projects in which a client's grants allow publishing."""
     grants = get_grants(session, client.id)

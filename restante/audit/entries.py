@@ -85,6 +85,7 @@ class Action(StrEnum):
     SOURCE_CREATE = "source.create"
     SOURCE_UPDATE = "source.update"
     SOURCE_DELETE = "source.delete"
+    EVENT_SEND = "event.send"
     EVENT_REDRIVE = "event.redrive"
     EVENT_DISCARD = "event.discard"
     EVENT_CANCEL = "event.cancel"

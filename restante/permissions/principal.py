@@ -47,21 +47,23 @@ class ActionNotAllowed(NoSingleScope):
 
 
 class PrincipalKind(StrEnum):
-    """The kind of caller. Operators are not principals, and use console sessions.
+    """The kind of caller.
 
     Agents and services are API clients. A source is a principal only while it publishes a verified
-    delivery. It has no credentials, so it can never get a token.
+    delivery, and an operator only while they send an event from the console. Neither can get a token.
     """
 
     AGENT = "agent"
     SERVICE = "service"
     SOURCE = "source"
+    OPERATOR = "operator"
 
 
 _ID_PREFIXES = {
     PrincipalKind.AGENT: Prefix.AGENT,
     PrincipalKind.SERVICE: Prefix.SERVICE,
     PrincipalKind.SOURCE: Prefix.SOURCE,
+    PrincipalKind.OPERATOR: Prefix.OPERATOR,
 }
 
 

@@ -32,6 +32,7 @@ class Permission(StrEnum):
     EVENTS_REDRIVE = "events.redrive"
     EVENTS_DISCARD = "events.discard"
     EVENTS_CANCEL = "events.cancel"
+    EVENTS_SEND = "events.send"
     ASSIGNMENTS_REASSIGN = "assignments.reassign"
     SCHEDULES_READ = "schedules.read"
     SCHEDULES_MANAGE = "schedules.manage"
@@ -112,6 +113,7 @@ RULES: Mapping[Permission, PermissionRule] = {
     Permission.EVENTS_CANCEL: PermissionRule(
         "cancel events", _TENANT_ROLES, scope=TenantScope.EVENTS_CANCEL
     ),
+    Permission.EVENTS_SEND: PermissionRule("send test events from the console", _ADMIN),
     Permission.ASSIGNMENTS_REASSIGN: PermissionRule(
         "reassign work to another agent (a service also needs `tenant:events:cancel`)",
         _TENANT_ROLES,

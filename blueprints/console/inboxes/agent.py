@@ -65,9 +65,9 @@ TABS = (
     Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),
     Tab("callbacks", "Webhooks", "console.agent.callbacks", Permission.CALLBACKS_READ),
     Tab("a2a", "A2A", "console.a2a.show", Permission.AGENTS_READ),
-    Tab("throttle", "Throttle", "console.throttle.show", Permission.AGENTS_READ),
     Tab("memory", "Memory", "console.agent.memory", Permission.EVENTS_READ),
-    Tab("history", "History", "console.agent.history", Permission.AUDIT_READ),
+    Tab("settings", "Settings", "console.agent_settings.show", Permission.AGENTS_READ),
+    Tab("history", "Audit log", "console.agent.history", Permission.AUDIT_READ),
 )
 
 

@@ -73,7 +73,7 @@ def test_long_chain_links_to_its_earlier_events(
 
 
 def test_throttled_agent_is_shown_until_its_limit_is_removed(world: World, alice: Caller) -> None:
-    browser, path = signed_in(world, role=Role.TENANT_ADMIN), f"/inboxes/{alice.id}/throttle"
+    browser, path = signed_in(world, role=Role.TENANT_ADMIN), f"/inboxes/{alice.id}/settings"
     browser.get(path)
     assert browser.send(path, max_claims_per_hour="1").status_code == 303
     assert actions(world)[-1] == ("agent.update", "done")
@@ -88,7 +88,7 @@ def test_throttled_agent_is_shown_until_its_limit_is_removed(world: World, alice
 
 
 def test_invalid_or_conflicting_limit_changes_nothing(world: World, alice: Caller) -> None:
-    browser, path = signed_in(world, role=Role.TENANT_ADMIN), f"/inboxes/{alice.id}/throttle"
+    browser, path = signed_in(world, role=Role.TENANT_ADMIN), f"/inboxes/{alice.id}/settings"
     browser.get(path)
     for text in ("0", "many", "9" * 19):
         assert browser.send(path, max_claims_per_hour=text).status_code == 422

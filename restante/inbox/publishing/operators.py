@@ -1,0 +1,75 @@
+"""Publish an event on behalf of an operator, such as a test event from the console."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.accounts.projects import load_projects
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditEntry
+from restante.inbox.publishing.library import message
+from restante.inbox.publishing.publication import Published
+from restante.inbox.publishing.publish import publish, write_events
+from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import TenantScope
+from restante.storage.ids import Prefix, decode_id, encode_id
+
+
+def publish_as_operator(
+    session: Session,
+    admin: Administrator,
+    recipient_id: bytes,
+    *,
+    project: str,
+    type: str,
+    payload: bytes,
+    correlation_id: str | None = None,
+    ordering_key: str | None = None,
+    delay_seconds: float | None = None,
+) -> Published:
+    """Publish one event, and record it in the audit log without its contents.
+
+    The event's producer has the kind and the name `operator`, and the operator's id. Agents never
+    see an operator's name or email address. Nothing is written if an error is raised.
+
+    Args:
+        payload: The text of a valid JSON object within the size limit. It is stored byte for byte.
+
+    Raises:
+        ValidationFailed: A field is invalid, the project is unknown, or the type is reserved.
+        RecipientRefused: The agent is unknown or removed, or has no access to the project.
+        InboxFull: The inbox or the tenant has reached its `max_pending`.
+        QuotaExceeded: The tenant has too many pending events or stored bytes.
+    """
+    admin.require(Permission.EVENTS_SEND)
+    recipient = encode_id(Prefix.AGENT, recipient_id)
+    checked = message(
+        [recipient],
+        project=project,
+        type=type,
+        payload={},
+        correlation_id=correlation_id,
+        ordering_key=ordering_key,
+        delay_seconds=delay_seconds,
+    )
+    publication = replace(checked.publication, recipients=(recipient_id,), payload=payload)
+    producer = Principal(
+        admin.tenant_id,
+        PrincipalKind.OPERATOR,
+        decode_id(Prefix.OPERATOR, admin.audit.actor.id or "") or b"",
+        "operator",
+        frozenset({TenantScope.EVENTS_PUBLISH}),
+        load_projects(session, admin.tenant_id),
+    )
+    [event] = publish(session, producer, [publication])
+    write_events(session)  # A full inbox must fail here and not at the commit.
+    reason = f"to {recipient} in {project}"
+    record(
+        session,
+        AuditEntry(admin.tenant_id, admin.audit, Action.EVENT_SEND, event.public_id, reason=reason),
+    )
+    return event
