@@ -17,6 +17,7 @@ from blueprints.console.inboxes import (
     agent_settings,
     assignments,
     bulk_cancel,
+    conversations,
     credentials,
     erasure,
     events,
@@ -24,11 +25,13 @@ from blueprints.console.inboxes import (
     send_event,
 )
 from blueprints.console.inboxes import listing as inboxes
+from blueprints.console.json_viewer import view_json
 from blueprints.console.login import account, consent, device, oidc, sign_in, sudo
 from blueprints.console.publishing import schedules, source_secrets, sources
 from blueprints.console.quarantine import amend, jobs, redrive
 from blueprints.console.quarantine import listing as quarantine
 from blueprints.console.tenant import audit, platform, projects, quotas, settings
+from restante.inbox.error_text import summarize_error
 from restante.inbox.failures import mask_variables
 
 __all__ = ["install"]
@@ -41,6 +44,7 @@ for _module in (
     *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
     *(bulk_cancel, erasure),
     *(send_event,),
+    conversations,
     *(sources, source_secrets, schedules),
     *(quarantine, redrive, amend, jobs),
     *(scopes, templates, members, services, callbacks),
@@ -58,6 +62,10 @@ def install(app: Flask) -> None:
         callback_status_label=callback_status_label,
         untrusted=filters.untrusted,
         untrusted_block=filters.untrusted_block,
+        error_summary=summarize_error,
+        error_trace=filters.error_trace,
+        view_json=view_json,
+        elapsed=filters.elapsed,
         escape_invisible=filters.escape_invisible,
         format_time=filters.format_time,
         age=filters.age,

@@ -9,6 +9,8 @@ from datetime import datetime, timedelta
 
 from markupsafe import Markup, escape
 
+from restante.inbox.error_text import clean_error, parse_error
+
 _MAX_TEXT_LENGTH = 200
 _MAX_COMBINING_MARKS = 3
 _PLACEHOLDER = "\N{EN DASH}"
@@ -49,12 +51,23 @@ def untrusted(text: str | None, max_length: int = _MAX_TEXT_LENGTH) -> Markup:
 
 
 def untrusted_block(text: str) -> Markup:
-    """Escape multi-line text as `untrusted` does, keeping its line breaks and its full length."""
-    return Markup("\n").join(escape(escape_invisible(line)) for line in text.split("\n"))
+    """Escape multi-line text as `untrusted` does, keeping line breaks, tabs and its full length."""
+    parts = re.split("([\n\t])", text.replace("\r\n", "\n"))
+    return escape("".join(part if part in "\n\t" else escape_invisible(part) for part in parts))
+
+
+def error_trace(message: str | None) -> Markup:
+    """Escape an error message for a `<pre>` element, and mark the line that names the exception."""
+    lines = [untrusted_block(line) for line in clean_error(message or "").split("\n")]
+    if (parsed := parse_error(message or "")).is_trace:
+        lines[parsed.line] = Markup("<mark>{}</mark>").format(lines[parsed.line])
+    return Markup("\n").join(lines)
 
 
 def escape_invisible(text: str) -> str:
     """Replace control characters and excess combining marks with Unicode escapes."""
+    if text.isascii() and text.isprintable():
+        return text
     parts, marks = [], 0
     for character in text:
         kind = unicodedata.category(character)
@@ -102,6 +115,14 @@ def duration(span: timedelta) -> str:
                 text += f"{_NBSP}{rest}{_NBSP}{name}"
         return text
     raise AssertionError
+
+
+def elapsed(span: timedelta) -> str:
+    """Format a measured time that may be short: `42 ms`, `3.2 s` or `8 min 41 s`."""
+    seconds = max(0.0, span.total_seconds())
+    if seconds < 1:
+        return f"{int(seconds * 1000)}{_NBSP}ms"
+    return f"{int(seconds * 10) / 10:g}{_NBSP}s" if seconds < 10 else duration(span)
 
 
 def milliseconds(number: int) -> timedelta:

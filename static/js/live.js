@@ -35,7 +35,7 @@
     return (
       edited ||
       region.matches(":hover:not([data-refresh-on-hover], [data-rows])") ||
-      region.querySelector("details[open], dialog[open]") !== null ||
+      region.querySelector("details[open]:not(.json-tree *), dialog[open]") !== null ||
       (region.contains(focus) && (focus.matches("input, textarea, select") || !focusKey(focus))) ||
       (!selected.isCollapsed && region.contains(selected.anchorNode))
     );

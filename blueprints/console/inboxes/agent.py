@@ -11,7 +11,6 @@ from blueprints.api.call import Affects
 from blueprints.console.access.callbacks import callback_host
 from blueprints.console.access.scope_labels import build_cell
 from blueprints.console.guard import permission_required
-from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json, with_redaction_labels
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -246,7 +245,6 @@ def _render_memory(
         project=project,
         key=key or None,
     )
-    text = None if revealed is None else with_redaction_labels(format_json(revealed[2]))
     return render_agent_page(
         "inboxes/agent_memory.html",
         session,
@@ -259,10 +257,7 @@ def _render_memory(
         slugs=slugs,
         project=project,
         key=key,
-        revealed=None if revealed is None else revealed[:2],
-        text=text,
-        truncated=revealed is not None and len(revealed[2]) > MAX_DISPLAY_BYTES,
-        max_bytes=MAX_DISPLAY_BYTES,
+        revealed=revealed,
         names=display_names(session, admin.tenant_id, [entry.writer for entry in entries]),
     )
 

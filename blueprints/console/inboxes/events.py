@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import Any
 from urllib.parse import urlencode
 
 from flask import Blueprint, Response, make_response, request, url_for
@@ -13,12 +12,6 @@ from blueprints.api.call import Affects
 from blueprints.console.forms import INVALID_DATETIME, parse_datetime
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.inboxes.timeline import build_timeline, find_replacement
-from blueprints.console.json_format import (
-    MAX_DISPLAY_BYTES,
-    format_json,
-    format_payload,
-    split_lines,
-)
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE, TIME_RANGES, UNKNOWN_ID
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
@@ -306,34 +299,8 @@ def _render_event(
         may_cancel=current_user.can(Permission.EVENTS_CANCEL)
         and not quarantined
         and event.status not in FINAL_STATUSES,
-        **_format_content(event, content),
+        content=content,
     )
-
-
-def _format_content(event: EventDetail, content: EventContent | None) -> dict[str, Any]:
-    """Return the template variables for the payload, result and progress, truncated for display."""
-    if content is None:
-        return {
-            "payload": None,
-            "result": None,
-            "progress": None,
-            "rules": (),
-            "truncated": False,
-            "max_bytes": MAX_DISPLAY_BYTES,
-        }
-    error = event.last_error["message"] if event.last_error else None
-    payload = content.payload
-    text = None if payload is None else format_payload(payload, content.rules)
-    return {
-        "payload": None if text is None else split_lines(text, rules=content.rules, error=error),
-        "result": None if content.result is None else split_lines(format_json(content.result)),
-        "progress": None
-        if content.progress is None
-        else split_lines(format_json(content.progress)),
-        "rules": content.rules,
-        "truncated": payload is not None and len(payload) > MAX_DISPLAY_BYTES,
-        "max_bytes": MAX_DISPLAY_BYTES,
-    }
 
 
 def _valid_event_id(text: str | None) -> str | None:

@@ -6,7 +6,7 @@ from flask import Blueprint, Response, request
 
 from blueprints.api.call import Affects
 from blueprints.console.guard import permission_required
-from blueprints.console.json_format import MAX_DISPLAY_BYTES, indent_start, split_lines
+from blueprints.console.json_format import MAX_DISPLAY_BYTES
 from blueprints.console.layout import render_page
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
@@ -82,10 +82,7 @@ def _render_room(session: Session, room_id: str, *, with_content: bool) -> Respo
         section="rooms",
         summary=summary,
         posts=posts,
-        contents={
-            n: split_lines(indent_start(text, MAX_POST_LENGTH), rules=rules)
-            for n, text in contents.items()
-        },
+        contents=contents,
         rules=rules,
         max_post_length=MAX_POST_LENGTH,
         with_content=with_content,

@@ -7,7 +7,6 @@ from datetime import UTC, datetime
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.console.guard import permission_required
-from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_payload, split_lines
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -116,9 +115,7 @@ def _render_schedule(
         priority=publication.priority,
         ordering_key=publication.ordering_key,
         names=display_names(session, admin.tenant_id, [schedule.created_by, *recipients]),
-        payload=payload and split_lines(format_payload(payload, rules), rules=rules),
-        truncated=len(payload or b"") > MAX_DISPLAY_BYTES,
-        max_bytes=MAX_DISPLAY_BYTES,
+        payload=payload,
         rules=rules,
         may_manage=current_user.can(Permission.SCHEDULES_MANAGE),
     )

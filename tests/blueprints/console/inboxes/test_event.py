@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
-from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json
+from blueprints.console.json_format import format_json
+from blueprints.console.json_viewer import MAX_TREE_BYTES
 from blueprints.console.quarantine.amend import validate_json
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs
@@ -35,7 +38,7 @@ def test_timeline_is_shown_and_payload_only_on_request(
     assert ("payload.read", "done") not in actions(world)
     browser.send(f"/events/{event}/payload#payload")
     assert browser.answer.status_code == 200
-    assert browser.page.one("pre").raw == '{\n  "n": 1\n}'
+    assert browser.page.json_texts() == ['{"n": 1}']
     entry = audit_entries(world)[-1]
     assert (entry.action, entry.target) == ("payload.read", event)
     response = browser.get(f"/events/{event}/payload")  # The Back button, or a pasted URL.
@@ -161,9 +164,10 @@ def test_wu_030_large_payload_is_truncated(world: World, alice: Caller, bob: Cal
     browser.get(f"/events/{event['event_id']}")
     browser.send(f"/events/{event['event_id']}/payload#payload")
     assert browser.answer.status_code == 200
-    assert len(browser.answer.data) < 1_000_000
-    assert len(browser.page.one("pre").raw) == MAX_DISPLAY_BYTES
-    assert f"Only the first {MAX_DISPLAY_BYTES:,} bytes" in browser.page.text
+    assert len(browser.answer.data) < 1_300_000
+    assert len(browser.page.one("div", **{"class": "json-tree"}).raw) < MAX_TREE_BYTES + 100
+    assert "The tree shows only the first values" in browser.page.text
+    assert json.loads(browser.page.json_texts()[0])["text"] == "<&" * 100_000
 
 
 @pytest.mark.parametrize("attack", ATTACKS)
@@ -299,7 +303,7 @@ def test_any_result_is_shown_and_a_long_one_is_marked_as_cut(
     browser = signed_in(world)
     response = browser.post(f"/events/{event_id}/payload", {"csrf": browser.token()})
     assert browser.page.one("pre").text.startswith(shown)
-    assert ("receipt has the whole result" in response.text) == (len(str(result)) > 65_536)
+    assert ("The tree shows only the first values" in response.text) == (len(str(result)) > 65_536)
 
 
 def test_republish_form_says_whether_the_deadline_is_kept(

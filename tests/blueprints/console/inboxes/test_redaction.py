@@ -34,7 +34,7 @@ def test_redacted_values_are_hidden_from_operators_only(
     assert IBAN not in browser.answer.text
     chips = [item.attributes["title"] for item in browser.page.all("span", **{"class": "redacted"})]
     assert chips == ["/customer/iban", "/lines/*/price", "/lines/*/price"]
-    assert '"id": 7' in browser.page.one("pre").raw
+    assert '"id":7' in browser.page.one("pre").raw
     assert "42" not in browser.page.one("pre").raw
     assert "Download" not in browser.page.buttons()
     form = {"csrf": browser.token()}
@@ -56,7 +56,7 @@ def test_redaction_hides_the_result_in_a_delivery_report(
     settle(alice, "ack", result={"iban": IBAN})
     (report,) = bob.claim()
     browser = open_payload(signed_in(world), report["event_id"])
-    assert '"status": "completed"' in browser.page.one("pre").raw
+    assert '"status":"completed"' in browser.page.one("pre").raw
     assert IBAN not in browser.answer.text
 
 
@@ -84,7 +84,7 @@ def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, b
     admin = open_payload(
         signed_in(world, role=Role.TENANT_ADMIN, email="a@example.com"), done["event_id"]
     )
-    assert admin.page.one("pre").raw == f'{{\n  "iban": "{IBAN}"\n}}'
+    assert admin.page.one("pre").raw == f'{{"iban": "{IBAN}"}}'
 
 
 def test_redaction_applies_to_room_posts(world: World, alice: Caller, bob: Caller) -> None:
@@ -96,8 +96,7 @@ def test_redaction_applies_to_room_posts(world: World, alice: Caller, bob: Calle
     browser = signed_in(world)
     browser.get(room)
     browser.send(f"{room}/posts#posts")
-    contents = [item.raw for item in browser.page.all("pre", **{"class": "post-content"})]
-    assert contents == [f'"{IBAN}"', '{\n  "iban": redacted,\n  "n": 1\n}']
+    assert browser.page.json_texts() == [f'"{IBAN}"', '{"iban":"[redacted: /content/iban]","n":1}']
 
 
 def test_payload_line_named_by_the_error_is_highlighted(
@@ -108,8 +107,9 @@ def test_payload_line_named_by_the_error_is_highlighted(
     refusal = {"claim_generation": held["claim_generation"], "reason": "no currency at /lines/1"}
     alice.post(f"A/inbox/{event['event_id']}/reject", refusal)
     browser = open_payload(signed_in(world), event["event_id"])
-    (line,) = browser.page.all("span", **{"class": "code-line error-line"})
-    assert line.raw == "    {"
+    (line,) = browser.page.all("summary", **{"class": "error-line"})
+    (parent,) = [item for item in browser.page.all("details") if line in item.children[:1]]
+    assert '"b": 2' in parent.text
 
 
 def test_an_event_is_cancelled_with_a_reason(world: World, alice: Caller, bob: Caller) -> None:

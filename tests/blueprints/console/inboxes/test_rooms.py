@@ -51,14 +51,12 @@ def test_posts_are_shown_on_request_and_audited(world: World, alice: Caller, bob
     assert ("payload.read", "done") not in actions(world)
     form = f"/rooms/{room}/posts#posts"
     browser.send(form)
-    contents = [item.raw for item in browser.page.all("pre", **{"class": "post-content"})]
+    contents = browser.page.json_texts()
     assert contents == [f'"secret {n}"' for n in range(24, 4, -1)]
     entry = audit_entries(world)[-1]
     assert (entry.action, entry.target, entry.reason) == ("payload.read", room, "posts 6 to 25")
     browser.send(form)
-    assert [item.raw for item in browser.page.all("pre", **{"class": "post-content"})][
-        -1
-    ] == '"secret 0"'
+    assert browser.page.json_texts()[-1] == '"secret 0"'
     browser.get(f"/rooms/{room}?before=3")
     assert len(browser.page.one("ol", **{"class": "posts"}).all("li")) == 2
     assert browser.get(f"/rooms/{room}?before=x").status_code == 200
@@ -73,7 +71,7 @@ def test_wu_027_room_names_and_posts_are_escaped(world: World, alice: Caller, bo
     before = {item.tag for item in browser.page}
     browser.send(f"/rooms/{room}/posts#posts")
     assert {item.tag for item in browser.page} - before <= {"pre", "bdi"}
-    assert len(browser.page.all("pre", **{"class": "post-content"})) == len(ATTACKS)
+    assert len(browser.page.json_texts()) == len(ATTACKS)
 
 
 def test_wu_039_rooms_of_other_tenants_return_404(world: World, alice: Caller, bob: Caller) -> None:

@@ -71,7 +71,7 @@ def test_payload_is_shown_on_request_redacted_and_audited(
     browser, path = signed_in(world, role=role), f"/schedules/{schedule_id}"
     assert "billing" not in browser.get(path).text
     browser.send(f"{path}#payload")
-    assert '"team": "billing"' in browser.page.one("pre").raw
+    assert '"team": "billing"' in browser.page.text
     assert (IBAN in browser.answer.text) is (role is Role.TENANT_ADMIN)
     entry = audit_entries(world)[-1]
     assert (entry.action, entry.target) == ("payload.read", schedule_id)

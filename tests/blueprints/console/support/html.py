@@ -67,6 +67,10 @@ class Element:
         areas = [one for one in inside if one.tag == "textarea"]
         return sent | {one.attributes["name"]: one.raw.removeprefix("\n") for one in areas}
 
+    def json_texts(self) -> list[str]:
+        """Return the raw text of each JSON viewer."""
+        return [item.raw for item in self.all("pre", **{"class": "json-raw"})]
+
     def buttons(self) -> list[str]:
         return [one.text for one in self.all("button")]
 
