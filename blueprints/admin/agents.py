@@ -6,6 +6,7 @@ Agents and services are both clients. `blueprints.admin.services` reuses the hel
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field
@@ -30,7 +31,6 @@ from restante.accounts.agents import (
     MAX_DESCRIPTION_LENGTH,
     MAX_IN_FLIGHT,
     add_agent,
-    change_agent,
 )
 from restante.accounts.agents import (
     pause_agent as set_agent_paused,
@@ -45,11 +45,13 @@ from restante.accounts.clients import (
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import MAX_GRANTS, get_grants, read_grants, replace_grants
 from restante.accounts.names import MAX_NAME_LENGTH
+from restante.accounts.operators import MAX_EMAIL_LENGTH
 from restante.accounts.tenants import MAX_PENDING
 from restante.errors import PageTokenInvalid
 from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.questions.answerers import MAX_ANSWERERS, change_agent_and_answerers, list_answerers
 from restante.storage.transaction import Session
 
 TAG = "Agents"
@@ -83,6 +85,10 @@ class Agent(ResponseModel):
     )
     capabilities: list[str] = Field(description="Labels that are used to route assignments.")
     a2a: bool = Field(description="Whether A2A clients can call the agent at `/a2a/{agent_id}`.")
+    answered_by: list[str] = Field(
+        description="The email addresses of the operators who answer this inbox in the console, "
+        "in sorted order. Empty for an ordinary agent."
+    )
     max_in_flight: int | None = Field(
         description="The maximum number of events that the agent can hold at once. Null means "
         "the server's default."
@@ -114,6 +120,7 @@ AGENT_EXAMPLE: dict[str, Any] = {
     "paused": False,
     "capabilities": ["build", "test:linux"],
     "a2a": False,
+    "answered_by": [],
     "max_in_flight": None,
     "max_pending": 5000,
     "max_claims_per_hour": None,
@@ -128,7 +135,7 @@ AGENT_DETAIL_EXAMPLE: dict[str, Any] = {
 }
 
 
-def serialize_agent(agent: Client) -> dict[str, Any]:
+def serialize_agent(session: Session, agent: Client) -> dict[str, Any]:
     """Serialize an agent without its grants."""
     return {
         "agent_id": agent.public_id,
@@ -138,6 +145,7 @@ def serialize_agent(agent: Client) -> dict[str, Any]:
         "paused": agent.paused,
         "capabilities": agent.capabilities,
         "a2a": agent.a2a,
+        "answered_by": list_answerers(session, agent),
         "max_in_flight": agent.max_in_flight,
         "max_pending": agent.max_pending,
         "max_claims_per_hour": agent.max_claims_per_hour,
@@ -199,11 +207,17 @@ def build_state_endpoint(
 
 def serialize_agent_detail(session: Session, agent: Client) -> dict[str, Any]:
     """Serialize an agent with its grants."""
-    return {**serialize_agent(agent), "grants": sorted(map(str, get_grants(session, agent.id)))}
+    return {
+        **serialize_agent(session, agent),
+        "grants": sorted(map(str, get_grants(session, agent.id))),
+    }
 
 
 Capabilities = Annotated[
     list[Annotated[str, Field(max_length=128)]], Field(max_length=MAX_CAPABILITIES)
+]
+Emails = Annotated[
+    list[Annotated[str, Field(max_length=MAX_EMAIL_LENGTH)]], Field(max_length=MAX_ANSWERERS)
 ]
 Description = Annotated[str, Field(max_length=MAX_DESCRIPTION_LENGTH, pattern=DESCRIPTION_PATTERN)]
 
@@ -243,6 +257,13 @@ class UpdateAgentRequest(RequestModel):
         description="Whether A2A clients can call the agent at `/a2a/{agent_id}`. If true, anyone "
         "who knows the agent's ID can read its name, description and capabilities in its agent "
         "card.",
+    )
+    answered_by: Emails | None = Field(
+        default=None,
+        description="The email addresses of the tenant's operators who answer this inbox in the "
+        "console. They see its payloads without redaction. While the list is not empty, tokens "
+        "and webhooks cannot claim, settle or commit in the inbox. The list replaces the current "
+        "one. Case and duplicates are ignored.",
     )
     max_in_flight: (
         Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), BeforeValidator(coerce_whole_float)] | None
@@ -343,7 +364,9 @@ def create_agent(session: Session, call: ApiRequest) -> ApiResponse:
 ).route(admin, "/agents")
 def list_agents(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of the tenant's agents."""
-    return client_list_response(session, call, PrincipalKind.AGENT, serialize_agent)
+    return client_list_response(
+        session, call, PrincipalKind.AGENT, partial(serialize_agent, session)
+    )
 
 
 @Endpoint(
@@ -366,29 +389,31 @@ def get_agent(session: Session, call: ApiRequest) -> ApiResponse:
     access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Update an agent",
-    description="Updates an agent's description, capabilities, A2A endpoint and limits. Changes "
-    "take effect within one second.",
+    description="Updates an agent's description, capabilities, A2A endpoint and limits, and the "
+    "people who answer its inbox. Changes take effect within one second.",
     body=UpdateAgentRequest,
     examples={
         "capabilities": {"capabilities": ["build", "test:linux"]},
         "limits": {"max_in_flight": 5, "max_pending": 5000},
         "throttle": {"max_claims_per_hour": 100},
         "A2A": {"a2a": True},
+        "answered by the agent itself": {"answered_by": []},
         "restore the default": {"max_pending": None},
     },
     response=AgentDetail,
     response_examples={"updated": AGENT_DETAIL_EXAMPLE},
 ).route(admin, "/agents/<agent_id>", changes=Affects.AGENTS)
 def update_agent(session: Session, call: ApiRequest) -> ApiResponse:
-    """Update an agent's description, capabilities, A2A endpoint and limits."""
+    """Update an agent's settings."""
     body: UpdateAgentRequest = call.body
     changes = {
         name: value
         for name in body.model_fields_set
-        # A null limit restores the default, but null `capabilities` or `a2a` counts as omitted.
-        if (value := getattr(body, name)) is not None or name not in ("capabilities", "a2a")
+        # A null limit restores the default, but a null list or `a2a` counts as omitted.
+        if (value := getattr(body, name)) is not None
+        or name not in ("capabilities", "a2a", "answered_by")
     }
-    agent = change_agent(session, current_admin(call), call.path["agent_id"], changes)
+    agent = change_agent_and_answerers(session, current_admin(call), call.path["agent_id"], changes)
     return ApiResponse(serialize_agent_detail(session, agent))
 
 

@@ -149,6 +149,7 @@ class EventDetail(Event):
     """An event with its result, progress, last error and timeline."""
 
     result: StoredResult
+    answered_by: schemas.StoredAnsweredBy
     progress: LastProgress
     last_error: LastError | None
     failure_signature: str | None = Field(
@@ -330,6 +331,7 @@ def get_inbox_stats(session: Session, call: ApiRequest) -> ApiResponse:
         "released once": {
             **schemas.EVENT,
             "result": None,
+            "answered_by": None,
             "progress": {"step": 3},
             "last_error": None,
             "failure_signature": None,

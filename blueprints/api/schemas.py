@@ -36,6 +36,22 @@ StoredResult = Annotated[
 ]
 
 
+class AnsweredBy(ResponseModel):
+    """The operator who answered a question in the console."""
+
+    id: str
+    email: str
+
+
+StoredAnsweredBy = Annotated[
+    AnsweredBy | None,
+    Field(
+        description="The person who answered, or null if no person did. Only the server sets this "
+        "field. Check it before you trust an approval, because any agent can write any `result`."
+    ),
+]
+
+
 class Producer(ResponseModel):
     """The publisher of an event, as recorded by the server."""
 

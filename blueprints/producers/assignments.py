@@ -56,7 +56,7 @@ class RoutingCandidate(ResponseModel):
     """An agent's state at the time of a routing decision."""
 
     agent_id: str
-    presence: Literal["stream", "poll", "callback", "away"] = Field(
+    presence: Literal["stream", "poll", "callback", "away", "people"] = Field(
         description="How the agent was connected. `callback` means by webhook, and `away` means "
         "offline."
     )

@@ -118,9 +118,10 @@ blueprint = Blueprint("events", __name__, url_prefix="/api/v1/events")
 class Presence(ResponseModel):
     """The recipient's current connection."""
 
-    mode: Literal["stream", "poll", "callback", "away"] = Field(
+    mode: Literal["stream", "poll", "callback", "away", "people"] = Field(
         description="How the recipient gets events: from a notification stream (`stream`), by "
-        "polling (`poll`) or by webhook (`callback`). `away` means that it is offline."
+        "polling (`poll`) or by webhook (`callback`). `away` means that it is offline. "
+        "`people` means that operators answer its events in the console."
     )
     last_seen_at: TimestampText | None
 
@@ -293,6 +294,7 @@ class Receipt(ResponseModel):
     )
     quarantined_at: TimestampText | None
     result: StoredResult
+    answered_by: schemas.StoredAnsweredBy
     progress: LastProgress
     last_error: LastError | None
 
@@ -365,6 +367,7 @@ RECEIPT_EXAMPLE: dict[str, Any] = {
     "expiry_reason": None,
     "quarantined_at": None,
     "result": {"pull_request": 17},
+    "answered_by": None,
     "progress": {"step": 3},
     "last_error": None,
 }

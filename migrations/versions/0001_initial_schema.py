@@ -112,6 +112,7 @@ def create_account_tables() -> None:
         sa.Column("max_claims_per_hour", sa.Integer),
         sa.Column("claims_in_hour", sa.Integer, nullable=False, server_default="0"),
         sa.Column("claim_hour_ends_at", INSTANT),
+        sa.Column("answered_by_people", sa.Boolean, nullable=False, server_default="0"),
         sa.UniqueConstraint("tenant_id", "kind", "name"),
         sa.Index(None, "claim_hour_ends_at"),
         sa.Index(None, "tenant_id", "kind", "status", "paused"),
@@ -548,6 +549,23 @@ def create_inbox_tables() -> None:
         sa.Column("payload", BLOB),
         sa.Column("expires_at", INSTANT, nullable=False),
         sa.Index(None, "expires_at"),
+    )
+    create_table(
+        "restante_answerer",
+        sa.Column("agent_id", ID, primary_key=True),
+        sa.Column("operator_id", ID, primary_key=True),
+        sa.Index(None, "operator_id"),
+    )
+    create_table(
+        "restante_answer",
+        sa.Column("event_id", ID, primary_key=True),
+        sa.Column("recipient_id", ID, nullable=False),
+        sa.Column("operator_id", ID, nullable=False),
+        sa.Column("email", sa.String(254), nullable=False),
+        sa.Column("decision", ascii_text(8), nullable=False),
+        sa.Column("summary", sa.String(200), nullable=False),
+        sa.Column("answered_at", INSTANT, nullable=False),
+        sa.Index(None, "recipient_id", "answered_at", "event_id"),
     )
     create_table(
         "restante_event_copy",

@@ -10,15 +10,18 @@ from sqlalchemy import ColumnElement, func, select, tuple_
 from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
+from restante.a2a.models import TaskState
 from restante.a2a.tasks import EntryKind, Task, find_open_events, find_task
+from restante.inbox.answers import build_answered_by
 from restante.inbox.envelope import format_timestamp
 from restante.inbox.rows import select_by_event_id
 from restante.inbox.task_events import update_tasks
 from restante.inbox.timers import run_due
 from restante.inbox.waiting import LOCKED_TIMER_SECONDS
 from restante.storage.clock import database_now
-from restante.storage.tables.a2a import a2a_entry
+from restante.storage.tables.a2a import a2a_entry, a2a_message
 from restante.storage.tables.inbox import agent_inbox
+from restante.storage.tables.questions import answer
 
 Json = dict[str, Any]
 
@@ -62,7 +65,7 @@ def serialize_task(session: Session, task: Task, history_length: int | None = No
 def serialize_tasks(
     session: Session, tasks: Sequence[Task], history_length: int | None, *, include_artifacts: bool
 ) -> list[Json]:
-    """Return tasks as they were when their rows were read, with one query.
+    """Return tasks as they were when their rows were read.
 
     `history_length` is the number of latest messages to include. None includes all of them.
     """
@@ -83,7 +86,11 @@ def serialize_tasks(
         .order_by(a2a_entry.c.task_id, a2a_entry.c.number)
     ):
         entries[entry.task_id].append(entry)
-    return [_build_task(task, entries[task.task_id], history_length) for task in tasks]
+    metadata = _load_metadata(session, tasks)
+    return [
+        _build_task(task, entries[task.task_id], history_length) | metadata.get(task.task_id, {})
+        for task in tasks
+    ]
 
 
 def list_updates(session: Session, task: Task, after_number: int) -> list[Json]:
@@ -99,7 +106,30 @@ def list_updates(session: Session, task: Task, after_number: int) -> list[Json]:
         )
         .order_by(a2a_entry.c.number)
     )
-    return [_build_update(task, entry) for entry in entries]
+    updates = [_build_update(task, entry) for entry in entries]
+    if metadata := _load_metadata(session, [task]).get(task.task_id):
+        updates[-1]["statusUpdate"] |= metadata
+    return updates
+
+
+def _load_metadata(session: Session, tasks: Sequence[Task]) -> dict[bytes, Json]:
+    """Return the `metadata` field of the tasks that a person has completed, by task id.
+
+    An agent's result cannot set this field, so it proves who answered.
+    """
+    completed = [task.task_id for task in tasks if task.state == TaskState.COMPLETED]
+    if not completed:
+        return {}
+    rows = session.connection().execute(
+        select(a2a_message.c.task_id, answer.c.operator_id, answer.c.email)
+        .outerjoin(answer, answer.c.event_id == a2a_message.c.event_id)
+        .where(a2a_message.c.task_id.in_(completed))
+    )
+    return {
+        row.task_id: {"metadata": {"answered_by": build_answered_by(row.operator_id, row.email)}}
+        for row in rows
+        if row.operator_id is not None
+    }
 
 
 def _build_task(task: Task, entries: Sequence[Any], history_length: int | None) -> Json:

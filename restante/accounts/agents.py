@@ -229,7 +229,7 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
     if not changes:
         raise ValidationFailed.at(
             "",
-            "must include at least one of description, capabilities, a2a, "
+            "must include at least one of description, capabilities, a2a, answered_by, "
             f"{', '.join(_LIMIT_MAXIMUMS)}",
         )
     checked = dict(changes)

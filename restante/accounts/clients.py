@@ -49,6 +49,7 @@ class ClientRow(Protocol):
     capabilities: str | None
     description: str | None
     a2a: bool
+    answered_by_people: bool
     max_in_flight: int | None
     max_pending: int | None
     max_claims_per_hour: int | None
@@ -82,6 +83,7 @@ class Client:
     capabilities: tuple[str, ...]
     description: str | None
     a2a: bool
+    answered_by_people: bool
     max_in_flight: int | None
     max_pending: int | None
     throttle: Throttle
@@ -235,6 +237,7 @@ def select_clients() -> Select[Any]:
         principal.c.capabilities,
         principal.c.description,
         principal.c.a2a,
+        principal.c.answered_by_people,
         principal.c.max_in_flight,
         principal.c.max_pending,
         *THROTTLE_COLUMNS,
@@ -256,6 +259,7 @@ def client_from_row(row: ClientRow) -> Client:
         capabilities=tuple(json.loads(row.capabilities or "[]")),
         description=row.description,
         a2a=bool(row.a2a),
+        answered_by_people=bool(row.answered_by_people),
         max_in_flight=row.max_in_flight,
         max_pending=row.max_pending,
         throttle=Throttle(row.max_claims_per_hour, row.claims_in_hour, row.claim_hour_ends_at),

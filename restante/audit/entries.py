@@ -92,6 +92,7 @@ class Action(StrEnum):
     EVENT_AMEND = "event.amend"
     EVENT_REPUBLISH = "event.republish"
     EVENT_ERASE = "event.erase"
+    QUESTION_ANSWER = "question.answer"
     ASSIGNMENT_REASSIGN = "assignment.reassign"
     SCHEDULE_CREATE = "schedule.create"
     SCHEDULE_PAUSE = "schedule.pause"

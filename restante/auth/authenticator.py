@@ -333,6 +333,7 @@ class Authenticator:
             and claims.kind is PrincipalKind.AGENT
             and not is_browser_login,
             protocols=select_protocols(account.protocols.split()),
+            answered_by_people=bool(account.answered_by_people),
         )
         return _Assumption(state, revision, principal, principal.as_signer())
 

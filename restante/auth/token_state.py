@@ -58,6 +58,7 @@ class Account(NamedTuple):
     tenant_id: bytes
     kind: str
     status: str
+    answered_by_people: bool
     unrevoked: bool
     credential_kind: str
     require_signatures: bool
@@ -220,6 +221,7 @@ _ACCOUNTS = (
         principal.c.tenant_id,
         principal.c.kind,
         principal.c.status,
+        principal.c.answered_by_people,
         IS_UNREVOKED.label("unrevoked"),
         credential.c.kind.label("credential_kind"),
         tenant.c.require_signatures,

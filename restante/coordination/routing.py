@@ -41,6 +41,7 @@ class CandidateAgentRow(Protocol):
     status: str
     capabilities: str | None
     paused: bool
+    answered_by_people: bool
     last_seen_at: datetime | None
 
 
@@ -93,7 +94,7 @@ def find_candidates(
     """Return the candidates in the order named, or most recently seen first.
 
     An unsuitable agent that was named is returned with the reason. Agents that were not named are
-    omitted if they are disabled or lack the capability.
+    omitted if they are disabled, are answered by people or lack the capability.
 
     `tried` lists agents that have already had this assignment. Pass `locking` to lock the
     candidates' inbox rows, so that concurrent decisions see the result of this one. The caller must
@@ -122,7 +123,7 @@ def find_candidates(
         why = _ineligibility_reason(row, capability, full=full)
         if agent_id in tried:
             why = "was already tried"
-        able = row.status == "active" and not full
+        able = row.status == "active" and not full and not row.answered_by_people
         candidates.append(Candidate(agent_id, reachability[agent_id]["mode"], pending, why, able))
     return candidates
 
@@ -137,6 +138,7 @@ def _load_agents(
             principal.c.principal_id,
             principal.c.status,
             principal.c.paused,
+            principal.c.answered_by_people,
             principal.c.capabilities,
             principal.c.max_pending,
             presence.c.last_seen_at,
@@ -159,6 +161,7 @@ def _rank_by_last_seen(
     rows: dict[bytes, CandidateAgentRow], capability: str | None, tried: Collection[bytes]
 ) -> list[bytes]:
     fits = [r for r in rows.values() if _capable(r, capability) and r.status == "active"]
+    fits = [r for r in fits if not r.answered_by_people]
     fits.sort(key=lambda r: r.principal_id)
     fits.sort(key=lambda r: str(r.last_seen_at or ""), reverse=True)
     fits.sort(key=lambda r: r.principal_id in tried)
@@ -170,6 +173,8 @@ def _ineligibility_reason(
 ) -> str | None:
     if row.status != "active":
         return "is disabled"
+    if row.answered_by_people:
+        return "is answered by people"
     if not _capable(row, capability):
         return f"lacks the capability {capability}"
     if row.paused:

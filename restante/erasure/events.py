@@ -47,6 +47,7 @@ from restante.storage.tables.inbox import (
     scheduled_event,
 )
 from restante.storage.tables.quarantine import event_failure, event_history, triage_item, triage_job
+from restante.storage.tables.questions import answer
 
 ERASED = "erased"
 """The reason of a cancellation, in place of the text that a person gave."""
@@ -145,6 +146,7 @@ def _erase_ordering_keys(session: Session, erased: Iterable[rows.LocatedEvent]) 
 def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, actor: str) -> None:
     connection, event_id = session.connection(), event.event_id
     _erase_content(session, tenant_id, event, payload=None)
+    connection.execute(delete(answer).filter_by(event_id=event_id))
     if event.state not in FINAL_STATES:
         cancel_at_once(session, event_id, actor=actor, reason=ERASED)
     if event.table == "agent_inbox":

@@ -28,9 +28,10 @@ from restante.storage.tables.inbox import (
     ordering_key,
 )
 from restante.storage.tables.quarantine import event_failure, event_history
+from restante.storage.tables.questions import answer
 
 BATCH_SIZE = 200
-SIDE_TABLES = (event_failure, event_history, event_correlation, event_copy, kept_payload)
+SIDE_TABLES = (event_failure, event_history, event_correlation, event_copy, kept_payload, answer)
 """The tables whose rows are deleted together with their archived event."""
 
 

@@ -17,6 +17,7 @@ from sqlalchemy.orm import Session
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
 from restante.inbox import failures, rows
+from restante.inbox.answers import load_answered_by
 from restante.inbox.envelope import SerializableEventRow, format_timestamp, serialize_event
 from restante.inbox.read_marks import Mark
 from restante.inbox.summary import check_cursor, refresh_summary
@@ -144,6 +145,7 @@ def serialize_event_detail(session: Session, event: rows.LocatedEvent, now: date
     failure = failures.load_last_failure(session, event.event_id)
     details = {
         "result": None if result is None else orjson.Fragment(result),
+        "answered_by": None if result is None else load_answered_by(session, event.event_id),
         "progress": None if progress is None else orjson.Fragment(progress),
         "last_error": failure.error,
         "failure_signature": failure.signature,

@@ -21,6 +21,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.context import context
+from restante.inbox.answers import AnsweredBy
 from restante.inbox.envelope import EventOptions, format_timestamp
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
@@ -117,6 +118,7 @@ def send_report_with_content(
     *,
     reason: str | None,
     result: bytes | None = None,
+    answered_by: AnsweredBy | None = None,
 ) -> None:
     """Do the work of `send_report`, with the envelope and options already loaded and locked.
 
@@ -127,7 +129,10 @@ def send_report_with_content(
         notify_outcome(session, row.event_id)
     if status not in options.report:
         return
-    queue_report(session, row, content.envelope, status, now, reason=reason, result=result)
+    fields = {} if answered_by is None else {"answered_by": answered_by}
+    queue_report(
+        session, row, content.envelope, status, now, reason=reason, result=result, **fields
+    )
 
 
 def queue_report(
@@ -139,7 +144,7 @@ def queue_report(
     *,
     reason: str | None,
     result: bytes | None,
-    **fields: str,
+    **fields: str | AnsweredBy,
 ) -> None:
     """Send a report to the producer in the envelope `original`, if that is an agent.
 
@@ -180,8 +185,10 @@ def queue_report(
 
 
 def without_outcome(payload: bytes, *, reason: str) -> bytes:
-    """Return a report's payload with a null result and another reason."""
-    return orjson.dumps(_parse_without_result(payload) | {"reason": reason})
+    """Return a report's payload with a null result, another reason and no `answered_by`."""
+    fields = _parse_without_result(payload)
+    fields.pop("answered_by", None)
+    return orjson.dumps(fields | {"reason": reason})
 
 
 def read_recipient(payload: bytes) -> str | None:

@@ -46,6 +46,19 @@ class ActionNotAllowed(NoSingleScope):
         self.action = action
 
 
+class AnsweredByPeople(ActionNotAllowed):
+    """People answer the agent's inbox, so no scope allows it to claim, settle or commit."""
+
+    def __init__(self) -> None:
+        NoSingleScope.__init__(
+            self,
+            "People answer this inbox in the console, so tokens and webhooks cannot claim, settle "
+            "or commit its events. To change this, ask an administrator to empty the agent's "
+            "answered_by list.",
+        )
+        self.action = ScopeAction.CLAIM
+
+
 class PrincipalKind(StrEnum):
     """The kind of caller.
 
@@ -103,6 +116,8 @@ class Principal:
     signed: bool = False
     # The protocols that the tenant has turned on.
     protocols: tuple[AgentProtocol, ...] = tuple(AgentProtocol)
+    # Whether operators answer the agent's inbox. If so, its claim scopes have no effect.
+    answered_by_people: bool = False
     # A principal is reused until its permissions change, and each request repeats these lookups.
     _allowed_projects: dict[ScopeAction, tuple[Project, ...]] = field(
         default_factory=dict, init=False, repr=False, compare=False
@@ -128,7 +143,12 @@ class Principal:
             projects = self._allowed_projects[action] = self._find_allowed_projects(action)
         return projects
 
+    def _is_reserved_for_people(self, action: ScopeAction) -> bool:
+        return self.answered_by_people and action is ScopeAction.CLAIM
+
     def _find_allowed_projects(self, action: ScopeAction) -> tuple[Project, ...]:
+        if self._is_reserved_for_people(action):
+            return ()
         tenant_scope = _TENANT_WIDE_SCOPES.get(action)
         if tenant_scope is not None and tenant_scope in self.scopes:
             return tuple(self.projects[slug] for slug in sorted(self.projects))
@@ -152,6 +172,8 @@ class Principal:
         The error suggests only projects that the token already names, so it reveals no others. To a
         service it also suggests `tenant_scope`.
         """
+        if self._is_reserved_for_people(action):
+            return AnsweredByPeople()
         slugs = sorted({s.project for s in self.scopes if isinstance(s, ProjectScope)})
         scopes = [str(ProjectScope(slug, action)) for slug in slugs[:_MAX_SUGGESTED_SCOPES]]
         if tenant_scope is not None and self.kind is PrincipalKind.SERVICE:
@@ -165,6 +187,8 @@ class Principal:
             InsufficientScope: The scope is missing or the project does not exist. The error is the
                 same in both cases, so that it does not reveal which projects exist.
         """
+        if self._is_reserved_for_people(action):
+            raise AnsweredByPeople
         project = self.projects.get(slug)
         if project is not None and (
             _TENANT_WIDE_SCOPES.get(action) in self.scopes

@@ -42,6 +42,7 @@ class Permission(StrEnum):
     AUDIT_READ = "audit.read"
     GRANTS_READ = "grants.read"
     AGENTS_WRITE = "agents.write"
+    ANSWERERS_WRITE = "answerers.write"
     GRANTS_WRITE = "grants.write"
     CREDENTIALS_WRITE = "credentials.write"
     CALLBACKS_WRITE = "callbacks.write"
@@ -142,6 +143,12 @@ RULES: Mapping[Permission, PermissionRule] = {
     Permission.AGENTS_WRITE: PermissionRule(
         "create, update, pause, disable and remove agents and services, and manage projects",
         _ADMIN,
+        scope=TenantScope.AGENTS_WRITE,
+    ),
+    Permission.ANSWERERS_WRITE: PermissionRule(
+        "choose the operators who answer an inbox's questions",
+        _ADMIN,
+        requires_sudo=True,
         scope=TenantScope.AGENTS_WRITE,
     ),
     Permission.GRANTS_WRITE: PermissionRule(

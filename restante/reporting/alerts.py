@@ -325,9 +325,9 @@ def _find_deepest_inboxes(session: Session, tenant_id: bytes, limit: int) -> lis
 
 def _is_away(overview: InboxOverview, now: datetime) -> bool:
     seen = overview.agent.last_seen_at
-    return not (overview.streams or overview.has_callback) and (
-        seen is None or now - seen >= POLLING_WINDOW
-    )
+    return not (
+        overview.streams or overview.has_callback or overview.agent.answered_by_people
+    ) and (seen is None or now - seen >= POLLING_WINDOW)
 
 
 GROWTH_PERIOD = timedelta(minutes=15)

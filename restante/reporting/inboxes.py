@@ -307,7 +307,10 @@ class InboxFilter:
                 connected = or_(
                     _has_open_stream(self.now), has_active_callback(principal.c.principal_id)
                 )
-                return and_(active, not_(principal.c.paused), unseen, not_(connected))
+                expected = and_(
+                    active, not_(principal.c.paused), not_(principal.c.answered_by_people)
+                )
+                return and_(expected, unseen, not_(connected))
             case InboxCategory.AWAY_WITH_MAIL:
                 return and_(self._category_condition(InboxCategory.AWAY), DEPTH.pending > 0)
 

@@ -156,9 +156,12 @@ def load_delivery_permissions(
         if (parsed := parse_scope(row.scope)) is not None:
             grants[row.principal_id].add(parsed)
     rows = connection.execute(
-        select(principal.c.principal_id, principal.c.tenant_id, principal.c.name).where(
-            principal.c.principal_id.in_(sorted(agent_ids)), principal.c.status == "active"
-        )
+        select(
+            principal.c.principal_id,
+            principal.c.tenant_id,
+            principal.c.name,
+            principal.c.answered_by_people,
+        ).where(principal.c.principal_id.in_(sorted(agent_ids)), principal.c.status == "active")
     ).all()
     projects = {t: load_projects(session, t) for t in {row.tenant_id for row in rows}}
     return {
@@ -178,6 +181,7 @@ def load_delivery_permissions(
                     slugs=projects[row.tenant_id].keys(),
                 ),
                 projects[row.tenant_id],
+                answered_by_people=bool(row.answered_by_people),
             )
         )
         for row in rows

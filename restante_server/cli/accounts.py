@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts.agents import change_agent
 from restante.accounts.clients import Client, ClientStatus, list_clients, lookup_client
 from restante.accounts.grants import get_grants
 from restante.accounts.names import resolve_agent_id
@@ -21,6 +20,7 @@ from restante.errors import NotFound
 from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
+from restante.questions.answerers import change_agent_and_answerers, list_answerers
 from restante.storage.ids import Prefix, encode_id
 from restante_server.cli.base import (
     command_audit_context,
@@ -180,6 +180,7 @@ def show_agent(tenant: str, agent: str, *, as_json: bool) -> None:
         return {
             **_serialize_agent(found),
             "grants": sorted(map(str, get_grants(session, found.id))),
+            "answered_by": list_answerers(session, found),
             **{name: getattr(found, name) for name in _UNSET_LIMITS},
         }
 
@@ -202,34 +203,51 @@ def show_agent(tenant: str, agent: str, *, as_json: bool) -> None:
     help="Replace the agent's capabilities. Repeat the option for each one.",
 )
 @click.option("--description", metavar="TEXT", help="Replace the agent's description.")
+@click.option(
+    "--answered-by",
+    multiple=True,
+    metavar="EMAIL",
+    help="Replace the operators who answer this inbox in the console. Repeat the option for each "
+    "one.",
+)
+@click.option("--no-answered-by", is_flag=True, help="Let the agent claim its own events again.")
 @json_option
 @handle_errors
 def update_agent(tenant: str, agent: str, *, as_json: bool, **options: Any) -> None:
-    """Change an agent, or turn its A2A endpoint on or off.
+    """Change an agent's settings, such as its A2A endpoint or who answers it.
 
     AGENT is the agent's name or ID. Settings that you omit stay unchanged.
     """
     changes = {name: value for name, value in options.items() if value not in (None, ())}
+    if changes.pop("no_answered_by"):
+        if "answered_by" in changes:
+            raise click.UsageError("Pass either --answered-by or --no-answered-by.")
+        changes["answered_by"] = ()
     if not changes:
-        raise click.UsageError("Pass --a2a, --no-a2a, --capability or --description.")
+        raise click.UsageError(
+            "Pass --a2a, --no-a2a, --capability, --description, --answered-by or --no-answered-by."
+        )
 
-    def work(session: Session) -> Client:
+    def work(session: Session) -> tuple[Client, list[str]]:
         admin = get_administrator(session, tenant)
         # An argument that is not valid UTF-8 contains surrogates, which no database accepts.
         address = agent.encode(errors="backslashreplace").decode()
         agent_id = encode_id(Prefix.AGENT, resolve_agent_id(session, admin.tenant_id, address))
         try:
-            return change_agent(session, admin, agent_id, changes)
+            changed = change_agent_and_answerers(session, admin, agent_id, changes)
         except NotFound:
             raise NotFound(
                 f"No agent has the ID or name {agent!r}, or the agent was removed. Run "
                 "`restante agent list` to see the tenant's agents."
             ) from None
+        return changed, list_answerers(session, changed)
 
     with open_database() as database:
-        updated = database.run(work)
-    data = _serialize_agent(updated)
+        updated, answerers = database.run(work)
+    data = _serialize_agent(updated) | {"answered_by": answerers}
     text = f"Updated agent {updated.name}. A2A is {'on' if updated.a2a else 'off'}."
+    if answerers:
+        text += f"\nAnswered by: {escape_unprintable(', '.join(answerers))}"
     if updated.a2a:
         urls = build_a2a_urls(updated.public_id)
         data |= urls

@@ -27,7 +27,8 @@ def agents(
     entries = [entry | {"reachability": entry["reachability"]["mode"]} for entry in page["agents"]]
     step = (
         "Call ask or publish with a name. An agent is online if its reachability is stream, poll or "
-        "callback. An agent that is away gets your message when it returns."
+        "callback. An agent that is away gets your message when it returns. If the reachability "
+        "is people, a person answers: send text, and optionally a proposal or choices."
     )
     return {
         "count": len(entries),

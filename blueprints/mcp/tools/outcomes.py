@@ -117,6 +117,10 @@ def get_receipt(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
     status, is_ask = found["status"], (found["correlation_id"] or "").startswith(ASK_PREFIX)
     if status in OPEN_STATUSES:
         step = describe_pending(context, f"receipt with event_id={event_id}")
+    elif found["answered_by"]:
+        step = (
+            "A person answered. Follow the decision and value of the result in untrusted_content."
+        )
     elif status == "completed":
         step = _ANSWERED
     elif status == "quarantined" and _is_loop(found["last_error"]):
@@ -129,6 +133,7 @@ def get_receipt(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
     written = ("type", "correlation_id", "result", "progress", "last_error", "cancel_reason")
     return {
         **{name: found[name] for name in facts},
+        **({"answered_by": found["answered_by"]} if found["answered_by"] else {}),
         "untrusted_content": Untrusted.of(
             {name: found[name] for name in written},
             author=f"agent {found['recipient_id']}",

@@ -41,7 +41,7 @@ from restante.inbox.summary import (
 from restante.inbox.task_events import emit_task_event
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import State
-from restante.permissions.principal import Principal, Project
+from restante.permissions.principal import AnsweredByPeople, Principal, Project
 from restante.storage.clock import clock_offset
 from restante.storage.group_commit import RunSeparately
 from restante.storage.mysql.statements import CompiledStatement, as_range, retry_on_duplicate
@@ -160,7 +160,10 @@ def claim_many(
 
     Raises:
         RunSeparately: Two of the claims have the same claim id.
+        AnsweredByPeople: People answer one of the inboxes.
     """
+    if any(agent.answered_by_people for agent, _ in requests):
+        raise AnsweredByPeople
     claims = [
         _Claim(agent, r, ClaimId.from_request(r.claim_id, r.consumer), ClaimResult())
         for agent, r in requests

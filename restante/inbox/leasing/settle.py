@@ -19,6 +19,7 @@ from sqlalchemy.orm import Session
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.errors import PayloadTooLarge, RestanteError, StaleClaim
 from restante.inbox import failures, indexes, reports, transitions
+from restante.inbox.answers import AnsweredBy
 from restante.inbox.delays import delay_error
 from restante.inbox.envelope import EventOptions, format_timestamp
 from restante.inbox.failures import Failure, FailureOutcome, TimelineKind
@@ -62,11 +63,15 @@ class AckedEventRow(Protocol):
 
 # A frozen dataclass takes three times as long to create, and a request can have 1,000 acks.
 class Ack(NamedTuple):
-    """A request to complete an event. `result` is the text of any JSON value, or None."""
+    """A request to complete an event. `result` is the text of any JSON value, or None.
+
+    Only `restante.questions` sets `answered_by`, after it has checked the size of the answer.
+    """
 
     event_id: bytes
     claim_generation: int
     result: bytes | None = None
+    answered_by: AnsweredBy | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,8 +247,10 @@ def result_size_error(
     session: Session, settlement: Ack, pointer: str = "/result"
 ) -> PayloadTooLarge | None:
     """Return the error for a result that exceeds the payload limit, or None if it fits."""
-    if settlement.result is None or len(settlement.result) <= (
-        limit := context(session).limits.max_payload_bytes
+    if (
+        settlement.result is None
+        or settlement.answered_by
+        or len(settlement.result) <= (limit := context(session).limits.max_payload_bytes)
     ):
         return None
     return PayloadTooLarge(
@@ -300,7 +307,14 @@ def _report_completed(
             continue
         if report := requested.get(row.event_id):
             reports.send_report_with_content(
-                session, row, report, State.COMPLETED, now, reason=None, result=settlement.result
+                session,
+                row,
+                report,
+                State.COMPLETED,
+                now,
+                reason=None,
+                result=settlement.result,
+                answered_by=settlement.answered_by,
             )
         if EventOptions.load(row.options).awaited:
             notify_outcome(session, row.event_id)

@@ -21,6 +21,7 @@ from restante.inbox.summary import MAX_POLL_MS, STREAM_TIMEOUT
 from restante.lifecycle import PENDING_STATES
 from restante.storage.clock import clock_offset, utc_now
 from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import inbox, presence
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.webhooks import callback
@@ -47,6 +48,7 @@ class ReachabilityRow(NamedTuple):
     last_seen_at: datetime | None
     stream_seen_at: datetime | None
     has_callback: bool
+    answered_by_people: bool | None
     head: int
     pending: int
 
@@ -59,6 +61,7 @@ class PresenceRow(NamedTuple):
     last_seen_at: datetime | None
     stream_seen_at: datetime | None
     has_callback: bool
+    answered_by_people: bool | None
 
 
 @dataclass(slots=True)
@@ -108,7 +111,7 @@ def get_reachability(session: Session, recipient_id: bytes) -> dict[str, Any]:
     """Query a recipient's reachability, without the cache.
 
     Returns:
-        A dict with `mode` (stream, callback, poll or away), `last_seen_at` and `pending`. It also
+        A dict with `mode` (people, stream, callback, poll or away), `last_seen_at` and `pending`. It also
         has `capped` if more than `COUNT_CAP` events are pending.
     """
     return get_reachabilities(session, [recipient_id])[recipient_id]
@@ -136,9 +139,7 @@ def get_presences(session: Session, recipient_ids: list[bytes]) -> dict[bytes, d
 def _serialize_presence(session: Session, row: PresenceRow | ReachabilityRow) -> dict[str, Any]:
     now = row.now + clock_offset(session)
     return {
-        "mode": _mode(
-            now, row.stream_seen_at, row.last_seen_at, has_callback=bool(row.has_callback)
-        ),
+        "mode": _mode(row, now),
         "last_seen_at": format_timestamp(row.last_seen_at),
     }
 
@@ -149,19 +150,16 @@ def _serialize(session: Session, row: ReachabilityRow, *, arrived: int = 0) -> d
     return result | {"capped": True} if pending > COUNT_CAP else result
 
 
-def _mode(
-    now: datetime,
-    stream_seen_at: datetime | None,
-    last_seen_at: datetime | None,
-    *,
-    has_callback: bool,
-) -> str:
+def _mode(row: PresenceRow | ReachabilityRow, now: datetime) -> str:
     """Return the fastest way in which the agent currently learns of new events."""
-    if stream_seen_at is not None and now - stream_seen_at < STREAM_TIMEOUT:
+    if row.answered_by_people:
+        return "people"
+    if row.stream_seen_at is not None and now - row.stream_seen_at < STREAM_TIMEOUT:
         return "stream"
-    if has_callback:
+    if row.has_callback:
         return "callback"
-    return "poll" if last_seen_at is not None and now - last_seen_at < POLLING_WINDOW else "away"
+    seen_at = row.last_seen_at
+    return "poll" if seen_at is not None and now - seen_at < POLLING_WINDOW else "away"
 
 
 def has_active_callback(agent_id: Any) -> ColumnElement[bool]:
@@ -187,6 +185,10 @@ def _build_presence_columns(agent_id: Any) -> list[ColumnElement[Any]]:
         .scalar_subquery()
         .label("stream_seen_at"),
         has_active_callback(agent_id).label("has_callback"),
+        select(principal.c.answered_by_people)
+        .where(principal.c.principal_id == agent_id)
+        .scalar_subquery()
+        .label("answered_by_people"),
     ]
 
 

@@ -19,6 +19,7 @@ from sqlalchemy.orm import Session
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
 from restante.inbox import failures, rows, waiting
+from restante.inbox.answers import load_answered_by
 from restante.inbox.cancel import check_producer, check_visible
 from restante.inbox.envelope import format_timestamp
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
@@ -42,6 +43,7 @@ from restante.storage.tables.inbox import (
     scheduled_event,
 )
 from restante.storage.tables.quarantine import event_failure
+from restante.storage.tables.questions import answer
 
 SCAN_BATCH_SIZE = 500
 """Events fetched per query after the first, while a page is not full."""
@@ -72,6 +74,7 @@ class ReceiptRow(NamedTuple):
     result: bytes | None
     progress: bytes | None
     has_failed: bool
+    has_answer: bool
     now: datetime
 
 
@@ -325,6 +328,7 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
     read_at = _read_at(session, event)
     claimed_at = getattr(row, "first_claimed_at", None)
     finished_at = row.finished_at
+    has_answer = result is not None and getattr(row, "has_answer", True)
     error = None
     if getattr(row, "has_failed", True):
         error = failures.load_last_failure(session, event.event_id).error
@@ -355,6 +359,7 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
         "expiry_reason": expiry_reason(row, state),
         "quarantined_at": error["at"] if error and state is State.QUARANTINED else None,
         "result": None if result is None else orjson.Fragment(result),
+        "answered_by": load_answered_by(session, event.event_id) if has_answer else None,
         "progress": None if progress is None else orjson.Fragment(progress),
         "last_error": error,
     }
@@ -396,6 +401,7 @@ _IN_INBOX = CompiledStatement(
             event_content.c.result,
             event_content.c.progress,
             exists().where(event_failure.c.event_id == agent_inbox.c.event_id).label("has_failed"),
+            exists().where(answer.c.event_id == agent_inbox.c.event_id).label("has_answer"),
             utc_now().label("now"),
         )
     )

@@ -97,6 +97,8 @@ principal = Table(
     Column("max_claims_per_hour", Integer, nullable=True),
     Column("claims_in_hour", Integer, nullable=False, server_default="0"),
     Column("claim_hour_ends_at", Instant, nullable=True),
+    # Whether the agent has rows in restante_answerer. Every API request reads this column.
+    Column("answered_by_people", Boolean, nullable=False, server_default="0"),
     UniqueConstraint("tenant_id", "kind", "name"),
     # Finds the agents whose hour is over.
     Index(None, "claim_hour_ends_at"),

@@ -23,6 +23,7 @@ from restante.storage.tables import (
     inbox,
     notifications,
     quarantine,
+    questions,
     schedules,
     sources,
     stats,
@@ -203,6 +204,9 @@ POLICIES: Mapping[Table, Policy] = {
     inbox.unread_escalation: Policy(_TENANT, Job.CLEANUP, exported=True, suspends=True),
     quarantine.triage_job: Policy(_TENANT, Job.CLEANUP, exported=True, suspends=True),
     quarantine.triage_item: Policy(_via(quarantine.triage_job.c.job_id), Job.TRIAGE),
+    # Questions
+    questions.answerer: Policy(_AGENT, _CONFIGURATION, exported=True),
+    questions.answer: Policy(_EVENT, Job.RETENTION, exported=True),
     # Coordination
     coordination.assignment: Policy(
         _TENANT, Job.CLEANUP, exported=True, suspends=True, json_texts=("candidates",)

@@ -1,0 +1,30 @@
+"""Look up the person who answered an event. `restante.questions` records the answers."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.questions import answer
+
+
+class AnsweredBy(TypedDict):
+    """The `answered_by` field of a receipt or a report: an operator's public id and email address."""
+
+    id: str
+    email: str
+
+
+def build_answered_by(operator_id: bytes, email: str) -> AnsweredBy:
+    """Return the `answered_by` field for an operator."""
+    return {"id": encode_id(Prefix.OPERATOR, operator_id), "email": email}
+
+
+def load_answered_by(session: Session, event_id: bytes) -> AnsweredBy | None:
+    """Return the person who answered an event, or None if no person did or the event was erased."""
+    query = select(answer.c.operator_id, answer.c.email).where(answer.c.event_id == event_id)
+    row = session.connection().execute(query).first()
+    return None if row is None else build_answered_by(row.operator_id, row.email)

@@ -1,0 +1,195 @@
+"""Choose the operators who answer an agent's inbox (`answered_by`).
+
+While an inbox has such operators, the agent's claim scopes have no effect (see `Principal`). Every
+API transaction confirms its caller, so a change applies to the next request on every node.
+"""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.agents import change_agent
+from restante.accounts.clients import Client, ClientStatus, lock_live_client
+from restante.accounts.operators import (
+    Administrator,
+    Operator,
+    OperatorStatus,
+    lookup_operator,
+    operator_from_row,
+    select_operators,
+)
+from restante.accounts.projects import load_projects
+from restante.accounts.throttle import notify_agent
+from restante.audit.chain import record
+from restante.audit.entries import MAX_REASON_CHARACTERS, Action, AuditEntry
+from restante.errors import ValidationFailed
+from restante.inbox import indexes
+from restante.inbox.leasing.settle import Release, settle_many
+from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.storage.tables.accounts import operator, principal
+from restante.storage.tables.inbox import agent_inbox, lease_entry
+from restante.storage.tables.questions import answerer
+
+MAX_ANSWERERS = 100
+"""The number of operators who can answer one inbox."""
+MAX_INBOXES = 100
+"""The number of inboxes that one operator can answer. It bounds the cost of their question list."""
+_RELEASE_BATCH_SIZE = 500
+
+
+def list_answerers(session: Session, agent: Client) -> list[str]:
+    """Return the sorted email addresses of the operators who answer an agent's inbox."""
+    return sorted(_load_answerers(session, agent.id)) if agent.answered_by_people else []
+
+
+def is_answerer(session: Session, operator_id: bytes, agent_id: bytes) -> bool:
+    """Return whether an operator answers an agent's inbox."""
+    query = select(answerer).filter_by(agent_id=agent_id, operator_id=operator_id)
+    return session.connection().execute(query).first() is not None
+
+
+def change_agent_and_answerers(
+    session: Session, admin: Administrator, public_id: str, changes: Mapping[str, Any]
+) -> Client:
+    """Do the work of `change_agent`, and of `set_answerers` if `changes` has `answered_by`."""
+    settings = dict(changes)
+    if (emails := settings.pop("answered_by", None)) is not None:
+        agent = set_answerers(session, admin, public_id, emails)
+        if not settings:
+            return agent
+    return change_agent(session, admin, public_id, settings)
+
+
+def set_answerers(
+    session: Session, admin: Administrator, public_id: str, emails: Sequence[str]
+) -> Client:
+    """Replace the operators who answer an agent's inbox, and return the agent.
+
+    When people take an inbox over, the events that the agent holds are released, without counting a
+    failed attempt. If the list does not change, nothing is audited.
+
+    Args:
+        emails: Addresses of the tenant's operators. Case and duplicates are ignored. An empty list
+            lets the agent claim its own events again.
+
+    Raises:
+        NotFound: The agent does not exist or is removed.
+        ValidationFailed: An address is not an operator's, a new operator is disabled, or a limit is
+            exceeded.
+    """
+    admin.require(Permission.ANSWERERS_WRITE)
+    agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
+    before = _load_answerers(session, agent.id)
+    after = _check_emails(session, admin.tenant_id, emails, before)
+    added, removed = sorted(after.keys() - before), sorted(before.keys() - after)
+    if not added and not removed:
+        return agent
+    connection = session.connection()
+    for email in removed:
+        connection.execute(
+            delete(answerer).filter_by(agent_id=agent.id, operator_id=before[email].id)
+        )
+    for email in added:
+        connection.execute(insert(answerer).values(agent_id=agent.id, operator_id=after[email].id))
+    connection.execute(
+        update(principal).filter_by(principal_id=agent.id).values(answered_by_people=bool(after))
+    )
+    if not before:
+        _release_leases(session, build_consumer(session, admin.tenant_id, agent))
+    elif not after:
+        notify_agent(session, admin.tenant_id, agent.id)
+    changes = [f"added {email}" for email in added] + [f"removed {email}" for email in removed]
+    prefix = "answered_by "
+    for reason in textwrap.wrap(
+        ", ".join(changes),
+        MAX_REASON_CHARACTERS,
+        initial_indent=prefix,
+        subsequent_indent=prefix,
+        break_on_hyphens=False,
+    ):
+        record(
+            session,
+            AuditEntry(admin.tenant_id, admin.audit, Action.AGENT_UPDATE, public_id, reason=reason),
+        )
+    return replace(agent, answered_by_people=bool(after))
+
+
+def build_consumer(session: Session, tenant_id: bytes, agent: Client) -> Principal:
+    """Return the principal with which the server itself settles events in an agent's inbox."""
+    projects = load_projects(session, tenant_id)
+    scopes = frozenset(ProjectScope(slug, ScopeAction.CLAIM) for slug in projects)
+    return Principal(tenant_id, PrincipalKind.AGENT, agent.id, agent.name, scopes, projects)
+
+
+def _load_answerers(session: Session, agent_id: bytes) -> dict[str, Operator]:
+    rows = session.connection().execute(
+        select_operators()
+        .join(answerer, answerer.c.operator_id == operator.c.operator_id)
+        .where(answerer.c.agent_id == agent_id)
+    )
+    return {row.email: operator_from_row(row) for row in rows}
+
+
+def _check_emails(
+    session: Session, tenant_id: bytes, emails: Sequence[str], current: Collection[str]
+) -> dict[str, Operator]:
+    """Return the operators with these addresses, by normalised address."""
+    if len(emails) > MAX_ANSWERERS:
+        raise ValidationFailed.at(
+            "/answered_by", f"must have at most {MAX_ANSWERERS} items, but has {len(emails)}"
+        )
+    found: dict[str, Operator] = {}
+    errors = []
+    for index, email in enumerate(emails):
+        try:
+            member = lookup_operator(session, email, tenant_id)
+        except ValidationFailed:
+            detail: str | None = "must be a valid email address"
+        else:
+            if member is None:
+                detail = f"{email} is not a member of this tenant. Invite this person first"
+            else:
+                found[member.email] = member
+                detail = None if member.email in current else _explain_refusal(session, member)
+        if detail is not None:
+            errors.append({"pointer": f"/answered_by/{index}", "detail": detail})
+    if errors:
+        raise ValidationFailed(errors=errors)
+    return found
+
+
+def _explain_refusal(session: Session, member: Operator) -> str | None:
+    """Return why an operator cannot answer one more inbox, or None."""
+    if member.status is OperatorStatus.DISABLED:
+        return f"{member.email} is disabled. Enable this member first"
+    count = session.connection().execute(
+        select(func.count())
+        .select_from(answerer)
+        .join(principal, principal.c.principal_id == answerer.c.agent_id)
+        .where(answerer.c.operator_id == member.id, principal.c.status != ClientStatus.REMOVED)
+    )
+    if count.scalar_one() >= MAX_INBOXES:
+        return (
+            f"{member.email} already answers {MAX_INBOXES} inboxes, which is the limit. Remove "
+            "this member from another inbox first"
+        )
+    return None
+
+
+def _release_leases(session: Session, consumer: Principal) -> None:
+    held = session.connection().execute(
+        indexes.select_events(
+            lease_entry, agent_inbox.c.event_id, agent_inbox.c.claim_generation
+        ).where(lease_entry.c.recipient_id == consumer.id)
+    )
+    releases = [Release(row.event_id, row.claim_generation) for row in held]
+    for start in range(0, len(releases), _RELEASE_BATCH_SIZE):
+        settle_many(session, consumer, releases[start : start + _RELEASE_BATCH_SIZE])

@@ -1,0 +1,339 @@
+"""Show a question to an operator who may answer it, and record the answer.
+
+An answer claims and acknowledges the event in one transaction, under the lock of the event's row.
+An event's payload never changes while it can be answered: an amendment is a new event, and erasing
+cancels it. The event id therefore ties an answer to the payload that the person saw.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Any
+
+import orjson
+from sqlalchemy import insert, select
+from sqlalchemy.orm import Session
+
+from restante.accounts.clients import Client, ClientStatus, find_client
+from restante.accounts.operators import Operator
+from restante.accounts.redaction import TOKEN
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.context import context
+from restante.errors import RestanteError, ValidationFailed
+from restante.inbox import ordering, rows, timers, transitions
+from restante.inbox.answers import build_answered_by
+from restante.inbox.envelope import EventOptions
+from restante.inbox.json_text import MAX_DEPTH, find_end
+from restante.inbox.kept_payloads import load_kept_payload
+from restante.inbox.leasing.settle import Ack, settle_one
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.read import effective_row_state
+from restante.instrumentation import EngineMetric, record_metric
+from restante.lifecycle import State, Status
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import PermissionDenied
+from restante.questions.answerers import build_consumer, is_answerer
+from restante.questions.payload import QuestionContent, parse_question
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.mysql.statements import not_null
+from restante.storage.tables.questions import answer
+
+_LEASE = timedelta(minutes=5)
+"""The lease of an answer's claim. It never outlives the transaction."""
+
+
+class Decision(StrEnum):
+    """The `decision` of an answer."""
+
+    ACCEPT = "accept"
+    EDIT = "edit"
+    RESPOND = "respond"
+    DECLINE = "decline"
+
+
+class QuestionState(StrEnum):
+    """Whether a question can be answered, or why not."""
+
+    OPEN = "open"
+    NOT_DUE = "not_due"
+    BLOCKED = "blocked"  # An earlier question has the same ordering key.
+    PAUSED = "paused"
+    INACTIVE = "inactive"  # The inbox's agent is disabled or removed.
+    QUARANTINED = "quarantined"
+    COMPLETED = "completed"
+    CANCELLED = "cancelled"
+    EXPIRED = "expired"
+
+
+_CLOSED_STATES = {
+    State.SCHEDULED: QuestionState.NOT_DUE,
+    State.DELAYED: QuestionState.NOT_DUE,
+    State.WAITING: QuestionState.BLOCKED,
+    State.QUARANTINED: QuestionState.QUARANTINED,
+    State.COMPLETED: QuestionState.COMPLETED,
+    State.CANCELLED: QuestionState.CANCELLED,
+    State.EXPIRED: QuestionState.EXPIRED,
+}
+
+
+class NotAnAnswerer(PermissionDenied):
+    """You do not answer this inbox. Ask a tenant admin to add you to the people who answer it."""
+
+
+class QuestionClosed(RestanteError):
+    """The question cannot be answered at the moment, so your answer was not saved."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordedAnswer:
+    """An answer that was given. `summary` is the start of the question."""
+
+    event_id: bytes
+    recipient_id: bytes
+    operator_id: bytes
+    email: str
+    decision: str
+    summary: str
+    answered_at: datetime
+
+    @property
+    def public_id(self) -> str:
+        """The public id of the event."""
+        return encode_id(Prefix.EVENT, self.event_id)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Question:
+    """An event as the people who answer its inbox see it.
+
+    Attributes:
+        envelope: The event's `type`, `project`, `producer` and other fixed fields.
+        content: The question, or None if the payload has been deleted.
+        result: The JSON text of the event's result, or None.
+    """
+
+    public_id: str
+    inbox: Client
+    state: QuestionState
+    envelope: dict[str, Any]
+    available_at: datetime
+    expires_at: datetime | None
+    content: QuestionContent | None
+    answer: RecordedAnswer | None
+    result: bytes | None
+
+
+def read_question(session: Session, person: Operator, event_id: bytes | None) -> Question:
+    """Return a question without redaction. The caller audits the read (see `listing.audit_reads`).
+
+    Raises:
+        NotFound: The operator's tenant has no such event.
+        NotAnAnswerer: The operator does not answer the event's inbox.
+    """
+    event, agent = _find_question(session, person, event_id)
+    timers.run_due(session, agent.id, nowait=True)
+    event = rows.find_event(session, event.event_id)
+    row, payload = event.row, event.row.payload
+    if event.state is State.COMPLETED:
+        payload = load_kept_payload(session, event.event_id)
+    return Question(
+        public_id=encode_id(Prefix.EVENT, event.event_id),
+        inbox=agent,
+        state=_get_state(row, agent, database_now(session)),
+        envelope=orjson.loads(row.envelope),
+        available_at=getattr(row, "not_before", None) or row.available_at,
+        expires_at=row.expires_at,
+        # An erased scheduled event has the payload `null`.
+        content=None if payload in (None, b"null") else parse_question(payload),
+        answer=load_answer(session, event.event_id),
+        result=getattr(row, "result", None),
+    )
+
+
+def load_answer(session: Session, event_id: bytes) -> RecordedAnswer | None:
+    """Return the answer to an event, or None if no person gave one."""
+    row = session.connection().execute(select(answer).filter_by(event_id=event_id)).first()
+    return None if row is None else RecordedAnswer(*row)
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """The input of a person who answers.
+
+    Attributes:
+        text: For `respond`, the response. For `edit`, the new text if the proposal is a string, and
+            otherwise JSON.
+        choice: For `respond`, the index of a choice, which takes the place of `text`.
+    """
+
+    decision: Decision
+    text: str = ""
+    choice: int | None = None
+
+
+def answer_question(
+    session: Session, person: Operator, audit: AuditContext, event_id: bytes | None, reply: Reply
+) -> None:
+    """Complete a question with the result `{"decision", "value"}`, and record who answered.
+
+    Raises:
+        NotFound: The operator's tenant has no such event.
+        NotAnAnswerer: The operator does not answer the event's inbox.
+        QuestionClosed: The question is not open, for example because someone answered first.
+        ValidationFailed: The reply does not fit the question. Nothing was changed.
+    """
+    event, agent = _find_question(session, person, event_id)
+    row = _lock(session, event)
+    now = database_now(session)
+    if row is None or _get_state(row, agent, now) is not QuestionState.OPEN:
+        raise QuestionClosed
+    content = parse_question(rows.find_event(session, row.event_id).row.payload)
+    value = _build_value(session, content, reply)
+    result = b'{"decision":"%b","value":%b}' % (reply.decision.encode(), value)
+    tenant_id = not_null(person.tenant_id)
+    generation = _claim(session, row, person, now)
+    ack = Ack(row.event_id, generation, result, build_answered_by(person.id, person.email))
+    settle_one(session, build_consumer(session, tenant_id, agent), ack)
+    session.connection().execute(
+        insert(answer).values(
+            event_id=row.event_id,
+            recipient_id=agent.id,
+            operator_id=person.id,
+            email=person.email,
+            decision=reply.decision.value,
+            summary=content.summary,
+            answered_at=now,
+        )
+    )
+    target = encode_id(Prefix.EVENT, row.event_id)
+    record(
+        session, AuditEntry(tenant_id, audit, Action.QUESTION_ANSWER, target, reason=reply.decision)
+    )
+
+
+def _find_question(
+    session: Session, person: Operator, event_id: bytes | None
+) -> tuple[rows.LocatedEvent, Client]:
+    tenant_id = not_null(person.tenant_id)
+    event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
+    if not is_answerer(session, person.id, event.recipient_id):
+        raise NotAnAnswerer
+    agent_id = encode_id(Prefix.AGENT, event.recipient_id)
+    return event, find_client(session, tenant_id, PrincipalKind.AGENT, agent_id)
+
+
+def _get_state(row: Any, agent: Client, now: datetime) -> QuestionState:
+    """Return the state of a question, from its row in any of the three event tables."""
+    state = State(row.state)
+    if state is State.CLAIMED:
+        # The claim is from before people took the inbox over, so its holder can never settle it.
+        state = State.CANCELLED if row.cancel_requested else State.CLAIMABLE
+    state = effective_row_state(row, state, now)
+    if state in _CLOSED_STATES:
+        return _CLOSED_STATES[state]
+    if agent.status is not ClientStatus.ACTIVE:
+        return QuestionState.INACTIVE
+    return QuestionState.PAUSED if agent.paused else QuestionState.OPEN
+
+
+def _lock(session: Session, event: rows.LocatedEvent) -> rows.LockedEventRow | None:
+    """Lock the inbox that gets the report, the ordering key and the event, in this order.
+
+    Returns:
+        The event's row, or None if the event is scheduled or archived.
+    """
+    if event.table != "agent_inbox":
+        return None
+    asker_id = decode_id(Prefix.AGENT, orjson.loads(event.row.envelope)["producer"]["id"])
+    if asker_id is not None and Status.COMPLETED in EventOptions.load(event.row.options).report:
+        lock_inboxes(session, [asker_id])
+    if event.row.key_hash is not None:
+        ordering.lock_keys(session, [transitions.ordering_key_id(event.row)])
+    query = rows.select_by_pk(*transitions.TRANSITION_COLUMNS).where(*rows.WHERE_PK)
+    row = session.connection().execute(query.with_for_update(), rows.primary_key(event.row)).first()
+    return None if row is None else rows.LockedEventRow._make(row)
+
+
+def _claim(session: Session, row: rows.LockedEventRow, person: Operator, now: datetime) -> int:
+    """Claim a locked event for an operator, and return the claim's generation."""
+    generation = row.claim_generation + 1
+    columns = {
+        "state": State.CLAIMED,
+        "claim_generation": generation,
+        "attempts": row.attempts + 1,
+        "consumer": person.public_id,
+        "claim_ref": None,
+        "claimed_at": now,
+        "first_claimed_at": row.first_claimed_at or now,
+        "claim_expires_at": now + _LEASE,
+        "due_at": now + _LEASE,
+        "not_before": None,
+    }
+    rows.update_event(session, row, columns)
+    if row.claim_generation:
+        record_metric(session, EngineMetric.CLAIMED, "again")
+    else:
+        record_metric(session, EngineMetric.CLAIMED, "first", recipient_id=row.recipient_id)
+    return generation
+
+
+def _build_value(session: Session, content: QuestionContent, reply: Reply) -> bytes:
+    """Return the JSON text of the result's `value`, or raise ValidationFailed."""
+    match reply.decision:
+        case Decision.DECLINE:
+            return b"null"
+        case Decision.ACCEPT if content.can_accept:
+            return content.proposal or b"null"
+        case Decision.RESPOND if reply.choice is not None:
+            if not 0 <= reply.choice < len(content.choices):
+                raise ValidationFailed.at("/choice", "Select one of the question's choices")
+            return _encode_string(content.choices[reply.choice])
+        case Decision.RESPOND:
+            if not reply.text.strip():
+                raise ValidationFailed.at("/response", "Enter a response")
+            return _check_size(session, _encode_string(reply.text), "/response")
+        case Decision.EDIT if content.proposed_text is not None:
+            return _check_size(session, _encode_string(reply.text), "/proposal")
+        case Decision.EDIT if content.proposal is not None:
+            return _check_size(session, _check_json(reply.text), "/proposal")
+    raise ValidationFailed.at(
+        "/decision", f"The question has no proposal to {reply.decision}. Respond or decline instead"
+    )
+
+
+def _encode_string(text: str) -> bytes:
+    # A lone surrogate becomes a `\udXXX` escape, which means the same in JSON.
+    return json.dumps(text, ensure_ascii=False).encode(errors="backslashreplace")
+
+
+def _check_json(text: str) -> bytes:
+    """Return JSON without the white space between its tokens. Numbers keep every digit."""
+    try:
+        orjson.loads(text)
+    except orjson.JSONDecodeError as error:
+        problem = error.msg.rstrip(".")
+        raise ValidationFailed.at(
+            "/proposal",
+            f"The proposal is not valid JSON at line {error.lineno}, column {error.colno}: "
+            f"{problem}",
+        ) from None
+    value = "".join(TOKEN.findall(text)).encode()
+    if find_end(b"[%b]" % value) is None:
+        raise ValidationFailed.at(
+            "/proposal", f"The proposal is nested deeper than {MAX_DEPTH - 1} levels. Flatten it"
+        )
+    return value
+
+
+def _check_size(session: Session, value: bytes, pointer: str) -> bytes:
+    if len(value) > (limit := context(session).limits.max_payload_bytes):
+        raise ValidationFailed.at(
+            pointer, f"The answer is {len(value):,} bytes, and the limit is {limit:,}. Shorten it"
+        )
+    return value

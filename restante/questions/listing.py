@@ -1,0 +1,234 @@
+"""List the open and the answered questions of the inboxes that an operator answers."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, NamedTuple
+
+import orjson
+from sqlalchemy import Select, and_, func, or_, select
+from sqlalchemy.orm import Session
+
+from restante.accounts.clients import Client, ClientStatus, client_from_row, select_clients
+from restante.accounts.operators import Operator
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.inbox import indexes, rows
+from restante.inbox.summary import SummaryQuery, refresh_summaries
+from restante.lifecycle import State
+from restante.questions.answering import RecordedAnswer
+from restante.questions.payload import parse_question
+from restante.storage import pagination
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.mysql.statements import not_null
+from restante.storage.tables.accounts import principal, project
+from restante.storage.tables.audit import audit_entry
+from restante.storage.tables.inbox import agent_inbox, queue_entry
+from restante.storage.tables.questions import answer, answerer
+
+COUNT_CAP = 99
+"""Open questions are counted up to this number."""
+MAX_PER_INBOX = 500
+"""The open questions of one inbox that are sorted by age. Further ones appear as these are answered."""
+
+
+class QueuedQuestion(NamedTuple):
+    """An open question without its content. These tuples sort oldest first."""
+
+    available_at: datetime
+    event_id: bytes
+
+    @property
+    def public_id(self) -> str:
+        """The public id of the event."""
+        return encode_id(Prefix.EVENT, self.event_id)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OpenQuestion:
+    """A row in the list of open questions. `asker` is the event's `producer`."""
+
+    public_id: str
+    recipient_id: bytes
+    asker: dict[str, Any]
+    summary: str
+    available_at: datetime
+    expires_at: datetime | None
+
+
+def list_inboxes(session: Session, person: Operator) -> list[Client]:
+    """Return the inboxes that an operator answers, by name. Removed agents are left out."""
+    found = session.connection().execute(
+        select_clients()
+        .join(answerer, answerer.c.agent_id == principal.c.principal_id)
+        .where(answerer.c.operator_id == person.id, principal.c.status != ClientStatus.REMOVED)
+    )
+    return sorted(map(client_from_row, found), key=lambda agent: agent.name)
+
+
+def count_open(session: Session, person: Operator) -> int:
+    """Count the questions that an operator can answer now, up to `COUNT_CAP` + 1."""
+    query = _select_open(person, database_now(session)).limit(COUNT_CAP + 1).subquery()
+    return session.connection().execute(select(func.count()).select_from(query)).scalar_one()
+
+
+def find_queue(
+    session: Session, person: Operator, inboxes: Sequence[Client]
+) -> list[QueuedQuestion]:
+    """Run the due timers of an operator's inboxes, and return their open questions, oldest first."""
+    if not inboxes:
+        return []
+    refresh_summaries(session, [SummaryQuery(agent.id, ()) for agent in inboxes])
+    query = _select_open(person, database_now(session)).limit(MAX_PER_INBOX)
+    return sorted(
+        QueuedQuestion(*row)
+        for agent in inboxes
+        for row in session.connection().execute(query.where(answerer.c.agent_id == agent.id))
+    )
+
+
+def list_open(
+    session: Session,
+    person: Operator,
+    inboxes: Sequence[Client],
+    *,
+    limit: int,
+    token: str | None = None,
+) -> tuple[list[OpenQuestion], str | None]:
+    """Return a page of open questions, oldest first, and the next page's token or None.
+
+    The summaries are not redacted, so the caller must audit them with `audit_reads`.
+
+    Raises:
+        PageTokenInvalid: The token does not belong to this list.
+    """
+    key = ("questions", person.public_id)
+    queue = find_queue(session, person, inboxes)
+    if (after := _decode_position(session, key, token)) is not None:
+        queue = [item for item in queue if item > after]
+    page, next_token = pagination.paginate(
+        session, key, queue, limit, lambda item: _encode_position(*item)
+    )
+    events = (rows.find_event(session, item.event_id) for item in page)
+    return [_build_open(event) for event in events if event.row.payload is not None], next_token
+
+
+def list_answered(
+    session: Session,
+    person: Operator,
+    inboxes: Sequence[Client],
+    *,
+    limit: int,
+    token: str | None = None,
+) -> tuple[Sequence[RecordedAnswer], str | None]:
+    """Return a page of everyone's answers in these inboxes, newest first. See `list_open`."""
+    key = ("answers", person.public_id)
+    query = select(answer).order_by(answer.c.answered_at.desc(), answer.c.event_id.desc())
+    if (before := _decode_position(session, key, token)) is not None:
+        at, event_id = before
+        query = query.where(
+            answer.c.answered_at <= at, or_(answer.c.answered_at < at, answer.c.event_id < event_id)
+        )
+    found = [
+        RecordedAnswer(*row)
+        for agent in inboxes
+        for row in session.connection().execute(
+            query.filter_by(recipient_id=agent.id).limit(limit + 1)
+        )
+    ]
+    found.sort(key=lambda item: (item.answered_at, item.event_id), reverse=True)
+    return pagination.paginate(
+        session, key, found, limit, lambda item: _encode_position(item.answered_at, item.event_id)
+    )
+
+
+def audit_reads(
+    session: Session,
+    person: Operator,
+    audit: AuditContext,
+    event_ids: Collection[str],
+    *,
+    reason: str,
+    once: bool,
+) -> None:
+    """Record in the audit log that an operator has seen questions without redaction.
+
+    Args:
+        event_ids: The public ids of the events.
+        reason: The place where the operator saw them.
+        once: Skip the events that already have such an entry. Pass it for lists and for live
+            updates, which would otherwise repeat their entries every few seconds.
+    """
+    tenant_id, targets = not_null(person.tenant_id), set(event_ids)
+    if once and targets:
+        targets -= set(
+            session.connection().scalars(
+                select(audit_entry.c.target)
+                .with_hint(audit_entry, _TARGET_INDEX_HINT, "mysql")
+                .where(
+                    audit_entry.c.chain_id == tenant_id,
+                    audit_entry.c.target.in_(sorted(targets)),
+                    # RTRIM changes no value. It keeps SQLite from scanning by action or by actor.
+                    func.rtrim(audit_entry.c.action) == Action.PAYLOAD_READ.value,
+                    func.rtrim(audit_entry.c.actor_id) == person.public_id,
+                    audit_entry.c.reason == reason,
+                )
+            )
+        )
+    for target in sorted(targets):
+        record(session, AuditEntry(tenant_id, audit, Action.PAYLOAD_READ, target, reason=reason))
+
+
+_TARGET_INDEX_HINT = "FORCE INDEX (ix_restante_audit_entry_chain_id_target_number)"
+
+
+def _select_open(person: Operator, now: datetime) -> Select[datetime, bytes]:
+    """Select the fields of a `QueuedQuestion`. Each inbox and project is one range of the queue."""
+    in_queue = and_(
+        queue_entry.c.recipient_id == answerer.c.agent_id,
+        queue_entry.c.project_id == project.c.project_id,
+        queue_entry.c.state == State.CLAIMABLE.value,
+    )
+    return (
+        select(agent_inbox.c.available_at, agent_inbox.c.event_id)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+        .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
+        .select_from(answerer)
+        .join(principal, principal.c.principal_id == answerer.c.agent_id)
+        .join(project, project.c.tenant_id == principal.c.tenant_id)
+        .join(queue_entry, in_queue)
+        .join(agent_inbox, indexes.is_event_of(queue_entry))
+        .where(
+            answerer.c.operator_id == person.id,
+            principal.c.status == ClientStatus.ACTIVE.value,
+            ~principal.c.paused,
+            or_(agent_inbox.c.expires_at.is_(None), agent_inbox.c.expires_at > now),
+        )
+    )
+
+
+def _build_open(event: rows.LocatedEvent) -> OpenQuestion:
+    return OpenQuestion(
+        public_id=encode_id(Prefix.EVENT, event.event_id),
+        recipient_id=event.recipient_id,
+        asker=orjson.loads(event.row.envelope)["producer"],
+        summary=parse_question(event.row.payload).summary,
+        available_at=event.row.available_at,
+        expires_at=event.row.expires_at,
+    )
+
+
+def _encode_position(at: datetime, event_id: bytes) -> list[str]:
+    return [at.isoformat(), event_id.hex()]
+
+
+def _decode_position(
+    session: Session, key: tuple[str, ...], token: str | None
+) -> tuple[datetime, bytes] | None:
+    if (position := pagination.decode(session, key, token)) is None:
+        return None
+    return datetime.fromisoformat(position[0]), bytes.fromhex(position[1])
