@@ -30,6 +30,8 @@ from blueprints.console.login import account, consent, device, oidc, sign_in, su
 from blueprints.console.publishing import schedules, source_secrets, sources
 from blueprints.console.quarantine import amend, jobs, redrive
 from blueprints.console.quarantine import listing as quarantine
+from blueprints.console.questions import answering
+from blueprints.console.questions import inboxes as question_inboxes
 from blueprints.console.tenant import audit, platform, projects, quotas, settings
 from restante.inbox.error_text import summarize_error
 from restante.inbox.failures import mask_variables
@@ -46,6 +48,7 @@ for _module in (
     *(send_event,),
     conversations,
     *(sources, source_secrets, schedules),
+    *(answering, question_inboxes),
     *(quarantine, redrive, amend, jobs),
     *(scopes, templates, members, services, callbacks),
     *(settings, quotas, projects, audit, platform),

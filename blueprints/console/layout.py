@@ -31,6 +31,8 @@ from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import find_spike
 from restante.quarantine.listing import count_quarantined
+from restante.questions.listing import COUNT_CAP as QUESTION_COUNT_CAP
+from restante.questions.listing import count_open
 from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.reporting.assignments import count_unroutable
 from restante.storage.clock import database_now
@@ -94,6 +96,9 @@ NAV_ITEMS = (
         "quarantine",
         Permission.QUARANTINE_READ,
         key="q",
+    ),
+    NavItem(
+        "questions", "Questions", "console.questions.index", "questions", Permission.EVENTS_READ
     ),
     NavItem(
         "schedules", "Schedules", "console.schedules.index", "clock", Permission.SCHEDULES_READ
@@ -233,6 +238,9 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
     return {
         "badges": {
             "quarantine": Badge(quarantined, cap, "event" if quarantined == 1 else "events"),
+            "questions": Badge(
+                count_open(session, current_user.operator), QUESTION_COUNT_CAP, "open"
+            ),
             "callbacks": Badge(to_approve, APPROVAL_COUNT_CAP, "pending approval"),
             "assignments": Badge(
                 count_unroutable(session, admin), UNROUTABLE_COUNT_CAP, "unroutable"

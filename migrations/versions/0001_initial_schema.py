@@ -565,6 +565,7 @@ def create_inbox_tables() -> None:
         sa.Column("decision", ascii_text(8), nullable=False),
         sa.Column("summary", sa.String(200), nullable=False),
         sa.Column("answered_at", INSTANT, nullable=False),
+        sa.Column("reply_hash", HASH, nullable=False),
         sa.Index(None, "recipient_id", "answered_at", "event_id"),
     )
     create_table(

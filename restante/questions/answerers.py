@@ -17,6 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.agents import change_agent
 from restante.accounts.clients import Client, ClientStatus, lock_live_client
 from restante.accounts.operators import (
+    MAX_EMAIL_LENGTH,
     Administrator,
     Operator,
     OperatorStatus,
@@ -88,7 +89,7 @@ def set_answerers(
     admin.require(Permission.ANSWERERS_WRITE)
     agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
     before = _load_answerers(session, agent.id)
-    after = _check_emails(session, admin.tenant_id, emails, before)
+    after = check_emails(session, admin.tenant_id, emails, before)
     added, removed = sorted(after.keys() - before), sorted(before.keys() - after)
     if not added and not removed:
         return agent
@@ -138,10 +139,13 @@ def _load_answerers(session: Session, agent_id: bytes) -> dict[str, Operator]:
     return {row.email: operator_from_row(row) for row in rows}
 
 
-def _check_emails(
-    session: Session, tenant_id: bytes, emails: Sequence[str], current: Collection[str]
+def check_emails(
+    session: Session, tenant_id: bytes, emails: Sequence[str], current: Collection[str] = ()
 ) -> dict[str, Operator]:
-    """Return the operators with these addresses, by normalised address."""
+    """Return the operators with these addresses, by normalised address.
+
+    Those in `current` already answer the inbox. Raises ValidationFailed as `set_answerers` does.
+    """
     if len(emails) > MAX_ANSWERERS:
         raise ValidationFailed.at(
             "/answered_by", f"must have at most {MAX_ANSWERERS} items, but has {len(emails)}"
@@ -152,7 +156,7 @@ def _check_emails(
         try:
             member = lookup_operator(session, email, tenant_id)
         except ValidationFailed:
-            detail: str | None = "must be a valid email address"
+            detail: str | None = f"{email[:MAX_EMAIL_LENGTH]!r} is not a valid email address"
         else:
             if member is None:
                 detail = f"{email} is not a member of this tenant. Invite this person first"

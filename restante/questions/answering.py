@@ -7,6 +7,7 @@ cancels it. The event id therefore ties an answer to the payload that the person
 
 from __future__ import annotations
 
+import hashlib
 import json
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -38,7 +39,7 @@ from restante.lifecycle import State, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import PermissionDenied
 from restante.questions.answerers import build_consumer, is_answerer
-from restante.questions.payload import QuestionContent, parse_question
+from restante.questions.payload import QuestionContent, decode_string, parse_question
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.mysql.statements import not_null
@@ -91,6 +92,26 @@ class QuestionClosed(RestanteError):
 
 
 @dataclass(frozen=True, slots=True)
+class Reply:
+    """The input of a person who answers.
+
+    Attributes:
+        text: For `respond`, the response. For `edit`, the new text if the proposal is a string, and
+            otherwise JSON.
+        choice: For `respond`, the index of a choice, which takes the place of `text`.
+    """
+
+    decision: Decision
+    text: str = ""
+    choice: int | None = None
+
+    @property
+    def fingerprint(self) -> bytes:
+        """A hash that is the same for a form that is submitted twice."""
+        return hashlib.sha256(ascii(self).encode()).digest()
+
+
+@dataclass(frozen=True, slots=True)
 class RecordedAnswer:
     """An answer that was given. `summary` is the start of the question."""
 
@@ -101,6 +122,7 @@ class RecordedAnswer:
     decision: str
     summary: str
     answered_at: datetime
+    reply_hash: bytes
 
     @property
     def public_id(self) -> str:
@@ -115,7 +137,7 @@ class Question:
     Attributes:
         envelope: The event's `type`, `project`, `producer` and other fixed fields.
         content: The question, or None if the payload has been deleted.
-        result: The JSON text of the event's result, or None.
+        answer_value: The JSON text of the answer's `value`, if there is an answer.
     """
 
     public_id: str
@@ -126,7 +148,12 @@ class Question:
     expires_at: datetime | None
     content: QuestionContent | None
     answer: RecordedAnswer | None
-    result: bytes | None
+    answer_value: bytes | None
+
+    @property
+    def answer_text(self) -> str | None:
+        """The answer's value if it is a string, and otherwise None."""
+        return decode_string(self.answer_value)
 
 
 def read_question(session: Session, person: Operator, event_id: bytes | None) -> Question:
@@ -142,6 +169,7 @@ def read_question(session: Session, person: Operator, event_id: bytes | None) ->
     row, payload = event.row, event.row.payload
     if event.state is State.COMPLETED:
         payload = load_kept_payload(session, event.event_id)
+    recorded = load_answer(session, event.event_id) if getattr(row, "result", None) else None
     return Question(
         public_id=encode_id(Prefix.EVENT, event.event_id),
         inbox=agent,
@@ -151,8 +179,8 @@ def read_question(session: Session, person: Operator, event_id: bytes | None) ->
         expires_at=row.expires_at,
         # An erased scheduled event has the payload `null`.
         content=None if payload in (None, b"null") else parse_question(payload),
-        answer=load_answer(session, event.event_id),
-        result=getattr(row, "result", None),
+        answer=recorded,
+        answer_value=recorded and row.result.partition(b',"value":')[2][:-1],
     )
 
 
@@ -162,25 +190,12 @@ def load_answer(session: Session, event_id: bytes) -> RecordedAnswer | None:
     return None if row is None else RecordedAnswer(*row)
 
 
-@dataclass(frozen=True, slots=True)
-class Reply:
-    """The input of a person who answers.
-
-    Attributes:
-        text: For `respond`, the response. For `edit`, the new text if the proposal is a string, and
-            otherwise JSON.
-        choice: For `respond`, the index of a choice, which takes the place of `text`.
-    """
-
-    decision: Decision
-    text: str = ""
-    choice: int | None = None
-
-
 def answer_question(
     session: Session, person: Operator, audit: AuditContext, event_id: bytes | None, reply: Reply
 ) -> None:
     """Complete a question with the result `{"decision", "value"}`, and record who answered.
+
+    If the same person repeats the same reply, nothing happens.
 
     Raises:
         NotFound: The operator's tenant has no such event.
@@ -192,7 +207,12 @@ def answer_question(
     row = _lock(session, event)
     now = database_now(session)
     if row is None or _get_state(row, agent, now) is not QuestionState.OPEN:
-        raise QuestionClosed
+        repeated = select(answer.c.event_id).filter_by(
+            event_id=event.event_id, operator_id=person.id, reply_hash=reply.fingerprint
+        )
+        if session.connection().execute(repeated).first() is None:
+            raise QuestionClosed
+        return
     content = parse_question(rows.find_event(session, row.event_id).row.payload)
     value = _build_value(session, content, reply)
     result = b'{"decision":"%b","value":%b}' % (reply.decision.encode(), value)
@@ -209,6 +229,7 @@ def answer_question(
             decision=reply.decision.value,
             summary=content.summary,
             answered_at=now,
+            reply_hash=reply.fingerprint,
         )
     )
     target = encode_id(Prefix.EVENT, row.event_id)

@@ -28,9 +28,7 @@ class QuestionContent:
     @property
     def proposed_text(self) -> str | None:
         """The proposal if it is a string, and otherwise None."""
-        if self.proposal is None or not self.proposal.startswith(b'"'):
-            return None
-        return str(json.loads(self.proposal))
+        return decode_string(self.proposal)
 
     @property
     def can_accept(self) -> bool:
@@ -44,6 +42,11 @@ class QuestionContent:
         line = " ".join(source[: 10 * MAX_SUMMARY_LENGTH].split())
         line = line.encode(errors="backslashreplace").decode()
         return line if len(line) <= MAX_SUMMARY_LENGTH else f"{line[: MAX_SUMMARY_LENGTH - 1]}…"
+
+
+def decode_string(value: bytes | None) -> str | None:
+    """Return the string that a JSON text holds, or None if it holds another type."""
+    return str(json.loads(value)) if value is not None and value.startswith(b'"') else None
 
 
 def parse_question(payload: bytes) -> QuestionContent:

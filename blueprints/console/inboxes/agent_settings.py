@@ -25,6 +25,7 @@ from restante.context import context
 from restante.errors import ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.questions.answerers import list_answerers
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("agent_settings", __name__)
@@ -64,7 +65,7 @@ PARSERS: Mapping[str, Callable[[str], Any]] = {
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
     """Show the agent's settings. Only admins can edit them."""
-    return _render(session, agent_id)
+    return render_settings(session, agent_id)
 
 
 @blueprint.post("/inboxes/<agent_id>/settings")
@@ -80,17 +81,17 @@ def update(session: Session, agent_id: str) -> Response:
         except ValueError as error:
             errors[name] = str(error)
     if errors:
-        return _render(session, agent_id, status=422, errors=errors)
+        return render_settings(session, agent_id, status=422, errors=errors)
     changes = find_form_changes(request.form, submitted, _read_settings(agent))
     if changes.conflicts:
         current = {name: text or "not set" for name, text in _format_settings(agent).items()}
         errors = conflict_errors(changes.conflicts, current)
-        return _render(session, agent_id, status=409, errors=errors, edited=changes.changed)
+        return render_settings(session, agent_id, status=409, errors=errors, edited=changes.changed)
     try:
         if changes.changed:
             change_agent(session, admin, agent_id, changes.changed)
     except ValidationFailed as error:
-        return _render(session, agent_id, status=422, errors=field_errors(error))
+        return render_settings(session, agent_id, status=422, errors=field_errors(error))
     return redirect(url_for("console.agent_settings.show", agent_id=agent.public_id, saved="yes"))
 
 
@@ -108,7 +109,7 @@ def _read_settings(agent: Client) -> dict[str, Any]:
     return {name: PARSERS[name](text) for name, text in _format_settings(agent).items()}
 
 
-def _render(
+def render_settings(
     session: Session,
     agent_id: str,
     *,
@@ -123,6 +124,12 @@ def _render(
     """
     inbox = load_inbox(session, agent_id)
     typed = {name: request.form[name] for name in edited or PARSERS if name in request.form}
+    answerers = list_answerers(session, inbox.agent)
+    submitted = submitted_fingerprints(request.form) if status == 422 else {}
+
+    def pick_fingerprints(stored: Mapping[str, Any]) -> dict[str, str]:
+        return {name: submitted.get(name, text) for name, text in fingerprints(stored).items()}
+
     return render_agent_page(
         "inboxes/agent_settings.html",
         session,
@@ -130,9 +137,9 @@ def _render(
         tab="settings",
         status=status,
         values=_format_settings(inbox.agent) | typed,
-        fingerprints=submitted_fingerprints(request.form)
-        if status == 422
-        else fingerprints(_read_settings(inbox.agent)),
+        fingerprints=pick_fingerprints(_read_settings(inbox.agent)),
+        answerers_text=request.form.get("answered_by", "\n".join(answerers)),
+        answerers_fingerprint=pick_fingerprints({"answered_by": answerers}),
         limits=context(session).limits,
         max_description_length=MAX_DESCRIPTION_LENGTH,
         errors=errors or {},

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sqlalchemy import Column, Index, String, Table
 
-from restante.storage.types import TABLE_OPTIONS, Id, Instant, ascii_text, metadata
+from restante.storage.types import TABLE_OPTIONS, Hash, Id, Instant, ascii_text, metadata
 
 # One operator who may answer the questions in an agent's inbox.
 answerer = Table(
@@ -30,6 +30,8 @@ answer = Table(
     # The start of the question, because the payload is deleted when the event is completed.
     Column("summary", String(200), nullable=False),
     Column("answered_at", Instant, nullable=False),
+    # Recognises a form that is submitted twice.
+    Column("reply_hash", Hash, nullable=False),
     # Lists the answers of one inbox.
     Index(None, "recipient_id", "answered_at", "event_id"),
     **TABLE_OPTIONS,

@@ -1,0 +1,186 @@
+"""The pages on which a person reads and answers the questions of agents."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any
+
+from flask import Blueprint, Response, request, url_for
+
+from blueprints.api.body_limits import BodyLimit
+from blueprints.api.call import Affects
+from blueprints.console.forms import field_errors
+from blueprints.console.guard import deny, is_background_request, permission_required
+from blueprints.console.json_format import format_json
+from blueprints.console.layout import render_page
+from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from restante.accounts.clients import Client, lookup_client
+from restante.errors import RestanteError, ValidationFailed
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Permission
+from restante.questions import listing
+from restante.questions.answering import (
+    Decision,
+    NotAnAnswerer,
+    Question,
+    QuestionClosed,
+    RecordedAnswer,
+    Reply,
+    answer_question,
+    load_answer,
+    read_question,
+)
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.transaction import Session
+
+blueprint = Blueprint("questions", __name__)
+
+PAGE_SIZE = 25
+
+
+@blueprint.get("/questions")
+@permission_required(Permission.EVENTS_READ)
+def index(session: Session) -> Response:
+    """List the questions that the operator can answer now, oldest first."""
+    return _render_list(session, "questions/open.html", listing.list_open)
+
+
+@blueprint.get("/questions/answered")
+@permission_required(Permission.EVENTS_READ)
+def answered(session: Session) -> Response:
+    """List the answers in the operator's inboxes, newest first."""
+    return _render_list(session, "questions/answered.html", listing.list_answered)
+
+
+@blueprint.get("/questions/<event_id>")
+@permission_required(Permission.EVENTS_READ)
+def show(session: Session, event_id: str) -> Response:
+    """Show a question. An operator who does not answer it gets the ordinary event page."""
+    try:
+        return _render_question(session, _load_question(session, event_id))
+    except NotAnAnswerer:
+        return redirect(url_for("console.events.show", event_id=event_id))
+
+
+@blueprint.post("/questions/<event_id>")
+@permission_required(
+    Permission.EVENTS_READ, changes=Affects.ASSIGNMENTS, max_bytes=BodyLimit.PAYLOAD_FORM
+)
+def answer(session: Session, event_id: str) -> Response | RestanteError:
+    """Save an answer, and go on to the next question."""
+    person, raw_id = current_user.operator, decode_id(Prefix.EVENT, event_id)
+    try:
+        try:
+            answer_question(session, person, current_user.origin, raw_id, _parse_reply())
+        except ValidationFailed as error:
+            question = _load_question(session, event_id)
+            return _render_question(session, question, status=422, errors=field_errors(error))
+    except NotAnAnswerer as error:
+        return deny(session, error)
+    except QuestionClosed:
+        return _render_question(session, _load_question(session, event_id), status=409)
+    return redirect(url_for("console.questions.next_question", answered=event_id))
+
+
+@blueprint.get("/questions/next")
+@permission_required(Permission.EVENTS_READ)
+def next_question(session: Session) -> Response:
+    """Redirect to the oldest open question, or to the list if there is none."""
+    person = current_user.operator
+    queue = listing.find_queue(session, person, listing.list_inboxes(session, person))
+    sent = _load_sent_answer(session)
+    query: dict[str, Any] = {"answered": sent and sent.public_id}
+    if not queue:
+        return redirect(url_for("console.questions.index", **query))
+    return redirect(url_for("console.questions.show", event_id=queue[0].public_id, **query))
+
+
+def _parse_reply() -> Reply:
+    """Read the submitted form, or raise ValidationFailed."""
+    form = request.form
+    if len(form.getlist("decision")) + len(form.getlist("choice")) != 1:
+        raise ValidationFailed.at("/decision", "Select exactly one answer")
+    if (choice := form.get("choice")) is not None:
+        is_index = choice.isascii() and choice.isdigit() and len(choice) < 10
+        return Reply(Decision.RESPOND, choice=int(choice) if is_index else -1)
+    if form["decision"] not in list(Decision):
+        raise ValidationFailed.at("/decision", "Select Accept, Edit, Respond or Decline")
+    decision = Decision(form["decision"])
+    field = "proposal" if decision is Decision.EDIT else "response"
+    if decision is Decision.EDIT and field not in form:
+        raise ValidationFailed.at("/proposal", "Enter the edited proposal")
+    return Reply(decision, form.get(field, "").replace("\r\n", "\n"))
+
+
+def _load_question(session: Session, event_id: str) -> Question:
+    return read_question(session, current_user.operator, decode_id(Prefix.EVENT, event_id))
+
+
+def _load_sent_answer(session: Session) -> RecordedAnswer | None:
+    """Return the answer that the `answered` parameter names, if the operator gave it."""
+    event_id = decode_id(Prefix.EVENT, request.args.get("answered", ""))
+    sent = None if event_id is None else load_answer(session, event_id)
+    return sent if sent is not None and sent.operator_id == current_user.operator.id else None
+
+
+def _load_created_inbox(session: Session) -> Client | None:
+    """Return the question inbox that the `created` parameter names."""
+    if not (reference := request.args.get("created")):
+        return None
+    agent = lookup_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, reference)
+    return agent if agent is not None and agent.answered_by_people else None
+
+
+def _audit_reads(session: Session, event_ids: Collection[str], reason: str, *, once: bool) -> None:
+    person, audit = current_user.operator, current_user.origin
+    listing.audit_reads(session, person, audit, event_ids, reason=reason, once=once)
+
+
+def _render_list(
+    session: Session, template: str, load_page: Callable[..., tuple[Sequence[Any], str | None]]
+) -> Response:
+    person, token = current_user.operator, request.args.get("page")
+    inboxes = listing.list_inboxes(session, person)
+    items, next_token = load_page(session, person, inboxes, limit=PAGE_SIZE, token=token)
+    _audit_reads(session, [item.public_id for item in items], "question preview", once=True)
+    return render_page(
+        template,
+        session,
+        section="questions",
+        items=items,
+        inboxes={agent.id: agent for agent in inboxes},
+        page_token=next_token,
+        is_first_page=token is None,
+        may_create=current_user.can(Permission.ANSWERERS_WRITE),
+        sent=_load_sent_answer(session),
+        created=_load_created_inbox(session),
+    )
+
+
+def _render_question(
+    session: Session,
+    question: Question,
+    *,
+    status: int = 200,
+    errors: Mapping[str, str] | None = None,
+) -> Response:
+    """Render the question page. After a POST, its fields keep what the operator typed."""
+    content, typed = question.content, request.form
+    if content is not None or question.answer is not None:
+        _audit_reads(session, [question.public_id], "question", once=is_background_request())
+    proposal = None if content is None else content.proposed_text
+    if proposal is None and content is not None and content.proposal is not None:
+        proposal = format_json(content.proposal, max_bytes=None)
+    return render_page(
+        "questions/question.html",
+        session,
+        section="questions",
+        status=status,
+        question=question,
+        edited_proposal=typed.get("proposal", proposal or ""),
+        typed_response=typed.get("response", ""),
+        was_refused=status == 409,
+        errors=errors or {},
+        sent=_load_sent_answer(session),
+    )
