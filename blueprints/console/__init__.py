@@ -22,11 +22,11 @@ from blueprints.console.inboxes import (
     erasure,
     events,
     rooms,
-    send_event,
 )
 from blueprints.console.inboxes import listing as inboxes
 from blueprints.console.json_viewer import view_json
 from blueprints.console.login import account, consent, device, oidc, sign_in, sudo
+from blueprints.console.onboarding import checklist, connect, new_agent, send_event
 from blueprints.console.publishing import schedules, source_secrets, sources
 from blueprints.console.quarantine import amend, jobs, redrive
 from blueprints.console.quarantine import listing as quarantine
@@ -45,7 +45,7 @@ for _module in (
     *(sign_in, oidc, sudo, account, device, consent),
     *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
     *(bulk_cancel, erasure),
-    *(send_event,),
+    *(new_agent, connect, send_event, checklist),
     conversations,
     *(sources, source_secrets, schedules),
     *(answering, question_inboxes),

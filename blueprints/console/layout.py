@@ -86,7 +86,7 @@ NAV_ITEMS = (
         key="o",
     ),
     NavItem(
-        "inboxes", "Inboxes", "console.inboxes.index", "inboxes", Permission.EVENTS_READ, key="i"
+        "inboxes", "Agents", "console.inboxes.index", "inboxes", Permission.EVENTS_READ, key="i"
     ),
     NavItem("events", "Events", "console.events.index", "events", Permission.EVENTS_READ, key="e"),
     NavItem(
@@ -128,7 +128,6 @@ NAV_ITEMS = (
         key="a",
     ),
     NavItem("rooms", "Rooms", "console.rooms.index", "rooms", Permission.EVENTS_READ, key="r"),
-    NavItem("device", "Device login", "console.device.new", "device", Permission.DEVICES_APPROVE),
     NavItem(
         "projects",
         "Projects",
@@ -182,6 +181,7 @@ def render_page(
     section: str,
     status: int = 200,
     badges: Mapping[str, Any] | None = None,
+    live_url: str | None = None,
     **context: Any,
 ) -> Response:
     """Render a template inside the layout.
@@ -192,18 +192,20 @@ def render_page(
         section: The name of the navigation item to highlight.
         status: The HTTP status code.
         badges: The result of `load_badges`, if the view has already called it.
+        live_url: The URL from which live regions reload. By default, only a GET has live updates.
         context: Variables for the template.
 
     """
+    current_url = _current_url()
     return render(
         template,
         status,
         section=section,
         nav_items=[item for item in NAV_ITEMS if current_user.can(item.permission)],
         **(load_badges(session, BADGE_COUNT_CAP) if badges is None else badges),
-        is_get=request.method == "GET",
+        live_url=live_url or (current_url if request.method == "GET" else None),
         now=database_now(session),
-        current_url=_current_url(),
+        current_url=current_url,
         **context,
     )
 

@@ -29,6 +29,7 @@ from restante.reporting.alerts import (
 )
 from restante.reporting.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
 from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
+from restante.reporting.checklist import load_checklist
 from restante.reporting.inboxes import INBOX_COUNT_CAP
 from restante.stats.series import (
     RANGES,
@@ -85,6 +86,7 @@ def index(session: Session) -> Response:
         session,
         section="overview",
         badges=layout_context,
+        checklist=load_checklist(session, admin),
         show_all=show_all,
         summary=summary,
         alerts=alerts,

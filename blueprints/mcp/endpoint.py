@@ -34,6 +34,7 @@ from blueprints.api.quotas import count_request
 from blueprints.mcp import resources, tools
 from blueprints.mcp.messages import CURRENT_VERSION, VERSIONS, check_params, select_version
 from restante import __version__
+from restante.permissions.principal import PrincipalKind
 from restante.permissions.protocols import AgentProtocol
 from restante_server.extensions import app_state
 
@@ -59,6 +60,8 @@ def serve_mcp() -> Response:
         check_origin(request)
         req = authenticate(request, AgentProtocol.MCP)
         app_state().rate_limiter.acquire(req.principal.id)
+        if req.principal.kind is PrincipalKind.AGENT:
+            app_state().presence.record(req.principal.id)
         body = read_body(req, tools.RAW_ARGUMENTS)
         message = read_message(body)
         version = select_version(message, request.headers)

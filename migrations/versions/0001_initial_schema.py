@@ -78,7 +78,7 @@ def create_account_tables() -> None:
         sa.Column("protocols", ascii_text(32), nullable=False, server_default="mcp a2a"),
         sa.Column("status", ascii_text(12), nullable=False, server_default="active"),
         sa.Column("status_changed_at", INSTANT),
-        sa.Column("setup_finished_at", INSTANT),
+        sa.Column("checklist_dismissed_at", INSTANT),
         sa.CheckConstraint("status IN ('active', 'suspended', 'deleting')", name="status"),
         sa.UniqueConstraint("name"),
     )

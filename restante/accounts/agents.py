@@ -51,6 +51,7 @@ def create_agent(
     capabilities: Sequence[str] = (),
     description: str | None = None,
     a2a: bool = False,
+    with_secret: bool = True,
     audit: AuditContext = IN_PROCESS,
 ) -> EnrolledClient:
     """Create an agent with an empty inbox and a new epoch, without a permission check.
@@ -72,6 +73,7 @@ def create_agent(
         name=name,
         grants=scopes,
         audit=audit,
+        with_secret=with_secret,
         columns={
             "capabilities": json.dumps(check_capabilities(capabilities)),
             "description": _check_description(description),
@@ -138,11 +140,12 @@ def add_agent(
     grants: Sequence[str] = (),
     capabilities: Sequence[str] = (),
     description: str | None = None,
+    with_secret: bool = True,
 ) -> EnrolledClient:
     """Create an agent on behalf of an administrator, and return it with its secret.
 
-    Passing `grants` also requires the permission to assign grants. Raises ValidationFailed as
-    `create_agent` does.
+    Passing `grants` also requires the permission to assign grants. An agent that will log in
+    through a browser needs no secret. Raises ValidationFailed as `create_agent` does.
     """
     admin.require(Permission.AGENTS_WRITE)
     if grants:
@@ -154,6 +157,7 @@ def add_agent(
         grants=grants,
         capabilities=capabilities,
         description=description,
+        with_secret=with_secret,
         audit=admin.audit,
     )
 

@@ -182,11 +182,13 @@ def enroll_client(
     grants: Sequence[Scope],
     audit: AuditContext,
     columns: dict[str, Any] | None = None,
+    with_secret: bool = True,
 ) -> EnrolledClient:
     """Create a client with its grants and a first secret.
 
     Args:
         columns: Additional values for the `principal` row.
+        with_secret: If false, the client gets no credential, and its `client_secret` is empty.
 
     Raises:
         ValidationFailed: The name is invalid or taken.
@@ -224,7 +226,8 @@ def enroll_client(
     except IntegrityError:
         raise RetryTransaction from None  # The retry will find the concurrent insert.
     add_grants(session, principal_id, grants)
-    client = EnrolledClient(principal_id, kind, add_client_secret(session, principal_id))
+    secret = add_client_secret(session, principal_id) if with_secret else ""
+    client = EnrolledClient(principal_id, kind, secret)
     target = client.public_id
     action = Action.AGENT_CREATE if kind is PrincipalKind.AGENT else Action.SERVICE_CREATE
     granted = ", ".join(map(str, grants)) or "no scopes"

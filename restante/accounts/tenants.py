@@ -134,6 +134,22 @@ def requires_signatures(session: Session, tenant_id: bytes) -> bool:
     return bool(session.connection().execute(query).scalar_one())
 
 
+def dismiss_checklist(session: Session, admin: Administrator) -> None:
+    """Hide the console's first-run checklist for good. Dismissing it again changes nothing."""
+    admin.require(Permission.SETTINGS_WRITE)
+    result = session.connection().execute(
+        update(tenant)
+        .where(tenant.c.tenant_id == admin.tenant_id, tenant.c.checklist_dismissed_at.is_(None))
+        .values(checklist_dismissed_at=database_now(session))
+    )
+    if result.rowcount:
+        target, reason = encode_id(Prefix.TENANT, admin.tenant_id), "checklist dismissed"
+        record(
+            session,
+            AuditEntry(admin.tenant_id, admin.audit, Action.TENANT_UPDATE, target, reason=reason),
+        )
+
+
 COUNT_CAP = 10_000
 
 

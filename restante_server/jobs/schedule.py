@@ -370,7 +370,7 @@ KEY_ROTATION_JOB = JobSchedule("key_rotation", 60.0, rotate_server_keys)
 
 # Jobs that run in every web process.
 SWEEPER_JOB = JobSchedule("sweeper", 0.5, sweep_streams)
-PRESENCE_JOB = JobSchedule("presence", 2.0, save_presence)
+PRESENCE_JOB = JobSchedule("presence", 1.0, save_presence)
 READ_MARKS_JOB = JobSchedule("read_marks", 0.5, save_read_marks, on_stop=flush_read_marks)
 HISTORY_JOB = JobSchedule("history", SLOT_SECONDS, save_history, on_stop=flush_history)
 REFUSALS_JOB = JobSchedule("source_refusals", 1.0, save_refusals, on_stop=flush_refusals)

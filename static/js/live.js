@@ -1,9 +1,11 @@
 /* Live updates. One SSE stream per browser reports changed topics, and one request reloads the idle
-   regions that list them in data-live. Without the stream, each page polls. */
+   regions that list them in data-live. Without the stream, each page polls. A region with data-poll
+   waits for a change that the stream does not report, so its topic is reloaded on a short timer. */
 "use strict";
 (() => {
   const MIN_INTERVAL_MS = 5000;
   const RETRY_MS = 10000;
+  const POLL_MS = 1500;
   const page = document.querySelector("main[data-url]");
   if (!page) return;
   const liveIndicator = document.getElementById("live");
@@ -123,6 +125,10 @@
         return;
       }
     }
+    if (region.dataset.poll && region.innerHTML === incoming.innerHTML) { // Screen readers would repeat it.
+      event.detail.shouldSwap = false;
+      return;
+    }
     if (isInUse(region)) {
       event.detail.shouldSwap = false;
       region.dataset.live.split(" ").forEach((topic) => staleTopics.add(topic));
@@ -192,6 +198,13 @@
     if (!connected || failing) markAllStale();
     else if (staleTopics.size) scheduleRefresh();
   }, RETRY_MS);
+  setInterval(() => {
+    const topic = document.querySelector("[data-poll]")?.dataset.poll;
+    if (!topic || failing) return;
+    staleTopics.add(topic);
+    clearTimeout(timer);
+    refresh();
+  }, POLL_MS);
   document.addEventListener("visibilitychange", scheduleRefresh);
   document.addEventListener("pointerout", () => { if (staleTopics.size) scheduleRefresh(); });
   addEventListener("pageshow", (event) => { if (event.persisted) location.reload(); });

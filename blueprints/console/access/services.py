@@ -17,6 +17,7 @@ from blueprints.console.forms import (
 )
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
+from blueprints.console.onboarding.snippets import format_environment
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.clients import ClientStatus, list_clients, read_client, set_status
@@ -237,7 +238,7 @@ def _render_secret(session: Session, service_id: str, secret: str, *, is_new: bo
         service=service,
         secret=secret,
         new=is_new,
-        url=app_state().settings.public_url,
+        environment=format_environment(app_state().settings.public_url, service.public_id, secret),
     )
 
 

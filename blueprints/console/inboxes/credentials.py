@@ -11,6 +11,7 @@ from blueprints.api.call import Affects
 from blueprints.console.forms import ALREADY_SUBMITTED, new_form_key, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
+from blueprints.console.onboarding.snippets import format_environment
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.auth.credentials import (
@@ -24,6 +25,7 @@ from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("credentials", __name__)
 
@@ -135,5 +137,6 @@ def _render_list(
         error=error,
         form_key=new_form_key(),
         secret=secret,
+        environment=format_environment(app_state().settings.public_url, agent_id, secret),
         created_id=created_id or request.args.get("created"),
     )

@@ -154,7 +154,7 @@ def resume() -> Response:
 @blueprint.get("/consent/<draft_id>")
 @permission_required(Permission.DEVICES_APPROVE)
 def show(session: Session, draft_id: str) -> Response:
-    """Ask the operator to choose an agent."""
+    """Ask the operator to choose an agent, unless `agent` names the one that they just created."""
     pending = _load_request(session, draft_id)
     return _render_expired() if pending is None else _render_consent(session, pending)
 
@@ -249,7 +249,7 @@ def _parse_query(query: str) -> Parameters:
 
 
 def _chosen_agent_id() -> bytes:
-    return decode_id(Prefix.AGENT, request.form.get("agent", "")) or bytes(16)
+    return decode_id(Prefix.AGENT, request.values.get("agent", "")) or bytes(16)
 
 
 def _render_consent(
@@ -257,7 +257,8 @@ def _render_consent(
 ) -> Response:
     """Render the agent picker, or the chosen agent's scopes."""
     admin, login, offer = current_user.admin, pending.request, None
-    if request.method == "POST" and request.form.get("agent"):
+    # The query string of /oauth/authorize belongs to the client, which must not choose the agent.
+    if request.path != PATH and request.values.get("agent"):
         try:
             offer = offer_scopes(session, admin, login, _chosen_agent_id())
         except NotFound:

@@ -12,7 +12,7 @@ from flask import Blueprint, Response, request
 
 from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.guard import permission_required
-from blueprints.console.responses import render
+from blueprints.console.layout import render_page
 from blueprints.console.user import current_user
 from restante.auth.oauth.device_approval import (
     DeviceRequest,
@@ -28,7 +28,6 @@ from restante.errors import NotFound
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import parse_scope
 from restante.permissions.token_scopes import InvalidScope
-from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
@@ -44,16 +43,15 @@ _NOT_CONFIRMED = "To approve the device, confirm that it shows exactly this code
 @permission_required(Permission.DEVICES_APPROVE)
 def new(session: Session) -> Response:
     """Ask for the user code, filled in from the link if there is one."""
-    return render(
-        "login/device_code.html", user_code=request.args.get("user_code", "")[:_MAX_CODE_LENGTH]
-    )
+    user_code = request.args.get("user_code", "")[:_MAX_CODE_LENGTH]
+    return _render("login/device_code.html", session, user_code=user_code)
 
 
 @blueprint.post("/device")
 @permission_required(Permission.DEVICES_APPROVE, sudo_label="Review device request")
 def confirm(session: Session) -> Response:
     """Show the device and the scopes that approving it would grant."""
-    return _render_review(session)
+    return render_review(session, _user_code(), _agent())
 
 
 @blueprint.post("/device/approve")
@@ -61,19 +59,19 @@ def confirm(session: Session) -> Response:
 def approve(session: Session) -> Response:
     """Approve the device login."""
     if request.form.get("same") != "yes":
-        return _render_review(session, error=_NOT_CONFIRMED)
+        return render_review(session, _user_code(), _agent(), error=_NOT_CONFIRMED)
     try:
         device = approve_device(
             session,
             current_user.operator,
             user_code=_user_code(),
-            principal_id=_chosen_agent_id(),
+            principal_id=decode_id(Prefix.AGENT, _agent()),
             audit=current_user.origin,
         )
     except (InvalidScope, NotFound):
         # Nothing was changed. The review page shows why the approval is not possible.
-        return _render_review(session, status=409)
-    return _render_unknown_code() if device is None else _render_decision(device)
+        return render_review(session, _user_code(), _agent(), status=409)
+    return _render_decision(session, _user_code(), device)
 
 
 @blueprint.post("/device/refuse")
@@ -83,32 +81,40 @@ def deny(session: Session) -> Response:
     device = deny_device(
         session, current_user.operator, user_code=_user_code(), audit=current_user.origin
     )
-    return _render_unknown_code() if device is None else _render_decision(device)
+    return _render_decision(session, _user_code(), device)
 
 
-def _render_review(
-    session: Session, *, error: str | None = None, status: int | None = None
+def render_review(
+    session: Session,
+    user_code: str,
+    agent_id: str,
+    *,
+    error: str | None = None,
+    status: int | None = None,
 ) -> Response:
+    """Look up a code and render its review. Only a POST may call this.
+
+    `agent_id` is the public id of the operator's choice, or empty. It applies only if the device
+    names no agent.
+    """
     device = find_device_request(
-        session, _user_code(), operator=current_user.operator, audit=current_user.origin
+        session, user_code, operator=current_user.operator, audit=current_user.origin
     )
-    tenant_id = current_user.operator.tenant_id
-    if device is None or tenant_id is None:
-        return _render_unknown_code()
-    if device.decided:
-        return _render_decision(device)
+    if device is None or device.decided:
+        return _render_decision(session, user_code, device)
     status = status or (422 if error else 200)
-    agent = device.principal_id or _chosen_agent_id()
-    if agent is None and not request.form.get("agent"):
-        return _render_agent_picker(session, tenant_id, device, status=status, error=error)
+    if device.principal_id is None and not agent_id:
+        return _render_agent_picker(session, user_code, device, status=status, error=error)
+    agent = device.principal_id or decode_id(Prefix.AGENT, agent_id) or _UNKNOWN_AGENT_ID
     try:
-        details = review_device(session, tenant_id, device, principal_id=agent or _UNKNOWN_AGENT_ID)
+        details = review_device(session, current_user.admin.tenant_id, device, principal_id=agent)
     except NotFound:
-        return _render_agent_picker(session, tenant_id, device, status=422, error=NO_AGENT)
-    return render(
+        return _render_agent_picker(session, user_code, device, status=422, error=NO_AGENT)
+    return _render(
         "login/device_review.html",
-        status,
-        code=format_user_code(_user_code()),
+        session,
+        status=status,
+        code=format_user_code(user_code),
         device=device,
         review=details,
         agent_chosen=device.principal_id is None,
@@ -121,23 +127,18 @@ def _render_review(
 
 
 def _render_agent_picker(
-    session: Session,
-    tenant_id: bytes,
-    device: DeviceRequest,
-    *,
-    status: int,
-    error: str | None,
+    session: Session, user_code: str, device: DeviceRequest, *, status: int, error: str | None
 ) -> Response:
     """Ask the operator to choose an agent, because the device did not name one."""
-    return render(
+    return _render(
         "login/device_agent.html",
-        status,
-        code=format_user_code(_user_code()),
+        session,
+        status=status,
+        code=format_user_code(user_code),
         device=device,
-        now=database_now(session),
         ip_address=request.remote_addr,
         error=error,
-        **load_agent_picker(session, tenant_id),
+        **load_agent_picker(session, current_user.admin.tenant_id),
     )
 
 
@@ -149,19 +150,24 @@ def load_agent_picker(session: Session, tenant_id: bytes) -> dict[str, Any]:
     return {"name_prefix": name_prefix, "after": after, "choices": choices}
 
 
-def _render_unknown_code() -> Response:
-    return render("login/device_code.html", 404, user_code=_user_code(), unknown=True)
-
-
-def _render_decision(device: DeviceRequest) -> Response:
+def _render_decision(session: Session, user_code: str, device: DeviceRequest | None) -> Response:
+    """Show the decision, or ask for the code again if no device has it."""
+    if device is None:
+        return _render(
+            "login/device_code.html", session, status=404, user_code=user_code, unknown=True
+        )
     scopes = [parse_scope(text) for text in (device.granted_scopes or "").split()]
     labels = [describe_scope(scope) for scope in scopes if scope is not None]
-    return render("login/device_result.html", device=device, granted_scopes=labels)
+    return _render("login/device_result.html", session, device=device, granted_scopes=labels)
+
+
+def _render(template: str, session: Session, **context: Any) -> Response:
+    return render_page(template, session, section="inboxes", **context)
 
 
 def _user_code() -> str:
     return request.form.get("user_code", "")[:_MAX_CODE_LENGTH]
 
 
-def _chosen_agent_id() -> bytes | None:
-    return decode_id(Prefix.AGENT, request.form.get("agent", ""))
+def _agent() -> str:
+    return request.form.get("agent", "")

@@ -46,8 +46,8 @@ tenant = Table(
     Column("protocols", ascii_text(32), nullable=False, server_default="mcp a2a"),
     Column("status", ascii_text(12), nullable=False, server_default="active"),
     Column("status_changed_at", Instant, nullable=True),
-    # When the first-run checklist was completed or dismissed.
-    Column("setup_finished_at", Instant, nullable=True),
+    # When the first-run checklist was dismissed.
+    Column("checklist_dismissed_at", Instant, nullable=True),
     CheckConstraint("status IN ('active', 'suspended', 'deleting')", name="status"),
     **TABLE_OPTIONS,
 )

@@ -157,7 +157,7 @@ def _render_form(
         claimable = list_projects(ScopeAction.CLAIM)
         projects = claimable or list_projects(ScopeAction.READ)
     return render_page(
-        "inboxes/send_event.html",
+        "onboarding/send_event.html",
         session,
         section="events",
         status=status,

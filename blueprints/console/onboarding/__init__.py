@@ -1,0 +1,1 @@
+"""Pages that take a tenant from nothing to its first completed event."""

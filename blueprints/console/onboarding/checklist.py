@@ -1,0 +1,22 @@
+"""Dismissal of the first-run checklist, which the overview shows."""
+
+from __future__ import annotations
+
+from flask import Blueprint, Response
+
+from blueprints.console.guard import permission_required
+from blueprints.console.responses import home_url, redirect
+from blueprints.console.user import current_user
+from restante.accounts.tenants import dismiss_checklist
+from restante.permissions.roles import Permission
+from restante.storage.transaction import Session
+
+blueprint = Blueprint("checklist", __name__)
+
+
+@blueprint.post("/overview/checklist/dismiss")
+@permission_required(Permission.SETTINGS_WRITE)
+def dismiss(session: Session) -> Response:
+    """Hide the checklist for all of the tenant's operators."""
+    dismiss_checklist(session, current_user.admin)
+    return redirect(home_url())

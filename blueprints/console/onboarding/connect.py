@@ -1,0 +1,106 @@
+"""The tab that shows how to connect a program as an agent, and whether one has connected."""
+
+from __future__ import annotations
+
+from flask import Blueprint, Response, request, url_for
+
+from blueprints.api.call import Affects
+from blueprints.console.forms import ALREADY_SUBMITTED, new_form_key, previous_result, save_result
+from blueprints.console.guard import permission_required
+from blueprints.console.inboxes.agent import load_grants, load_inbox, render_agent_page
+from blueprints.console.onboarding.snippets import ConnectionDetails, build_guides
+from blueprints.console.user import current_user
+from restante.accounts.grants import ALL_PROJECTS, list_granted_projects
+from restante.accounts.tenants import load_protocols, requires_signatures
+from restante.auth.credentials import add_secret
+from restante.errors import TooManyKeys
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.protocols import AgentProtocol
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.storage.transaction import Session
+from restante_server.extensions import app_state
+
+blueprint = Blueprint("connect", __name__)
+
+LOGIN_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY)
+"""A device login requests each of these actions that the agent is granted."""
+
+
+@blueprint.get("/inboxes/<agent_id>/connect")
+@permission_required(Permission.AGENTS_READ)
+def show(session: Session, agent_id: str) -> Response:
+    """Show the snippets with a placeholder for the secret. `client` and `project` select them."""
+    return render_connect_tab(session, agent_id, project=request.args.get("project"))
+
+
+@blueprint.post("/inboxes/<agent_id>/connect")
+@permission_required(
+    Permission.CREDENTIALS_WRITE, sudo_label="Create client secret", changes=Affects.AGENTS
+)
+def create_secret(session: Session, agent_id: str) -> Response:
+    """Create a client secret, and show it inside the snippets of this response only."""
+    project = request.form.get("project")
+    if previous_result(session) is not None:
+        return render_connect_tab(session, agent_id, project=project, conflict=ALREADY_SUBMITTED)
+    try:
+        credential = add_secret(session, current_user.admin, PrincipalKind.AGENT, agent_id)
+    except TooManyKeys as error:
+        return render_connect_tab(session, agent_id, project=project, conflict=error.detail)
+    save_result(session, credential.public_id.encode())
+    return render_connect_tab(session, agent_id, project=project, secret=credential.secret)
+
+
+def render_connect_tab(
+    session: Session,
+    agent_id: str,
+    *,
+    project: str | None,
+    secret: str | None = None,
+    is_new: bool = False,
+    conflict: str | None = None,
+) -> Response:
+    """Render the tab, or raise NotFound.
+
+    Args:
+        project: The preferred project. If the agent cannot claim there, another one is used.
+        secret: A client secret that this request created.
+        is_new: Whether this request created the agent.
+        conflict: The reason why no secret was created. The status code is then 409.
+    """
+    inbox, tenant_id = load_inbox(session, agent_id), current_user.admin.tenant_id
+    agent = inbox.agent
+    projects = list_granted_projects(session, tenant_id, agent.id, ScopeAction.CLAIM)
+    project = project if project in projects else next(iter(projects), None)
+    grants, scopes = load_grants(session, agent), []
+    if project is not None:
+        granted = grants.verbs(project) | grants.verbs(ALL_PROJECTS)
+        scopes = [str(ProjectScope(project, verb)) for verb in LOGIN_ACTIONS if verb in granted]
+    guides = build_guides(
+        ConnectionDetails(
+            url=app_state().settings.public_url,
+            agent_id=agent.public_id,
+            project=project,
+            scopes=scopes,
+            must_sign=requires_signatures(session, tenant_id),
+            secret=secret,
+        )
+    )
+    client = request.values.get("client")
+    return render_agent_page(
+        "onboarding/connect.html",
+        session,
+        inbox,
+        tab="connect",
+        status=409 if conflict else 200,
+        live_url=url_for("console.connect.show", agent_id=agent.public_id, project=project),
+        guides=guides,
+        selected=next((guide for guide in guides if guide.name == client), guides[0]),
+        projects=projects,
+        project=project,
+        has_secret=secret is not None,
+        is_new=is_new,
+        conflict=conflict,
+        allows_mcp=AgentProtocol.MCP in load_protocols(session, tenant_id),
+        form_key=new_form_key(),
+    )

@@ -1,0 +1,205 @@
+"""The form that creates an agent with its scopes and, if needed, its project.
+
+The device and consent pages link here with `next`, which is the approval to return to, and with the
+scopes that their client asked for in `requested`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from urllib.parse import parse_qsl, urlsplit
+
+from flask import Blueprint, Response, abort, request, url_for
+
+from blueprints.console.access.scope_labels import BUILTIN_TEMPLATES, BUILTIN_TEMPLATES_BY_NAME
+from blueprints.console.forms import (
+    ALREADY_SUBMITTED,
+    field_errors,
+    new_form_key,
+    previous_result,
+    save_result,
+)
+from blueprints.console.guard import permission_required
+from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, parse_list
+from blueprints.console.layout import render_page
+from blueprints.console.login.device import render_review
+from blueprints.console.onboarding.connect import render_connect_tab
+from blueprints.console.responses import NEXT_FIELD, match_rule, redirect, safe_next_url
+from blueprints.console.user import current_user
+from restante.accounts.agents import add_agent
+from restante.accounts.enrollment import EnrolledClient
+from restante.accounts.grants import ALL_PROJECTS, MAX_GRANTS
+from restante.accounts.projects import add_project, load_projects
+from restante.accounts.scope_templates import ScopeTemplate, list_templates
+from restante.errors import QuotaExceeded, ValidationFailed
+from restante.notifications.console_feed import Topic
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ProjectScope, parse_scope
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.transaction import Session
+
+blueprint = Blueprint("new_agent", __name__)
+
+DEFAULT_TEMPLATE = "answers"
+_DEVICE, _CONSENT = "console.device.new", "console.consent.show"
+_FIELD_NAMES = {"slug": "new_project", "grants": "template"}
+"""The form's names for the fields that the engine names differently."""
+
+
+@dataclass(frozen=True, slots=True)
+class Choices:
+    """The tenant's project slugs and scope templates, as they were before the form was applied."""
+
+    slugs: Sequence[str]
+    templates: Sequence[ScopeTemplate]
+
+
+@blueprint.get("/inboxes/new")
+@permission_required(Permission.GRANTS_WRITE)
+def new(session: Session) -> Response:
+    """Show the form, with the project that the URL or the first requested scope names."""
+    choices = _load_choices(session)
+    named = [scope.project for scope in _read_requested_scopes() if scope.project != ALL_PROJECTS]
+    project = next(iter(named), request.args.get("project") or next(iter(choices.slugs), ""))
+    field = "project" if project in choices.slugs else "new_project"
+    return _render_form(session, choices, {field: project, "template": DEFAULT_TEMPLATE})
+
+
+@blueprint.post("/inboxes/new")
+@permission_required(
+    Permission.GRANTS_WRITE,
+    sudo_label="Create agent",
+    changes=(Topic.AGENTS, Topic.SCOPES, Topic.TENANT),
+    max_bytes=MAX_FORM_BYTES,
+)
+def create(session: Session) -> Response:
+    """Create the agent once. Then show its secret, or return to the approval that needs no secret."""
+    form, approval_url = request.form, _find_approval_url()
+    project = form.get("project") or form.get("new_project", "").strip()
+    agent_id, secret = previous_result(session), None
+    if agent_id is None:
+        choices = _load_choices(session)
+        try:
+            agent = _create_agent(session, choices, project, with_secret=approval_url is None)
+        except (ValidationFailed, QuotaExceeded) as error:
+            # Raising rolls the transaction back, so that no new project is left behind.
+            abort(_render_errors(session, choices, error))
+        agent_id, secret = agent.id, agent.client_secret
+        save_result(session, agent_id)
+    public_id = encode_id(Prefix.AGENT, agent_id)
+    if approval_url is not None:
+        return _resume_approval(session, approval_url, public_id)
+    return render_connect_tab(
+        session,
+        public_id,
+        project=project,
+        secret=secret,
+        is_new=True,
+        conflict=None if secret else ALREADY_SUBMITTED,
+    )
+
+
+def _load_choices(session: Session) -> Choices:
+    admin = current_user.admin
+    return Choices(sorted(load_projects(session, admin.tenant_id)), list_templates(session, admin))
+
+
+def _create_agent(
+    session: Session, choices: Choices, project: str, *, with_secret: bool
+) -> EnrolledClient:
+    admin, form = current_user.admin, request.form
+    if project not in choices.slugs:
+        if form.get("project"):
+            raise ValidationFailed.at("/project", "does not exist. Choose a project from the list")
+        add_project(session, admin, project)
+    scopes = _expand_template(choices.templates, project, {*choices.slugs, project})
+    return add_agent(
+        session,
+        admin,
+        name=form.get("name", "").strip(),
+        grants=[*map(str, scopes), *form.getlist("scope")],
+        capabilities=parse_list(form.get("capabilities", "")),
+        with_secret=with_secret,
+    )
+
+
+def _expand_template(
+    templates: Sequence[ScopeTemplate], project: str, slugs: Collection[str]
+) -> list[ProjectScope]:
+    """Return the scopes of the chosen template. The tenant's templates name their own projects."""
+    name = request.form.get("template", "")
+    if (builtin := BUILTIN_TEMPLATES_BY_NAME.get(name)) is not None:
+        return [ProjectScope(project, verb) for verb in builtin.verbs]
+    template = next((item for item in templates if item.public_id == name), None)
+    if template is None:
+        raise ValidationFailed.at("/template", "does not exist. Choose a template from the list")
+    if not (template.verbs_for(project) or template.verbs_for(ALL_PROJECTS)):
+        raise ValidationFailed.at(
+            "/template", f"grants no scopes in {project}. Choose another template or project"
+        )
+    return [
+        ProjectScope(slug, verb)
+        for slug in (ALL_PROJECTS, *sorted(slugs))
+        for verb in sorted(template.verbs_for(slug) or ())
+    ]
+
+
+def _read_requested_scopes() -> list[ProjectScope]:
+    """Return the valid scopes that the approval's client asked for."""
+    if _find_approval_url() is None:
+        return []
+    texts = request.values.get("requested", "").split()[:MAX_GRANTS]
+    scopes = map(parse_scope, dict.fromkeys(texts))
+    return [scope for scope in scopes if isinstance(scope, ProjectScope)]
+
+
+def _find_approval_url() -> str | None:
+    """Return the `next` parameter if it leads to a device or consent page."""
+    url = safe_next_url(request.values.get(NEXT_FIELD))
+    rule = None if url is None else match_rule(urlsplit(url).path, "GET")
+    return url if rule is not None and rule.endpoint in (_DEVICE, _CONSENT) else None
+
+
+def _resume_approval(session: Session, url: str, agent_id: str) -> Response:
+    """Show the step of the approval that follows the choice of an agent."""
+    parts = urlsplit(url)
+    if parts.path != url_for(_DEVICE):
+        return redirect(f"{parts.path}?agent={agent_id}")
+    user_code = dict(parse_qsl(parts.query)).get("user_code")
+    return render_review(session, user_code, agent_id) if user_code else redirect(url)
+
+
+def _render_errors(
+    session: Session, choices: Choices, error: ValidationFailed | QuotaExceeded
+) -> Response:
+    if isinstance(error, QuotaExceeded):
+        field = "new_project" if error.members.get("quota") == "projects" else "name"
+        return _render_form(session, choices, request.form, 429, {field: error.detail})
+    errors = {_FIELD_NAMES.get(name, name): text for name, text in field_errors(error).items()}
+    return _render_form(session, choices, request.form, 422, errors)
+
+
+def _render_form(
+    session: Session,
+    choices: Choices,
+    values: Mapping[str, str],
+    status: int = 200,
+    errors: Mapping[str, str] | None = None,
+) -> Response:
+    requested = [str(scope) for scope in _read_requested_scopes()]
+    fields = ("name", "project", "new_project", "template", "capabilities")
+    return render_page(
+        "onboarding/new_agent.html",
+        session,
+        section="inboxes",
+        status=status,
+        values={name: values.get(name, "") for name in fields},
+        errors=errors or {},
+        choices=choices,
+        builtin_templates=[template for template in BUILTIN_TEMPLATES if template.verbs],
+        approval_url=_find_approval_url(),
+        requested_scopes=requested,
+        checked_scopes=request.form.getlist("scope") if errors else requested,
+        form_key=new_form_key(),
+    )

@@ -1,0 +1,71 @@
+"""Find how far a new tenant has come toward its first completed event.
+
+Completed events have no index, so the search reads only small tenants. A tenant counts as set up
+once it outgrows the limits below, or once retention has removed an event. None of these conditions
+can become false again, so the checklist never returns.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from restante.accounts.clients import Client, list_clients
+from restante.accounts.operators import Administrator
+from restante.accounts.projects import load_projects
+from restante.lifecycle import State
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Permission
+from restante.storage.tables.accounts import tenant
+from restante.storage.tables.inbox import agent_inbox, inbox
+
+MAX_AGENTS = 20
+MAX_EVENTS_PER_INBOX = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Checklist:
+    """The progress of a tenant that has not completed an event yet.
+
+    Attributes:
+        agent: The agent to continue with: one that has connected, or else the newest, or None.
+        has_events: Whether any inbox has received an event.
+    """
+
+    has_project: bool
+    agent: Client | None
+    has_events: bool
+
+
+def load_checklist(session: Session, admin: Administrator) -> Checklist | None:
+    """Return the tenant's progress, or None if it is set up or has dismissed the checklist."""
+    admin.require(Permission.EVENTS_READ)
+    connection, tenant_id = session.connection(), admin.tenant_id
+    dismissed = select(tenant.c.checklist_dismissed_at).where(tenant.c.tenant_id == tenant_id)
+    if connection.scalar(dismissed) is not None:
+        return None
+    inboxes = connection.execute(
+        select(inbox.c.recipient_id, inbox.c.head, inbox.c.oldest_cursor)
+        .where(inbox.c.tenant_id == tenant_id)
+        .limit(MAX_AGENTS + 1)
+    ).all()
+    if len(inboxes) > MAX_AGENTS or any(
+        row.head > MAX_EVENTS_PER_INBOX or row.oldest_cursor for row in inboxes
+    ):
+        return None
+    used_ids = [row.recipient_id for row in inboxes if row.head]
+    completed = select(agent_inbox.c.sequence_number).where(
+        agent_inbox.c.recipient_id.in_(used_ids), agent_inbox.c.state == State.COMPLETED
+    )
+    if used_ids and connection.scalar(completed.limit(1)) is not None:
+        return None
+    agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_AGENTS).clients
+    return Checklist(
+        has_project=bool(load_projects(session, tenant_id)),
+        agent=max(
+            agents, key=lambda item: (item.last_seen_at is not None, item.created_at), default=None
+        ),
+        has_events=bool(used_ids),
+    )
