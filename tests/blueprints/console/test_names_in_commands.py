@@ -15,11 +15,7 @@ def test_crafted_tenant_name_stays_one_shell_word(world: World) -> None:
     world.tenant(CRAFTED, "main")
     email = "o'brien$(id)@example.com"
     browser = signed_in(world, tenant=CRAFTED, email=email, role=Role.TENANT_ADMIN)
-    grants = ["--grant", "agent:*:read", "--grant", "agent:*:claim"]
-    for path, words in (
-        ("/sign-in/again", ["operator", "link", "--email", email, "--tenant", CRAFTED]),
-        ("/inboxes", ["agent", "create", "--tenant", CRAFTED, "--name", "laptop", *grants]),
-    ):
-        browser.get(path)
-        typed = browser.page.one("pre").text.replace("\\ ", " ")
-        assert shlex.split(typed) == ["restante", *words], path
+    browser.get("/sign-in/again")
+    typed = browser.page.one("pre").text.replace("\\ ", " ")
+    words = ["operator", "link", "--email", email, "--tenant", CRAFTED]
+    assert shlex.split(typed) == ["restante", *words]

@@ -33,8 +33,10 @@ def figures(browser: Browser) -> dict[str, str]:
 
 
 def test_quiet_tenant_has_no_alerts(world: World) -> None:
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/overview")
+    browser.send("/overview/checklist/dismiss")
+    browser.follow()
     assert "No issues" in browser.page.text
     assert alert_titles(browser) == []
     assert figures(browser)["Pending"] == "0"
@@ -154,7 +156,7 @@ def test_wu_039_overview_excludes_other_tenants(world: World, alice: Caller, bob
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     rival.get("/overview")
-    assert "No issues" in rival.page.text
+    assert alert_titles(rival) == []
     assert "alice" not in rival.page.text
     assert figures(rival)["Quarantined"] == "0"
 

@@ -27,7 +27,8 @@ TABS = (
     "credentials",
     "callbacks",
     "a2a",
-    "throttle",
+    "settings",
+    "connect",
     "memory",
     "history",
 )
@@ -113,7 +114,7 @@ def test_grants_and_callbacks_tabs_show_only_this_agent(world: World, admin: Bro
     text = open_tab(admin, agent, "callbacks")
     assert "one.example.com" in text
     assert "other.example.com" not in text
-    (review,) = admin.page.one("main").all("a", **{"class": "button"})
+    (review,) = admin.page.one("div", id="callbacks").all("a", **{"class": "button"})
     assert review.text.startswith("Review one.example.com")
     assert "2 scopes" in open_tab(admin, agent, "grants")
     assert "read, callback" in admin.page.text
@@ -128,10 +129,11 @@ def test_new_secret_is_shown_once_and_authenticates(
     response = admin.send(f"{base}/secret")
     assert response.status_code == 200
     assert "no-store" in response.headers["Cache-Control"]
-    actual = admin.page.one("pre").raw
-    secret = actual.split()[-1]
-    told_again = [admin.get(path).text for path in (base, f"/inboxes/{alice.id}/history")]
-    assert all(secret not in text for text in told_again)
+    variables = admin.page.one("pre").raw
+    assert f"export RESTANTE_URL={world.state.settings.public_url}\n" in variables
+    secret = variables.partition("RESTANTE_CLIENT_SECRET=")[2]
+    later_pages = [admin.get(path).text for path in (base, f"/inboxes/{alice.id}/history")]
+    assert all(secret not in text for text in later_pages)
     assert secret not in str(audit_entries(world))
     alice.secret = secret
     assert world.narrowed(alice, verbs("main", "read")).get("A/inbox").status_code == 200

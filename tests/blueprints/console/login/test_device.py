@@ -172,8 +172,8 @@ def test_jo_082_all_invalid_codes_get_the_same_page(
 
 
 def normalize_page(browser: Browser, code: str) -> str:
-    """Return the page without the submitted code and the request ID."""
-    text = browser.answer.text
+    """Return the page's content without the submitted code and the request ID."""
+    text = browser.answer.text.partition("<main")[2]
     typed = browser.page.one("input", name="user_code").attributes["value"]
     for part in (f'value="{typed}"', browser.answer.headers["X-Request-Id"]):
         text = text.replace(part, "")
@@ -212,7 +212,7 @@ def test_request_for_ungranted_scopes_can_only_be_denied(
     waiting = device(world, dock.id, requested_scope=asked)
     submit_code(browser, waiting.user_code)
     assert why in browser.page.text
-    assert browser.page.buttons() == ["Sign out", "Deny request"]
+    assert browser.page.one("main").buttons() == ["Deny request"]
     form = browser.page.form("/device/refuse") | {"same": "yes"}
     browser.post("/device/approve", form)
     assert browser.answer.status_code == 409

@@ -1,0 +1,61 @@
+"""Test the Connect tab. tests/browser/test_onboarding.py runs its snippets."""
+
+from __future__ import annotations
+
+from restante.notifications.presence import write_presence
+from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.support.world import Caller, World, verbs
+
+
+def test_secret_is_created_once_and_shown_once(world: World, admin: Browser, alice: Caller) -> None:
+    path = f"/inboxes/{alice.id}/connect"
+    assert "RESTANTE_CLIENT_SECRET=YOUR_CLIENT_SECRET" in admin.get(path).text
+    form = admin.page.form(path) | {"client": "curl"}
+    assert "RESTANTE_CLIENT_SECRET=rst_" in admin.post(path, form).text
+    assert admin.page.one("input", name="client", checked="").attributes["value"] == "curl"
+    assert admin.post(path, form).status_code == 409
+    assert "rst_" not in admin.answer.text
+    assert admin.send(path).status_code == 409, "an agent can have two secrets"
+    assert actions(world).count(("credential.create", "done")) == 1
+
+
+def test_snippets_use_a_project_in_which_the_agent_can_claim(world: World, admin: Browser) -> None:
+    agent = world.agent("acme", "packer", [*verbs("main", "read"), *verbs("other", "claim")])
+    text = admin.get(f"/inboxes/{agent.id}/connect?project=main").text
+    assert "RESTANTE_PROJECT=other" in text
+    assert "--scope agent:other:claim" in text
+    assert "agent:main" not in text
+
+
+def test_operator_sees_who_can_create_a_secret(world: World, alice: Caller) -> None:
+    browser = signed_in(world)
+    browser.get(f"/inboxes/{alice.id}/connect")
+    assert "Only a tenant admin can create a client secret." in browser.page.text
+    assert "Create client secret" not in browser.page.buttons()
+
+
+def test_status_is_polled_until_an_mcp_client_connects(
+    world: World, admin: Browser, alice: Caller
+) -> None:
+    path = f"/inboxes/{alice.id}/connect"
+    admin.get(path)
+    status = admin.page.one("div", id="connection")
+    assert status.one("h2").text == "Waiting for first connection…"
+    assert "data-poll" in status.attributes
+    ping = {"jsonrpc": "2.0", "id": 1, "method": "ping"}
+    world.client.post("/mcp", json=ping, headers={"Authorization": f"Bearer {alice.token}"})
+    world.state.database.run(lambda s: write_presence(s, world.state.presence.take()))
+    admin.get(path)
+    status = admin.page.one("div", id="connection")
+    assert status.one("h2").text == "Connected"
+    assert "data-poll" not in status.attributes
+
+
+def test_removed_agent_has_no_snippets(admin: Browser, alice: Caller) -> None:
+    base = f"/inboxes/{alice.id}"
+    admin.get(f"{base}/remove")
+    admin.send(f"{base}/remove", why="Retired", typed="alice")
+    admin.get(f"{base}/connect")
+    assert "A removed agent cannot connect" in admin.page.text
+    assert admin.page.all("pre") == []
+    assert admin.post(f"{base}/connect", {"csrf": admin.token()}).status_code == 404

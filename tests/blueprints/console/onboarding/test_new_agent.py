@@ -1,0 +1,167 @@
+"""Test the New agent form, on its own and from a device or consent page."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pytest
+from sqlalchemy import func, select
+from werkzeug.test import TestResponse
+
+from restante.accounts.grants import get_grants
+from restante.accounts.names import find_agent_id_by_name
+from restante.accounts.projects import load_projects
+from restante.auth.login.links import LinkPurpose, create_link
+from restante.permissions.roles import Role
+from restante.storage.tables.accounts import credential
+from tests.blueprints.console.support.browser import (
+    Browser,
+    actions,
+    device,
+    make_operator,
+    signed_in,
+)
+from tests.blueprints.console.support.operators import make_template
+from tests.blueprints.support.browser_logins import McpClient, read_redirect, register, submit
+from tests.blueprints.support.quotas import set_quotas
+from tests.blueprints.support.world import Caller, World, verbs
+
+PATH = "/inboxes/new"
+
+
+def create(browser: Browser, **typed: Any) -> TestResponse:
+    browser.get(PATH)
+    return browser.send(PATH, **{"name": "packer", "project": "main", **typed})
+
+
+def read_grants(world: World) -> set[str] | None:
+    """Return the scopes of the agent `packer`, or None if it does not exist."""
+    run = world.state.database.run
+    agent_id = run(lambda s: find_agent_id_by_name(s, world.tenants["acme"], "packer"))
+    return None if agent_id is None else set(map(str, run(lambda s: get_grants(s, agent_id))))
+
+
+def list_projects(world: World) -> list[str]:
+    return sorted(world.state.database.run(lambda s: load_projects(s, world.tenants["acme"])))
+
+
+def count_credentials(world: World) -> int | None:
+    count = select(func.count()).select_from(credential)
+    return world.state.database.run(lambda s: s.connection().scalar(count))
+
+
+def follow_new_agent_link(browser: Browser) -> None:
+    (link,) = [item for item in browser.page.all("a") if item.text == "New agent"]
+    browser.get(link.attributes["href"])
+
+
+def test_new_agent_in_a_new_project_gets_a_working_secret(world: World, admin: Browser) -> None:
+    response = create(admin, project="", new_project="shop", capabilities="pack, ship")
+    assert (response.status_code, response.headers["Cache-Control"]) == (200, "no-store")
+    variables = dict(re.findall(r"export (\w+)=(\S+)", admin.page.text))
+    assert variables["RESTANTE_PROJECT"] == "shop"
+    agent = Caller(
+        world.client, variables["RESTANTE_CLIENT_ID"], variables["RESTANTE_CLIENT_SECRET"]
+    )
+    scopes = verbs("shop", "read", "claim", "publish")
+    assert read_grants(world) == set(scopes)
+    assert world.narrowed(agent, scopes).claim() == []
+    assert "pack, ship" in admin.page.text
+    assert agent.secret not in admin.get(admin.page.one("main").attributes["data-url"]).text
+
+
+def test_double_submit_creates_one_agent_and_one_secret(world: World, admin: Browser) -> None:
+    admin.get(PATH)
+    form = admin.page.form(PATH) | {"name": "packer", "project": "main"}
+    assert [admin.post(PATH, form).status_code for _ in range(2)] == [200, 409]
+    assert "rst_" not in admin.answer.text
+    assert count_credentials(world) == 1
+
+
+@pytest.mark.parametrize(
+    ("field", "text"),
+    [
+        ("name", "alice"),
+        ("name", "me"),
+        ("name", "a\0b"),
+        ("new_project", "no spaces"),
+        ("template", "unknown"),
+        ("capabilities", "a&b"),
+    ],
+)
+def test_invalid_field_is_named_and_no_project_is_left(
+    world: World, admin: Browser, alice: Caller, field: str, text: str
+) -> None:
+    typed = {"project": "", "new_project": "shop", "capabilities": "pack", field: text}
+    assert create(admin, **typed).status_code == 422
+    assert admin.page.one("p", id=f"error-{field}")
+    assert admin.page.form(PATH)["capabilities"] == typed["capabilities"]
+    assert (read_grants(world), list_projects(world)) == (None, ["main", "other"])
+    assert admin.send(PATH, name="packer", new_project="shop", template="works", capabilities="")
+    assert read_grants(world) == set(verbs("shop", "read", "claim"))
+
+
+@pytest.mark.parametrize(("quota", "field"), [("agents", "name"), ("projects", "new_project")])
+def test_quota_is_named_and_nothing_is_created(
+    world: World, admin: Browser, alice: Caller, quota: str, field: str
+) -> None:
+    set_quotas(world, "acme", **{quota: 1})
+    assert create(admin, project="", new_project="shop").status_code == 429
+    assert quota in admin.page.one("p", id=f"error-{field}").text
+    assert (read_grants(world), list_projects(world)) == (None, ["main", "other"])
+
+
+def test_only_own_templates_that_cover_the_project_apply(world: World, admin: Browser) -> None:
+    world.tenant("rival", "main")
+    own, foreign = make_template(world, "acme", "ma*"), make_template(world, "rival")
+    assert create(admin, template=foreign).status_code == 422
+    assert create(admin, template=own, project="other").status_code == 422
+    assert create(admin, template=own, project="", new_project="maps").status_code == 200
+    assert read_grants(world) == {"agent:main:read", "agent:maps:read"}
+    assert "cannot claim events in any project" in admin.page.text
+
+
+def test_form_survives_reauthentication(world: World) -> None:
+    operator = make_operator(world, role=Role.TENANT_ADMIN)
+    browser = signed_in(world, operator)
+    browser.get(PATH)
+    world.pass_time(900)
+    browser.send(PATH, name="packer", project="", new_project="shop", capabilities="pack")
+    browser.follow()
+    assert read_grants(world) is None
+    link = world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN))
+    browser.send("/sign-in/again", link=str(link))
+    browser.follow()
+    assert browser.send(PATH).status_code == 200
+    assert read_grants(world) == set(verbs("shop", "read", "claim", "publish"))
+
+
+def test_agent_created_for_a_device_can_be_approved(world: World, admin: Browser) -> None:
+    login = device(world, requested_scope="agent:shop:claim agent:shop:memory")
+    admin.get("/device")
+    admin.send("/device", user_code=login.user_code)
+    follow_new_agent_link(admin)
+    requested: Any = [box.attributes["value"] for box in admin.page.all("input", name="scope")]
+    admin.send(PATH, name="packer", scope=requested)
+    assert admin.heading == "Approve this device for packer?"
+    assert count_credentials(world) == 0
+    admin.send("/device/approve", same="yes")
+    assert ("device.approve", "done") in actions(world)
+
+
+def test_agent_created_for_an_mcp_client_can_be_approved(world: World, admin: Browser) -> None:
+    client = McpClient(admin, register(world))
+    client.authorize()
+    follow_new_agent_link(admin)
+    admin.send(PATH, name="packer", project="main")
+    admin.follow()
+    assert admin.heading == "Approve this client for packer?"
+    code = read_redirect(submit(admin, decision="approve"))["code"]
+    assert "agent:main:claim" in client.redeem(code).json["scope"]
+
+
+@pytest.mark.parametrize("url", ["https://example.com/device", "/overview"])
+def test_next_url_must_be_an_approval(admin: Browser, url: str) -> None:
+    assert create(admin, next=url).status_code == 200
+    assert "Agent created" in admin.page.text
