@@ -30,7 +30,7 @@ from restante.auth.login.oidc_flow import OidcFlow
 from restante.auth.login.sessions import Watcher
 from restante.auth.oauth.refresh_tokens import RefreshTokens
 from restante.auth.rate_limits import RateLimiter
-from restante.auth.server_keys import TokenKeys
+from restante.auth.server_keys import KeyPurpose, ServerKeys, TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
 from restante.auth.tenant_limiter import TenantLimiter
 from restante.cache import LRUCache
@@ -138,6 +138,7 @@ class AppState:
         oidc_flow: Sign-in through the identity provider, or None if none is configured.
         egress: The client for outbound HTTP requests.
         challenger: Sends verification challenges to callback URLs.
+        webhook_keys: The keys that sign test deliveries.
         source_refusals: Counts the inbound webhook deliveries that were refused.
         tracer_provider: The OpenTelemetry provider, or None if tracing is off.
     """
@@ -167,6 +168,7 @@ class AppState:
     oidc_flow: OidcFlow | None
     egress: Egress
     challenger: Challenger
+    webhook_keys: ServerKeys
     source_secrets: SourceSecrets
     source_refusals: RefusalCounter
     tracer_provider: TracerProvider | None
@@ -222,6 +224,7 @@ def install(app: Flask, settings: Settings) -> AppState:
         oidc_flow=_make_oidc_flow(settings, database, egress),
         egress=egress,
         challenger=Challenger(database, egress, CallbackSecrets(settings.secret_keys)),
+        webhook_keys=ServerKeys(settings.secret_keys, KeyPurpose.WEBHOOK),
         source_secrets=SourceSecrets(settings.secret_keys),
         source_refusals=RefusalCounter(),
         tracer_provider=make_tracer_provider(os.environ),

@@ -9,7 +9,16 @@ from __future__ import annotations
 from flask import Blueprint, Flask
 
 from blueprints.console import errors, filter_bar, filters, layout, live, overview, search
-from blueprints.console.access import callbacks, members, scopes, services, templates
+from blueprints.console.access import (
+    callback_attempts,
+    callback_health,
+    callback_urls,
+    callbacks,
+    members,
+    scopes,
+    services,
+    templates,
+)
 from blueprints.console.access.callback_status import callback_status_label
 from blueprints.console.inboxes import (
     a2a,
@@ -50,7 +59,7 @@ for _module in (
     *(sources, source_secrets, schedules),
     *(answering, question_inboxes),
     *(quarantine, redrive, amend, jobs),
-    *(scopes, templates, members, services, callbacks),
+    *(scopes, templates, members, services, callbacks, callback_attempts),
     *(settings, quotas, projects, audit, platform),
 ):
     blueprint.register_blueprint(_module.blueprint)
@@ -63,6 +72,11 @@ def install(app: Flask) -> None:
         browser=filters.browser,
         shell_quote=filters.shell_quote,
         callback_status_label=callback_status_label,
+        callback_host=callback_urls.callback_host,
+        callback_path=callback_urls.masked_path,
+        callback_health=callback_health.describe_health,
+        success_rate=callback_health.describe_success_rate,
+        attempt_result=callback_health.describe_result,
         untrusted=filters.untrusted,
         untrusted_block=filters.untrusted_block,
         error_summary=summarize_error,

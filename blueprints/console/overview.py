@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.console.access.callbacks import callback_host
+from blueprints.console.access.callback_urls import callback_host
 from blueprints.console.charts import Chart, build_chart, sparkline, x_position
 from blueprints.console.guard import login_required
 from blueprints.console.layout import load_badges, render_page
@@ -160,6 +160,7 @@ def build_alerts(
     others = {
         "causes": summary.more_causes,
         "filling": summary.nearly_full,
+        "failing_webhooks": summary.webhooks.failing,
         "refusing_sources": summary.refusing_sources,
         "paused_schedules": summary.paused_schedules,
         "growing": growing_inboxes,
@@ -168,6 +169,7 @@ def build_alerts(
         "unread": summary.unread,
         "away": summary.away,
         "suspended": suspended,
+        "failed_challenges": summary.webhooks.challenge_failed,
         "to_approve": to_approve,
         "paused": summary.paused,
         "disabled": summary.disabled,

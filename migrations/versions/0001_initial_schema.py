@@ -961,6 +961,7 @@ def create_webhook_tables() -> None:
         sa.Column("challenge_id", ID),
         sa.Column("challenge_ends_at", INSTANT),
         sa.Column("challenge_reason", ascii_text(16)),
+        sa.Column("challenge_cause", ascii_text(16)),
         sa.Column("challenged_at", INSTANT),
         sa.Column("challenge_failures", sa.Integer, nullable=False, server_default="0"),
         sa.Column("challenge_failing_since", INSTANT),
@@ -973,6 +974,8 @@ def create_webhook_tables() -> None:
         sa.Column("lease_generation", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("failures", sa.Integer, nullable=False, server_default="0"),
         sa.Column("failing_since", INSTANT),
+        sa.Column("rejections", sa.Integer, nullable=False, server_default="0"),
+        sa.Column("manual_limit_resets_at", INSTANT),
         sa.Column("circuit", ascii_text(10), nullable=False, server_default="closed"),
         sa.Column("concurrency", sa.Integer, nullable=False, server_default="1"),
         sa.Column("last_duration_ms", sa.Integer),
@@ -1032,8 +1035,22 @@ def create_webhook_tables() -> None:
         sa.Column("duration_ms", sa.Integer, nullable=False),
         sa.Column("attempt", sa.Integer, nullable=False),
         sa.Column("next_at", INSTANT),
+        sa.Column("is_test", sa.Boolean, nullable=False, server_default="0"),
+        sa.Column("cause", ascii_text(16)),
+        sa.Column("request_headers", sa.Text),
         sa.Index(None, "at"),
         sa.Index(None, "callback_id", "attempt_id"),
+    )
+    create_table(
+        "restante_callback_response",
+        sa.Column("attempt_id", ID, primary_key=True),
+        sa.Column("callback_id", ID, nullable=False),
+        sa.Column("event_id", ID),
+        sa.Column("excerpt", BLOB, nullable=False),
+        sa.Column("expires_at", INSTANT, nullable=False),
+        sa.Index(None, "callback_id"),
+        sa.Index(None, "event_id"),
+        sa.Index(None, "expires_at"),
     )
 
 

@@ -81,6 +81,8 @@ class Action(StrEnum):
     CALLBACK_SUSPEND = "callback.suspend"
     CALLBACK_RESUME = "callback.resume"
     CALLBACK_SECRET = "callback.secret"
+    CALLBACK_TEST = "callback.test"
+    CALLBACK_RETRY = "callback.retry"
     CALLBACK_REMOVE = "callback.remove"
     SOURCE_CREATE = "source.create"
     SOURCE_UPDATE = "source.update"

@@ -179,7 +179,7 @@ class CheckedRoute:
 
 @dataclass(frozen=True, slots=True)
 class EgressResponse:
-    """The response to an outbound request. Never show it to a tenant.
+    """The response to an outbound request. A tenant may see only an excerpt, for an approved webhook.
 
     Attributes:
         headers: The first value of each header, by lower-case name.

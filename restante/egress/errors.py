@@ -1,8 +1,8 @@
 """Errors for outbound requests that are blocked or that fail.
 
 An error's `detail` is the same whatever the reason. A tenant that could tell the reasons apart
-could use the server to scan its network. `reason`, `cause` and `note` are only for the audit log
-and the server's operator.
+could use the server to scan its network. `reason` and `note` are only for the platform's audit log
+and the server's operator. A tenant admin may see the `cause` for an approved webhook.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ from restante.storage.tables.inbox import (
 )
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
-from restante.storage.tables.webhooks import callback, callback_secret
+from restante.storage.tables.webhooks import callback, callback_response, callback_secret
 
 SCAN_SIZE = 500
 """The number of events that one transaction examines."""
@@ -341,7 +341,8 @@ def _erase_profile(batch: _Batch, _: str) -> None:
     )
     callback_ids = connection.scalars(select(callback.c.callback_id).filter_by(agent_id=agent_id))
     for callback_id in callback_ids.all():
-        connection.execute(delete(callback_secret).filter_by(callback_id=callback_id))
+        for table in (callback_secret, callback_response):
+            connection.execute(delete(table).filter_by(callback_id=callback_id))
 
 
 def _last_key(keys: Sequence[bytes]) -> str | None:

@@ -48,6 +48,7 @@ from restante.storage.tables.inbox import (
 )
 from restante.storage.tables.quarantine import event_failure, event_history, triage_item, triage_job
 from restante.storage.tables.questions import answer
+from restante.storage.tables.webhooks import callback_response
 
 ERASED = "erased"
 """The reason of a cancellation, in place of the text that a person gave."""
@@ -202,6 +203,7 @@ def _erase_content(
         )
     connection.execute(statement.values(values))
     connection.execute(delete(kept_payload).filter_by(event_id=event_id))
+    connection.execute(delete(callback_response).filter_by(event_id=event_id))
     if (correlation_id := orjson.loads(event.row.envelope)["correlation_id"]) is not None:
         connection.execute(
             delete(event_correlation).filter_by(

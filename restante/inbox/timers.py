@@ -7,7 +7,7 @@ which is locked first (see the lock order in `restante.storage.transaction`).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 
 from sqlalchemy import ColumnElement, Select, Table, delete, func, select, union_all
@@ -18,7 +18,7 @@ from restante.inbox.failures import TimelineKind
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
-from restante.inbox.rows import LockedEvent, LockedEventRow, select_by_pk
+from restante.inbox.rows import LockedEvent, LockedEventRow, select_by_event_id, select_by_pk
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import State
 from restante.storage.clock import database_now
@@ -53,6 +53,29 @@ def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> i
         if count < BATCH_SIZE and not has_more:
             break
     return moved
+
+
+def end_retry_delays(session: Session, event_ids: Collection[bytes]) -> int:
+    """Make those of these events claimable that wait for a retry, and return how many.
+
+    Events that are locked, have expired or are in any other state are left alone.
+    """
+    if not event_ids:
+        return 0
+    locked = session.connection().execute(
+        select_by_event_id(*transitions.TRANSITION_COLUMNS)
+        .where(agent_inbox.c.event_id.in_(sorted(event_ids)))
+        .with_for_update(skip_locked=True)
+    )
+    events, now = list(map(LockedEventRow._make, locked)), database_now(session)
+    delayed = [
+        row
+        for row in events
+        if row.state == State.DELAYED and (row.expires_at is None or row.expires_at > now)
+    ]
+    for row in delayed:
+        transitions.requeue(session, row, now, until=None)
+    return len(delayed)
 
 
 def due_inboxes(

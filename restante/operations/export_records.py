@@ -35,6 +35,7 @@ _ID_COLUMNS = {
     Prefix.KEY: ("credential_id", "parent_id", "family_id", "key_id"),
     Prefix.OPERATOR: ("operator_id", "invited_by", "approved_by"),
     Prefix.CALLBACK: ("callback_id",),
+    Prefix.ATTEMPT: ("attempt_id",),
     Prefix.SOURCE: ("source_id",),
     Prefix.ASSIGNMENT: ("assignment_id",),
     Prefix.ROOM: ("room_id",),

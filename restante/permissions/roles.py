@@ -38,6 +38,7 @@ class Permission(StrEnum):
     SCHEDULES_MANAGE = "schedules.manage"
     DEVICES_APPROVE = "devices.approve"
     CALLBACKS_READ = "callbacks.read"
+    CALLBACKS_DEBUG = "callbacks.debug"
     SOURCES_READ = "sources.read"
     AUDIT_READ = "audit.read"
     GRANTS_READ = "grants.read"
@@ -130,6 +131,11 @@ RULES: Mapping[Permission, PermissionRule] = {
     ),
     Permission.CALLBACKS_READ: PermissionRule(
         "view webhooks and their deliveries", _TENANT_ROLES, scope=TenantScope.CALLBACKS_READ
+    ),
+    Permission.CALLBACKS_DEBUG: PermissionRule(
+        "send test deliveries, retry webhooks, and view their full URLs, network errors and "
+        "response excerpts",
+        _ADMIN,
     ),
     Permission.SOURCES_READ: PermissionRule(
         "view sources and their delivery counts", _TENANT_ROLES, scope=TenantScope.SOURCES_READ

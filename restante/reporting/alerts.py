@@ -49,6 +49,7 @@ from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.stats import inbox_depth, sample
+from restante.webhooks.health import UnhealthyCallbacks, list_unhealthy
 
 MAX_NEARLY_FULL = 20
 
@@ -219,6 +220,7 @@ class Alerts:
         unread: The latest escalations to operators whose event is still pending.
         refusing_sources: The sources that have refused a delivery recently.
         paused_schedules: The schedules that paused themselves.
+        webhooks: The outbound webhooks that are failing or have failed their challenge.
         sampled: The tenant's totals at the last sample, or None if there is no recent sample.
     """
 
@@ -234,6 +236,7 @@ class Alerts:
     unread: Sequence[Escalation]
     refusing_sources: Sequence[RefusingSource]
     paused_schedules: Sequence[Schedule]
+    webhooks: UnhealthyCallbacks
     sampled: DepthSnapshot | None
     oldest_sampled_at: datetime | None
 
@@ -295,6 +298,7 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
         disabled=[item for item in waiting if item.agent.status is not ClientStatus.ACTIVE],
         refusing_sources=list_refusing_sources(session, administrator, limit=MAX_PRODUCERS),
         paused_schedules=list_self_paused(session, administrator, limit=MAX_PRODUCERS),
+        webhooks=list_unhealthy(session, administrator),
         sampled=snapshot,
         oldest_sampled_at=now - snapshot.oldest_pending_age
         if snapshot is not None and snapshot.pending

@@ -58,6 +58,7 @@ from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, presence, scheduled_event
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.stats import inbox_depth
+from restante.storage.tables.webhooks import callback
 
 INBOX_COUNT_CAP = 10_000
 LIVE_COUNT_CAP = 100
@@ -75,7 +76,9 @@ class InboxOverview:
     """An agent and the contents of its inbox.
 
     Attributes:
-        has_callback: The agent has an active callback.
+        has_callback: The agent has an active callback whose circuit is not open.
+        callback_status: `active` if any of its callbacks is, or else `suspended`,
+            `pending_approval` or `challenge_failed`. None if it has no such callback.
         counts: The events in each unfinished status, up to COUNT_CAP + 1. A count above
             LIVE_COUNT_CAP may be as old as the last sample.
     """
@@ -83,6 +86,7 @@ class InboxOverview:
     agent: Client
     streams: int
     has_callback: bool
+    callback_status: str | None
     counts: Mapping[Status, int]
     oldest_pending_at: datetime | None
     head: int
@@ -125,6 +129,7 @@ def load_inbox_overview(
         agent=agent,
         streams=row.streams,
         has_callback=bool(row.has_callback),
+        callback_status=row.callback_status,
         counts=counts,
         oldest_pending_at=oldest_at,
         head=row.head,
@@ -188,6 +193,15 @@ _OVERVIEW = (
         .scalar_subquery()
         .label("streams"),
         has_active_callback(bindparam("recipient")).label("has_callback"),
+        select(callback.c.status)
+        .where(
+            callback.c.agent_id == bindparam("recipient"),
+            callback.c.status.not_in(("rejected", "removed")),
+        )
+        .order_by(callback.c.status != "active", callback.c.status.desc())
+        .limit(1)
+        .scalar_subquery()
+        .label("callback_status"),
     )
     .select_from(inbox)
     .where(inbox.c.recipient_id == bindparam("recipient"))

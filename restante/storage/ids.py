@@ -30,6 +30,7 @@ class Prefix(StrEnum):
     SERVICE = "svc"
     EVENT = "evt"
     CALLBACK = "cb"
+    ATTEMPT = "att"
     SOURCE = "src"
     KEY = "key"
     OPERATOR = "opr"

@@ -4,4 +4,6 @@ Read `callbacks` first for the model and its states. An agent registers a callba
 its receiver passes a challenge (`challenge`, `challenger`), and an administrator approves it
 (`approval`). The `relay` then leases the callback (`scheduler`), claims events and posts them
 (`delivery`, `signing`), and records the results (`attempts`, `circuit_breaker`).
+
+Operators check a callback with `health` and `diagnostics`, and act on it with `manual`.
 """

@@ -31,6 +31,7 @@ from restante.webhooks.callbacks import (
     Callback,
     CallbackMode,
     CallbackTransition,
+    NetworkCause,
     Status,
     VerifiedEndpoint,
     callback_from_row,
@@ -56,11 +57,13 @@ class ChallengeResult:
         reason: Why the challenge failed, or None if it passed.
         endpoint: The endpoint that responded, if the challenge passed.
         note: Details of a network failure, for platform operators only.
+        cause: The kind of network failure. It is discarded unless the callback is approved.
     """
 
     reason: ChallengeFailure | None
     endpoint: VerifiedEndpoint | None = None
     note: str | None = None
+    cause: NetworkCause | None = None
 
 
 def record_challenge(
@@ -93,7 +96,11 @@ def record_challenge(
     session.connection().execute(
         update(callback)
         .where(callback.c.callback_id == challenge.callback_id)
-        .values(challenge_ends_at=None, **row)
+        .values(
+            challenge_ends_at=None,
+            challenge_cause=result.cause if before.is_approved else None,
+            **row,
+        )
     )
     outcome = AuditOutcome.DONE if reason is None else AuditOutcome.FAILED
     action, target = Action.CALLBACK_CHALLENGE, before.public_id

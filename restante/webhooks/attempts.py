@@ -3,8 +3,9 @@
 Recording an attempt settles its event and updates the callback's circuit breaker. The event's rows
 are locked before the callback's row.
 
-Listed attempts never include response bodies. All network failures look the same and have no
-duration. Otherwise anyone who controls a DNS name could use callbacks to scan the network.
+The attempts that the APIs list never include response bodies. All network failures look the same
+and have no duration. Otherwise anyone who controls a DNS name could use callbacks to scan the
+network. `restante.webhooks.diagnostics` has the details that a tenant admin may see.
 """
 
 from __future__ import annotations
@@ -13,24 +14,25 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Protocol
 
-from sqlalchemy import insert, select, update
+import orjson
+from sqlalchemy import false, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.errors import NotFound, StaleClaim
-from restante.inbox.failures import Failure
+from restante.inbox.failures import Failure, is_erased
 from restante.inbox.failures import FailureOutcome as EventOutcome
 from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_one
 from restante.instrumentation import EngineMetric, record_metric
 from restante.permissions.principal import Principal
-from restante.permissions.roles import Permission
+from restante.permissions.roles import Permission, role_allows
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.webhooks import callback, callback_attempt
-from restante.webhooks.callbacks import Callback, Status, find_callback
+from restante.webhooks.callbacks import Callback, NetworkCause, Status, find_callback
 from restante.webhooks.circuit_breaker import CIRCUIT_TRANSITIONS, Circuit, CircuitEvent
 from restante.webhooks.delivery import (
     MAX_DELIVERY_FAILURES,
@@ -41,11 +43,15 @@ from restante.webhooks.delivery import (
     DeliveryResult,
     compute_backoff,
 )
+from restante.webhooks.excerpts import store_excerpt
 from restante.webhooks.registration import prepare_suspension
 from restante.webhooks.scheduler import IDLE_DELAY, CallbackLease
 
 RELEASE_DELAY = timedelta(seconds=1)
 """The delay of a release. Repeated releases without a delay would quarantine a harmless event."""
+ATTEMPT_COLUMNS = tuple(column for column in callback_attempt.c if column.name != "request_headers")
+_STORED_HEADERS = frozenset({"Content-Type", "Signature-Input", "webhook-id", "webhook-timestamp"})
+"""The other headers are signatures, or derive from content that can be redacted or erased."""
 
 
 class CallbackHealthRow(Protocol):
@@ -54,12 +60,14 @@ class CallbackHealthRow(Protocol):
     circuit: str
     failures: int
     failing_since: datetime | None
+    rejections: int
     lease_generation: int
 
 
 class DeliveryAttemptRow(Protocol):
     """A stored delivery attempt."""
 
+    attempt_id: bytes
     at: datetime
     event_id: bytes | None
     outcome: str
@@ -67,6 +75,8 @@ class DeliveryAttemptRow(Protocol):
     duration_ms: int
     attempt: int
     next_at: datetime | None
+    is_test: bool
+    cause: str | None
 
 
 def record_attempt(
@@ -85,7 +95,7 @@ def record_attempt(
     Args:
         final_concurrency: If given, end the lease and start the next one with this concurrency.
     """
-    _try_settle(session, delivery, _build_settlement(delivery, result))
+    is_settled = _try_settle(session, delivery, _build_settlement(delivery, result))
     connection = session.connection()
     row = connection.execute(
         select(callback).where(callback.c.callback_id == lease.callback.id).with_for_update()
@@ -95,19 +105,22 @@ def record_attempt(
         row.lease_generation == lease.generation and row.status == Status.ACTIVE.value
     )
     values = _apply_result_to_callback(session, row, lease, result, now) if is_lease_current else {}
-    connection.execute(
-        insert(callback_attempt).values(
-            attempt_id=new_id(),
-            callback_id=lease.callback.id,
-            event_id=delivery.event_id,
-            at=now,
-            outcome=result.outcome.value,
-            status=result.status,
-            duration_ms=round(result.seconds * 1000),
-            attempt=delivery.attempt,
-            next_at=values.get("due_at"),
-        )
+    attempt_id, event_id = new_id(), delivery.event_id
+    insert_attempt(
+        session,
+        attempt_id,
+        row.callback_id,
+        result,
+        event_id=event_id,
+        at=now,
+        attempt=delivery.attempt,
+        next_at=values.get("due_at"),
     )
+    # An event that was erased during the request must not come back in the response.
+    if not result.outcome.is_success and (
+        event_id is None or (is_settled and not is_erased(session, event_id))
+    ):
+        store_excerpt(session, attempt_id, row.callback_id, result.response_body, event_id=event_id)
     record_metric(session, EngineMetric.CALLBACK_TRIED, result.outcome.value)
     if not is_lease_current:
         return False
@@ -124,6 +137,28 @@ def record_attempt(
         update(callback).where(callback.c.callback_id == lease.callback.id).values(values)
     )
     return continues
+
+
+def insert_attempt(
+    session: Session, attempt_id: bytes, callback_id: bytes, result: DeliveryResult, **columns: Any
+) -> None:
+    """Store an attempt. `columns` has `at`, `attempt` and any other values that are not in `result`."""
+    headers = {
+        name: value if name in _STORED_HEADERS else None
+        for name, value in result.request_headers.items()
+    }
+    session.connection().execute(
+        insert(callback_attempt).values(
+            attempt_id=attempt_id,
+            callback_id=callback_id,
+            outcome=result.outcome.value,
+            status=result.status,
+            duration_ms=round(result.seconds * 1000),
+            cause=result.cause,
+            request_headers=orjson.dumps(headers).decode(),
+            **columns,
+        )
+    )
 
 
 def release_unsent(session: Session, delivery: Delivery) -> None:
@@ -145,13 +180,15 @@ def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle:
     )
 
 
-def _try_settle(session: Session, delivery: Delivery, settlement: Settlement | None) -> None:
+def _try_settle(session: Session, delivery: Delivery, settlement: Settlement | None) -> bool:
+    """Apply a settlement, and return whether it took effect. The event is then locked."""
     if settlement is None:
-        return
+        return False
     try:
         settle_one(session, delivery.agent, settlement)
     except (StaleClaim, NotFound):
-        return  # The receiver or an operator settled it first, or the lease expired.
+        return False  # The receiver or an operator settled it first, or the lease expired.
+    return True
 
 
 def _build_settlement(delivery: Delivery, result: DeliveryResult) -> Settlement | None:
@@ -215,9 +252,9 @@ def _apply_result_to_callback(
         return values | {"due_at": now + delay, "lease_generation": row.lease_generation + 1}
     values = {"failures": 0, "failing_since": None, **duration}
     values["circuit"] = CIRCUIT_TRANSITIONS[circuit, CircuitEvent.ANSWERED].value
-    if result.outcome is not DeliveryOutcome.REFUSED:
-        values["delivered_at"] = now
-    return values
+    if result.outcome is DeliveryOutcome.REFUSED:
+        return values | {"rejections": row.rejections + 1}
+    return values | {"rejections": 0, "delivered_at": now}
 
 
 def _suspend_and_audit(
@@ -238,10 +275,12 @@ class DeliveryAttempt:
     Attributes:
         event_id: The delivered event, or None for a notification.
         status: The HTTP status, or None if there was no response.
-        duration_ms: The duration, or None if there was no response.
+        duration_ms: The duration, or None if there was no response and the cause is hidden.
         next_at: When the callback was scheduled to be retried.
+        cause: Why there was no response, or None if the reader may not know.
     """
 
+    attempt_id: str
     at: datetime
     event_id: str | None
     outcome: DeliveryOutcome
@@ -249,6 +288,13 @@ class DeliveryAttempt:
     duration_ms: int | None
     attempt: int
     next_at: datetime | None
+    is_test: bool
+    cause: NetworkCause | None
+
+    @property
+    def succeeded(self) -> bool:
+        """Return whether the receiver responded with 2xx."""
+        return self.outcome.is_success
 
 
 def list_attempts(
@@ -258,6 +304,7 @@ def list_attempts(
     *,
     limit: int,
     token: str | None = None,
+    with_tests: bool = False,
 ) -> tuple[list[DeliveryAttempt], str | None]:
     """Return a page of a callback's retained attempts, newest first, and the next page token.
 
@@ -265,7 +312,10 @@ def list_attempts(
     """
     admin.require(Permission.CALLBACKS_READ)
     hook = find_callback(session, admin.tenant_id, public_id)
-    return _load_page(session, hook, limit=limit, token=token)
+    with_cause = may_diagnose(admin, hook)
+    return _load_page(
+        session, hook, limit=limit, token=token, with_tests=with_tests, with_cause=with_cause
+    )
 
 
 def list_own_attempts(
@@ -277,11 +327,19 @@ def list_own_attempts(
 
 
 def _load_page(
-    session: Session, hook: Callback, *, limit: int, token: str | None
+    session: Session,
+    hook: Callback,
+    *,
+    limit: int,
+    token: str | None,
+    with_tests: bool = False,
+    with_cause: bool = False,
 ) -> tuple[list[DeliveryAttempt], str | None]:
     query_key = ("attempts", hook.tenant_id.hex(), hook.public_id)
     before = pagination.decode(session, query_key, token)
-    query = select(callback_attempt).where(callback_attempt.c.callback_id == hook.id)
+    query = select(*ATTEMPT_COLUMNS).where(callback_attempt.c.callback_id == hook.id)
+    if not with_tests:
+        query = query.where(callback_attempt.c.is_test == false())
     if before is not None:
         query = query.where(callback_attempt.c.attempt_id < bytes.fromhex(before))
     newest_first = query.order_by(callback_attempt.c.attempt_id.desc()).limit(limit + 1)
@@ -289,17 +347,27 @@ def _load_page(
     page, next_token = pagination.paginate(
         session, query_key, rows, limit, lambda row: row.attempt_id.hex()
     )
-    return list(map(_attempt_from_row, page)), next_token
+    return [attempt_from_row(row, with_cause=with_cause) for row in page], next_token
 
 
-def _attempt_from_row(row: DeliveryAttemptRow) -> DeliveryAttempt:
+def may_diagnose(admin: Administrator, hook: Callback) -> bool:
+    """Return whether the caller may see a callback's network errors and response excerpts."""
+    is_admin = admin.role is not None and role_allows(admin.role, Permission.CALLBACKS_DEBUG)
+    return is_admin and hook.is_approved
+
+
+def attempt_from_row(row: DeliveryAttemptRow, *, with_cause: bool) -> DeliveryAttempt:
+    """Build an attempt from its row. Without `with_cause`, all network failures look the same."""
     outcome = DeliveryOutcome(row.outcome)
     return DeliveryAttempt(
+        attempt_id=encode_id(Prefix.ATTEMPT, row.attempt_id),
         at=row.at,
         event_id=None if row.event_id is None else encode_id(Prefix.EVENT, row.event_id),
         outcome=DeliveryOutcome.FAILED if outcome is DeliveryOutcome.BLOCKED else outcome,
         status=row.status,
-        duration_ms=None if row.status is None else row.duration_ms,
+        duration_ms=row.duration_ms if with_cause or row.status is not None else None,
         attempt=row.attempt,
         next_at=row.next_at,
+        is_test=bool(row.is_test),
+        cause=NetworkCause(row.cause) if with_cause and row.cause else None,
     )

@@ -12,10 +12,11 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, Protocol
 
-from sqlalchemy import Select, and_, func, literal, select, true
+from sqlalchemy import Select, and_, func, literal, or_, select, true
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.egress.errors import CallFailed, EgressRefused
 from restante.errors import CallbackConflict, NotFound
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
@@ -44,6 +45,7 @@ class CallbackRow(Protocol):
     challenge_id: bytes | None
     challenge_ends_at: datetime | None
     challenge_reason: str | None
+    challenge_cause: str | None
     challenged_at: datetime | None
     challenge_failures: int
     challenge_failing_since: datetime | None
@@ -53,6 +55,7 @@ class CallbackRow(Protocol):
     challenge_latency_ms: int  # Read only if `challenge_address_class` is set.
     failures: int
     failing_since: datetime | None
+    rejections: int
     circuit: str
     due_at: datetime | None
     suspended_at: datetime | None
@@ -164,6 +167,22 @@ class AddressClass(StrEnum):
     ALLOWED = "allowed"  # Allowed by RESTANTE_EGRESS_ALLOW.
 
 
+class NetworkCause(StrEnum):
+    """Why a request got no response. It never names an address or the rule that blocked it."""
+
+    BLOCKED = "blocked"
+    LOOKUP = "lookup"
+    CONNECT = "connect"
+    TLS = "tls"
+    TIMEOUT = "timeout"
+    PROTOCOL = "protocol"
+
+    @classmethod
+    def from_error(cls, error: EgressRefused | CallFailed) -> NetworkCause:
+        """Return the cause of an egress error."""
+        return cls.BLOCKED if isinstance(error, EgressRefused) else cls(error.cause.value)
+
+
 @dataclass(frozen=True, slots=True)
 class VerifiedEndpoint:
     """The endpoint that passed the last challenge. `latency_ms` covers the whole request."""
@@ -181,7 +200,10 @@ class Callback:
     Attributes:
         projects: The project slugs, or None for all projects in which the agent is granted
             `callback`.
+        challenge_cause: Why the last challenge could not reach an approved endpoint. Only tenant
+            admins may see it.
         failures: The number of consecutive failed deliveries.
+        rejections: The number of consecutive events that the receiver rejected.
         next_try_at: When the backoff ends, if the callback is active and its circuit is open.
         endpoint: The endpoint that passed the last challenge.
     """
@@ -201,11 +223,13 @@ class Callback:
     challenge_id: bytes | None
     challenge_ends_at: datetime | None
     challenge_reason: str | None
+    challenge_cause: NetworkCause | None
     challenged_at: datetime | None
     challenge_failures: int
     challenge_failing_since: datetime | None
     failures: int
     failing_since: datetime | None
+    rejections: int
     circuit: Circuit
     next_try_at: datetime | None
     suspended_at: datetime | None
@@ -216,6 +240,11 @@ class Callback:
     def public_id(self) -> str:
         """Return the public id, `cb_…`."""
         return encode_id(Prefix.CALLBACK, self.id)
+
+    @property
+    def is_approved(self) -> bool:
+        """Return whether an administrator has approved the current URL and not rejected it since."""
+        return self.status in (Status.ACTIVE, Status.SUSPENDED)
 
     def status_after(self, transition: CallbackTransition) -> Status:
         """Return the status after a transition, or raise CallbackConflict if it is not allowed."""
@@ -364,11 +393,13 @@ def callback_from_row(row: CallbackRow) -> Callback:
         challenge_id=row.challenge_id,
         challenge_ends_at=row.challenge_ends_at,
         challenge_reason=row.challenge_reason,
+        challenge_cause=None if row.challenge_cause is None else NetworkCause(row.challenge_cause),
         challenged_at=row.challenged_at,
         challenge_failures=row.challenge_failures,
         challenge_failing_since=row.challenge_failing_since,
         failures=row.failures,
         failing_since=row.failing_since,
+        rejections=row.rejections,
         circuit=circuit,
         next_try_at=row.due_at if circuit is Circuit.OPEN else None,
         suspended_at=row.suspended_at,
@@ -396,6 +427,14 @@ def count_callbacks(
     return int(session.connection().execute(query).scalar_one())
 
 
+_IS_FAILING = and_(
+    callback.c.status == Status.ACTIVE.value,
+    or_(
+        callback.c.failures > 0, callback.c.rejections > 0, callback.c.challenge_reason.is_not(None)
+    ),
+)
+
+
 def list_for_review(
     session: Session,
     admin: Administrator,
@@ -405,21 +444,25 @@ def list_for_review(
     status: Status | None = None,
     agent_id: bytes | None = None,
     include_pending: bool = True,
+    failing: bool = False,
 ) -> CallbackPage:
     """Return a page of the tenant's callbacks, optionally filtered by status and agent.
 
     Args:
         include_pending: Whether to include callbacks that are waiting for approval.
+        failing: Whether to list only active callbacks whose last delivery or challenge failed.
 
     Raises:
         PageTokenInvalid: `token` does not belong to this query.
     """
     admin.require(Permission.CALLBACKS_READ)
     filters = (status or "", "" if agent_id is None else agent_id.hex(), str(include_pending))
-    query_key = ("callbacks-in-review", admin.tenant_id.hex(), *filters)
+    query_key = ("callbacks-in-review", admin.tenant_id.hex(), *filters, str(failing))
     conditions = [] if include_pending else [callback.c.status != Status.PENDING_APPROVAL.value]
     if status is not None:
         conditions.append(callback.c.status == status.value)
+    if failing:
+        conditions.append(_IS_FAILING)
     if agent_id is not None:
         conditions.append(callback.c.agent_id == agent_id)
     return _load_page(session, query_key, and_(true(), *conditions), admin.tenant_id, limit, token)

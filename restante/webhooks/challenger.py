@@ -39,6 +39,7 @@ from restante.webhooks.callbacks import (
     AddressClass,
     Callback,
     CallbackTransition,
+    NetworkCause,
     Status,
     VerifiedEndpoint,
     find_callback,
@@ -137,7 +138,7 @@ class Challenger:
                 store_result(session, agent, key.key, pending.callback_id.hex())
             return pending
 
-        with self._acquire_slot():
+        with self.acquire_slot():
             pending = self._database.run(begin)
             if isinstance(pending, Callback):
                 return pending, True
@@ -145,7 +146,7 @@ class Challenger:
 
     def rechallenge(self, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> Callback:
         """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
-        with self._acquire_slot():
+        with self.acquire_slot():
             challenge = self._database.run(
                 lambda s: registration.restart_challenge(
                     s, agent.tenant_id, callback_id, self.secrets, agent_id=agent.id
@@ -163,7 +164,7 @@ class Challenger:
                 session, admin.tenant_id, hook.id, self.secrets, agent_id=None
             )
 
-        with self._acquire_slot():
+        with self.acquire_slot():
             return self.finish(admin.tenant_id, self._database.run(begin), audit=admin.audit)
 
     def change(
@@ -187,7 +188,7 @@ class Challenger:
             )
             return pending or lock_callback(session, agent.tenant_id, hook.id)
 
-        with self._acquire_slot():
+        with self.acquire_slot():
             pending = self._database.run(begin)
             if isinstance(pending, Callback):
                 return pending
@@ -217,7 +218,11 @@ class Challenger:
                 total_seconds=CHALLENGE_TIMEOUT_SECONDS,
             )
         except (EgressRefused, CallFailed) as error:
-            return ChallengeResult(ChallengeFailure.UNREACHABLE, note=describe_egress_error(error))
+            return ChallengeResult(
+                ChallengeFailure.UNREACHABLE,
+                note=describe_egress_error(error),
+                cause=NetworkCause.from_error(error),
+            )
         reason = check_response(challenge, response)
         endpoint = (
             None if reason is not None else describe_endpoint(self.policy, challenge.url, response)
@@ -259,10 +264,12 @@ class Challenger:
             raise ChallengeFailed(_FAILURE_MESSAGES[reason], reason=reason.value) from None
 
     @contextmanager
-    def _acquire_slot(self) -> Iterator[None]:
+    def acquire_slot(self) -> Iterator[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
         if not self._slots.acquire(blocking=False):
-            raise Overloaded("Too many webhook challenges are in progress. Retry in a few seconds.")
+            raise Overloaded(
+                "Too many webhook challenges and tests are in progress. Retry in a few seconds."
+            )
         try:
             yield
         finally:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from enum import StrEnum
@@ -31,7 +31,7 @@ from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.inbox import lease_entry
-from restante.webhooks.callbacks import CallbackMode
+from restante.webhooks.callbacks import CallbackMode, NetworkCause
 from restante.webhooks.scheduler import (
     CallbackLease,
     DeliveryPermissions,
@@ -60,6 +60,11 @@ class DeliveryOutcome(StrEnum):
     REFUSED = "refused"  # 400, 409, 413, 422: counts as a failed attempt of the event
     FAILED = "failed"  # any other status, or no response: counts against the callback alone
     BLOCKED = "blocked"  # the URL is not allowed any more
+
+    @property
+    def is_success(self) -> bool:
+        """Return whether the receiver responded with 2xx."""
+        return self in (DeliveryOutcome.DELIVERED, DeliveryOutcome.ACCEPTED)
 
 
 def classify_status(status: int, *, carried_event: bool = True) -> DeliveryOutcome:
@@ -142,12 +147,22 @@ EMPTY_BATCH = DeliveryBatch([], is_last=True)
 
 @dataclass(frozen=True, slots=True)
 class DeliveryResult:
-    """The result of a delivery. `retry_after` is the delay that the receiver requested."""
+    """The result of a delivery.
+
+    Attributes:
+        retry_after: The delay that the receiver requested.
+        cause: Why there was no response.
+        request_headers: The headers that were signed and sent, including the signatures.
+        response_body: The first 4 KiB of the response.
+    """
 
     outcome: DeliveryOutcome
     status: int | None
     seconds: float
     retry_after: timedelta | None = None
+    cause: NetworkCause | None = None
+    request_headers: Mapping[str, str] = field(default_factory=dict, repr=False)
+    response_body: bytes = field(default=b"", repr=False)
 
 
 def consumer_name(lease: CallbackLease) -> str:

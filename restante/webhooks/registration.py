@@ -53,6 +53,7 @@ UNSCHEDULED_COLUMNS: dict[str, Any] = {"due_at": None, "challenge_due_at": None}
 RESET_COLUMNS: dict[str, Any] = {
     "failures": 0,
     "failing_since": None,
+    "rejections": 0,
     "circuit": Circuit.CLOSED.value,
     "concurrency": 1,
     "last_duration_ms": None,
@@ -177,7 +178,7 @@ def change(
             **UNSCHEDULED_COLUMNS,
         }
         row |= {"approved_at": None, "challenged_at": None, "challenge_address_class": None}
-        row |= {**RESET_COLUMNS, "notified_cursor": None}
+        row |= {**RESET_COLUMNS, "notified_cursor": None, "challenge_cause": None}
     session.connection().execute(update(callback).where(is_callback).values(changed_at=now, **row))
     _record_audit(
         session,

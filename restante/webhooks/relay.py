@@ -23,8 +23,6 @@ from sqlalchemy.orm import Session
 from restante.audit.entries import SERVER
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import Egress
-from restante.egress.errors import CallFailed, EgressRefused
-from restante.egress.url import parse_url
 from restante.errors import CallbackConflict, NotFound, Overloaded, RateLimited
 from restante.storage.clock import database_now
 from restante.storage.tables.webhooks import callback
@@ -33,16 +31,13 @@ from restante.storage.transaction import Database
 from restante.webhooks.approval import CHALLENGE_RETRY_DELAY, record_challenge
 from restante.webhooks.attempts import end_lease, record_attempt, release_unsent
 from restante.webhooks.challenge import Challenge
-from restante.webhooks.challenger import Challenger, describe_egress_error
+from restante.webhooks.challenger import Challenger
 from restante.webhooks.circuit_breaker import next_concurrency
 from restante.webhooks.delivery import (
     Delivery,
     DeliveryBatch,
-    DeliveryOutcome,
     DeliveryResult,
     LeaseEnded,
-    classify_status,
-    parse_retry_after,
     prepare_batch,
 )
 from restante.webhooks.registration import restart_challenge
@@ -54,7 +49,7 @@ from restante.webhooks.scheduler import (
     lease_callbacks,
 )
 from restante.webhooks.secrets import CallbackSecrets
-from restante.webhooks.signing import build_signed_headers
+from restante.webhooks.sending import send_signed
 
 
 class DeliverySpan(Protocol):
@@ -87,7 +82,6 @@ def untraced(lease: CallbackLease, delivery: Delivery) -> Iterator[DeliverySpan]
 
 log = logging.getLogger("restante.webhooks")
 
-DELIVERY_TIMEOUT_SECONDS = 10.0
 MAX_DELIVERIES_PER_LEASE = 50
 MAX_CLAIMING_SECONDS = 10.0
 """After this time a lease claims no more events, because other callbacks may need its slot."""
@@ -190,47 +184,17 @@ class Relay:
     def post(self, lease: CallbackLease, delivery: Delivery) -> DeliveryResult:
         """Send one delivery. The egress policy checks the URL every time. Raises LeaseEnded."""
         with self._tracing(lease, delivery) as span:
-            result = self._send(lease, delivery, span.traceparent)
+            result = send_signed(
+                self._egress,
+                lease.callback,
+                delivery,
+                carries_event=delivery.event_id is not None,
+                traceparent=span.traceparent,
+                before_send=partial(self._check_lease, lease),
+                clock=self._clock,
+            )
             span.record_result(result)
         return result
-
-    def _send(
-        self, lease: CallbackLease, delivery: Delivery, traceparent: str | None
-    ) -> DeliveryResult:
-        started = self._clock()
-        try:
-            headers = build_signed_headers(
-                parse_url(lease.callback.url),
-                delivery.body,
-                message_id=delivery.message_id,
-                signer=delivery.signer,
-                now=delivery.now,
-            )
-            if traceparent is not None:
-                headers["traceparent"] = traceparent
-            response = self._egress.send(
-                "POST",
-                lease.callback.url,
-                headers=headers,
-                body=delivery.body,
-                total_seconds=DELIVERY_TIMEOUT_SECONDS,
-                before_send=partial(self._check_lease, lease),
-            )
-        except (EgressRefused, CallFailed) as error:
-            blocked = isinstance(error, EgressRefused)
-            log.info(
-                "A webhook delivery failed.",
-                extra={
-                    "verb": "callback_failed",
-                    "callback": lease.callback.public_id,
-                    "detail": describe_egress_error(error),
-                },
-            )
-            outcome = DeliveryOutcome.BLOCKED if blocked else DeliveryOutcome.FAILED
-            return DeliveryResult(outcome, None, self._clock() - started)
-        requested_delay = parse_retry_after(response, delivery.now)
-        outcome = classify_status(response.status, carried_event=delivery.event_id is not None)
-        return DeliveryResult(outcome, response.status, response.seconds, requested_delay)
 
     def challenge_due(self, *, limit: int) -> int:
         """Challenge up to `limit` active callbacks that are due, and return how many were challenged.

@@ -53,6 +53,7 @@ from restante.storage.tables.webhooks import (
     callback_attempt,
     callback_challenge,
     callback_host,
+    callback_response,
     callback_secret,
 )
 from restante.storage.transaction import Database
@@ -92,6 +93,7 @@ EXPIRY_COLUMNS = (
     (callback_secret.c.signs_until, timedelta(0)),
     (callback_challenge.c.sent_at, timedelta(days=1)),
     (callback_host.c.challenged_at, timedelta(days=1)),
+    (callback_response.c.expires_at, timedelta(0)),
     (source_secret.c.expires_at, timedelta(0)),
     (unread_escalation.c.created_at, timedelta(days=30)),
     # After this, the next assignment with the same key is routed from scratch.

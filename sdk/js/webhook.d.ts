@@ -7,7 +7,7 @@ export class VerificationError extends Error {}
 export type Jwks = { keys: JsonWebKey[] };
 /**
  * For a delivery, `id` is the event ID, which stays the same when the server retries. For a challenge, respond with 200
- * and `response` as the application/json body.
+ * and `response` as the application/json body. A verified test delivery from the console also has the kind "challenge".
  */
 export type Received = { kind: "delivery"; id: string; body: JsonObject } | { kind: "challenge"; response: string };
 

@@ -30,9 +30,10 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import operator
 from restante.storage.tables.schedules import schedule
 from restante.storage.tables.stats import DELIVERED_CLASSES, tenant_history
+from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.console.support.publishing import deliver, make_schedule, make_source
-from tests.blueprints.support.callbacks import call_out_to, decided, registered
+from tests.blueprints.support.callbacks import call_out_to, decided, register, registered
 from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
 from tests.support.ports import free_port
 from tests.support.serving import RestanteCommand, Served
@@ -180,6 +181,29 @@ def _fill(one: SeededServer, poison: int) -> None:
         "source_id": _add_sources(one),
         "schedule_id": _add_schedules(one, boss),
         "slug": "billing",
+    }
+    one.ids |= _add_webhooks(one.world, boss)
+
+
+def _add_webhooks(world: World, admin: Caller) -> dict[str, str]:
+    """Create a healthy webhook, a failing one and one that failed its challenge. Return their IDs."""
+    scopes = verbs("dispatch", "read", "claim", "callback")
+    tracker, notifier = (world.agent(TENANT, name, scopes) for name in ("tracker", "notifier"))
+    healthy = registered(tracker, mode="notify", url="https://api.example.com/hooks/tracking")
+    failing = registered(notifier, url="https://api.example.com/hooks/notify/Zk81xQ0pLm27?v=2")
+    for callback_id in (healthy, failing):
+        assert decided(admin, callback_id, "approve").status_code == 200
+    add_attempts(world, healthy, *[204] * 11, 503, *[204] * 12)
+    event_id = admin.publish(notifier, project="dispatch")[0]["event_id"]
+    attempt_id = add_attempts(world, failing, *[204] * 13, *[502] * 7, event_id=event_id)
+    call_out_to(world, error="no such host")
+    unverified = register(tracker, mode="notify", url="https://staging.example.org/hooks")
+    call_out_to(world)
+    return {
+        "healthy_webhook": healthy,
+        "failing_webhook": failing,
+        "unverified_webhook": unverified.json["callback_id"],
+        "attempt_id": attempt_id,
     }
 
 

@@ -10,23 +10,14 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from blueprints.console.filters import duration
-from restante.webhooks.approval import RECHALLENGE_INTERVAL
-from restante.webhooks.callbacks import AddressClass, Callback, Status
+from blueprints.console.access.callback_health import CAUSES, describe_health
+from blueprints.console.filters import age
+from restante.webhooks.callbacks import AddressClass, Status
+from restante.webhooks.health import Condition, Health
 
-HOUR = timedelta(hours=1)
-_STEP_INDEX = {
-    Status.CHALLENGE_FAILED: 1,
-    Status.PENDING_APPROVAL: 2,
-    Status.REJECTED: 2,
-    Status.ACTIVE: 3,
-    Status.SUSPENDED: 3,
-}
-_EXITS = (Status.CHALLENGE_FAILED, Status.REJECTED, Status.SUSPENDED)
 EXPIRY_WARNING = timedelta(days=14)
 CHALLENGE_FAILURES = {
-    "unreachable": "The connection failed or timed out. Check DNS, the TLS certificate and the "
-    "firewall. For details, run restante egress check on the server.",
+    "unreachable": "The connection failed or timed out. Check DNS, the TLS certificate and the firewall.",
     "status": "The endpoint responded with a status other than 200.",
     "body": "The endpoint responded with 200, but the body has no challenge_response field.",
     "signature": "The challenge_response is incorrect. Check that the endpoint uses the current secret.",
@@ -50,7 +41,7 @@ class StepMark(StrEnum):
     NOW = "now"
     HEALTHY = "ok"  # The current step, which needs no action.
     EXIT = "exit"
-    UPCOMING = "todo"
+    FAILED = "bad"
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,58 +63,40 @@ class LifecycleStep:
     @property
     def current(self) -> bool:
         """Whether the callback is at this step."""
-        return self.mark in (StepMark.NOW, StepMark.HEALTHY, StepMark.EXIT)
+        return self.mark is not StepMark.DONE
 
 
-def build_lifecycle(callback: Callback, now: datetime) -> list[LifecycleStep]:
-    """Return the four steps from registration to delivery."""
-    position = _STEP_INDEX[callback.status]
-    notes = [
-        StepNote(at=callback.created_at),
-        _challenge_note(callback),
-        _approval_note(callback, now),
-        _delivery_note(callback),
+def build_lifecycle(health: Health, now: datetime) -> list[LifecycleStep]:
+    """Return the steps that the callback has been through. The last one is its current condition."""
+    callback, line = health.callback, describe_health(health, now)
+    passed = [("Registered", callback.created_at)]
+    if callback.status is not Status.CHALLENGE_FAILED and callback.challenged_at is not None:
+        passed.append(("Challenge passed", callback.challenged_at))
+    if callback.approved_at is not None:
+        passed.append(("Approved", callback.approved_at))
+    mark = {"green": StepMark.HEALTHY, "red": StepMark.FAILED}.get(line.tone, StepMark.NOW)
+    if callback.status in (Status.REJECTED, Status.SUSPENDED):
+        mark = StepMark.EXIT
+    return [
+        *(LifecycleStep(title, StepMark.DONE, StepNote(at=at)) for title, at in passed),
+        LifecycleStep(line.label, mark, _current_note(health, now)),
     ]
-    # Only the steps that the callback has reached are named after an outcome.
-    titles = [
-        *("Registered", "Challenge passed", "Approved")[:position],
-        callback_status_label(callback.status),
-        *("Registration", "Challenge", "Approval", "Delivery")[position + 1 :],
-    ]
-    marks = [StepMark.DONE] * position + [StepMark.UPCOMING] * (len(titles) - position)
-    marks[position] = StepMark.HEALTHY if callback.status is Status.ACTIVE else StepMark.NOW
-    if callback.status in _EXITS:
-        marks[position] = StepMark.EXIT
-    return [LifecycleStep(*step) for step in zip(titles, marks, notes, strict=True)]
 
 
-def _challenge_note(callback: Callback) -> StepNote:
-    if callback.challenged_at is None:
-        return StepNote("Never passed")
-    failed = callback.status is Status.CHALLENGE_FAILED
-    return StepNote("Last passed " if failed else "", callback.challenged_at)
-
-
-def _delivery_note(callback: Callback) -> StepNote:
-    match callback.status:
-        case Status.ACTIVE:
-            hours = RECHALLENGE_INTERVAL // HOUR
-            return StepNote(f"The challenge is repeated every {hours}\N{NO-BREAK SPACE}hours")
-        case Status.SUSPENDED:
-            return StepNote("Resume the webhook to restart deliveries")
-    return StepNote("Starts after approval")
-
-
-def _approval_note(callback: Callback, now: datetime) -> StepNote:
-    match callback.status:
-        case Status.PENDING_APPROVAL:
-            since = now - (callback.challenged_at or callback.created_at)
-            return StepNote(f"Waiting for {duration(max(since, timedelta(0)))}")
-        case Status.REJECTED:
-            return StepNote("The agent can update the webhook to try again")
-        case Status.CHALLENGE_FAILED:
-            return StepNote("Requires a tenant admin")
-    return StepNote(at=callback.approved_at)
+def _current_note(health: Health, now: datetime) -> StepNote:
+    callback = health.callback
+    match health.condition:
+        case Condition.PENDING_APPROVAL:
+            since = callback.challenged_at or callback.created_at
+            return StepNote(f"Waiting for {age(now - since)}")
+        case Condition.CHALLENGE_FAILED:
+            passed_at = callback.challenged_at
+            return StepNote("Last passed " if passed_at else "Never passed", passed_at)
+        case Condition.FAILING if callback.failing_since is not None:
+            return StepNote("Since ", callback.failing_since)
+        case Condition.SUSPENDED:
+            return StepNote(at=callback.suspended_at)
+    return StepNote()
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,13 +117,17 @@ class ChallengeCheck:
     names: tuple[str, ...] = ()
 
 
-def list_challenge_checks(callback: Callback, now: datetime) -> list[ChallengeCheck]:
+def list_challenge_checks(health: Health, now: datetime) -> list[ChallengeCheck]:
     """Return why the last challenge failed, if it did, and the findings of the last successful one."""
-    return list(_challenge_checks(callback, now))
+    return list(_challenge_checks(health, now))
 
 
-def _challenge_checks(callback: Callback, now: datetime) -> Iterator[ChallengeCheck]:
-    if callback.challenge_reason is not None:
+def _challenge_checks(health: Health, now: datetime) -> Iterator[ChallengeCheck]:
+    callback = health.callback
+    if health.challenge_cause is not None:
+        cause = CAUSES[health.challenge_cause]
+        yield ChallengeCheck("close", "Last challenge", cause.advice, strong=f"{cause.label}. ")
+    elif callback.challenge_reason is not None:
         reason = CHALLENGE_FAILURES.get(callback.challenge_reason, callback.challenge_reason)
         yield ChallengeCheck("close", "Last challenge", reason, strong="Failed. ")
     result = callback.endpoint
@@ -177,6 +154,6 @@ def _check_expiry(ends_at: datetime, now: datetime) -> ChallengeCheck:
     if ends_at - now < EXPIRY_WARNING:
         text = f", on {day}. Renew the certificate before then, or deliveries will fail."
         return ChallengeCheck(
-            "warning", "Certificate expiry", text, strong=f"Expires in {duration(ends_at - now)}"
+            "warning", "Certificate expiry", text, strong=f"Expires in {age(ends_at - now)}"
         )
     return ChallengeCheck("check", "Certificate expiry", day)

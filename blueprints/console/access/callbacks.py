@@ -1,12 +1,12 @@
-"""Callbacks (webhooks): review, approval, suspension and secret rotation.
+"""Callbacks (webhooks): health, approval, tests, retries, suspension and secret rotation.
 
-Every change requires sudo mode. A view that sends a challenge holds no transaction while it waits.
+Every change requires sudo mode. A view that sends a request holds no transaction while it waits.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from urllib.parse import urlsplit
+from datetime import timedelta
 
 from flask import Blueprint, Response, request, url_for
 
@@ -16,6 +16,7 @@ from blueprints.console.access.callback_status import (
     build_lifecycle,
     list_challenge_checks,
 )
+from blueprints.console.filters import duration
 from blueprints.console.forms import (
     InvalidInput,
     field_errors,
@@ -24,7 +25,7 @@ from blueprints.console.forms import (
     previous_result,
     save_result,
 )
-from blueprints.console.guard import permission_required
+from blueprints.console.guard import is_background_request, permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.responses import redirect
@@ -35,6 +36,7 @@ from restante.errors import (
     CallbackConflict,
     CallbackRefused,
     ChallengeFailed,
+    NotFound,
     RateLimited,
     RestanteError,
     ValidationFailed,
@@ -55,7 +57,10 @@ from restante.webhooks.callbacks import (
     list_for_review,
     read_callback,
 )
-from restante.webhooks.scheduler import load_delivery_permissions
+from restante.webhooks.delivery import MAX_DELIVERY_FAILURES
+from restante.webhooks.diagnostics import read_attempt
+from restante.webhooks.health import load_health
+from restante.webhooks.manual import PreparedTest, prepare_test, retry_now, send_test
 from restante.webhooks.secrets import rotate_secret
 from restante_server.extensions import app_state, run_in_db_session
 
@@ -64,19 +69,20 @@ blueprint = Blueprint("callbacks", __name__)
 CALLBACKS_PER_PAGE = 25
 ATTEMPTS_PER_PAGE = 15
 MAX_AUDIT_ENTRIES = 12
-STATUSES = tuple(status for status in Status if status is not Status.REMOVED)
+FAILING = "failing"
+FILTERS = (FAILING, *(status.value for status in Status if status is not Status.REMOVED))
 PENDING = Status.PENDING_APPROVAL
 ALREADY_ROTATED = (
     "You submitted this form a moment ago, and the new secret cannot be shown again. "
     "If you did not copy it, rotate the secret again."
 )
+_NOTICES = {
+    "retrying": "The retry has started. Its result appears under Delivery attempts in a few seconds.",
+    "not-waiting": "No delivery is waiting for a retry. Pending events are sent as they arrive.",
+    "testing": "The test delivery is in progress. Its result appears under Delivery attempts.",
+}
 _MAX_ECHOED_LENGTH = 2_000
 """The number of characters of the reason that are shown again after an error."""
-
-
-def callback_host(callback: Callback) -> str:
-    """Return the host of the callback's URL."""
-    return urlsplit(callback.url).hostname or callback.url
 
 
 @blueprint.get("/callbacks")
@@ -84,8 +90,8 @@ def callback_host(callback: Callback) -> str:
 def index(session: Session) -> Response:
     """List the callbacks that await approval and then the others, or only those in one state."""
     admin, args = current_user.admin, request.args
-    selected = next((status for status in STATUSES if status == args.get("state", "")), None)
-    if args.get("state") and selected is None:
+    selected = args.get("state") or None
+    if selected is not None and selected not in FILTERS:
         raise InvalidInput(
             join_errors({"state": INVALID_CHOICE}), back_url=url_for("console.callbacks.index")
         )
@@ -98,30 +104,29 @@ def index(session: Session) -> Response:
         admin,
         limit=CALLBACKS_PER_PAGE,
         token=args.get("page"),
-        status=selected,
+        status=None if selected in (None, FAILING) else Status(str(selected)),
+        failing=selected == FAILING,
         include_pending=selected is not None,
     )
     return render_page(
         "access/callbacks.html",
         session,
         section="callbacks",
-        pending_callbacks=[] if pending is None else pending.callbacks,
+        pending=[] if pending is None else load_health(session, admin, pending.callbacks),
         more_pending=pending is not None and pending.next_page_token is not None,
-        listed_callbacks=page.callbacks,
+        listed=load_health(session, admin, page.callbacks),
         page_token=page.next_page_token,
         is_first_page=is_first_page,
         selected_status=selected,
-        statuses=STATUSES,
-        host_of=callback_host,
+        statuses=FILTERS,
         may_decide=current_user.can(Permission.CALLBACKS_WRITE),
-        reasons=CHALLENGE_FAILURES,
     )
 
 
 @blueprint.get("/callbacks/<callback_id>")
 @permission_required(Permission.CALLBACKS_READ)
 def show(session: Session, callback_id: str) -> Response:
-    """Show a callback's lifecycle, last challenge, delivery attempts and history."""
+    """Show a callback's health, lifecycle, last challenge, delivery attempts and history."""
     return _render_callback(session, callback_id)
 
 
@@ -140,28 +145,32 @@ def _render_callback(
     agent_id = encode_id(Prefix.AGENT, callback.agent_id)
     inbox = read_inbox(session, admin, agent_id)
     attempts, token = list_attempts(
-        session, admin, callback_id, limit=ATTEMPTS_PER_PAGE, token=request.args.get("page")
+        session,
+        admin,
+        callback_id,
+        limit=ATTEMPTS_PER_PAGE,
+        token=request.args.get("page"),
+        with_tests=True,
     )
     history = list_entries(session, admin.tenant_id, limit=MAX_AUDIT_ENTRIES, target=callback_id)
-    permissions = load_delivery_permissions(session, [callback.agent_id]).get(callback.agent_id)
-    projects = () if permissions is None else permissions.projects(callback.mode, callback.projects)
+    (health,) = load_health(session, admin, [callback])
     return render_page(
         "access/callback.html",
         session,
         section="callbacks",
         status=status,
         callback=callback,
-        host=callback_host(callback),
+        health=health,
+        notice=None if is_background_request() else _NOTICES.get(request.args.get("notice", "")),
         agent_id=agent_id,
         inbox=inbox,
         pending=inbox.counts[EventStatus.PENDING],
         count_cap=INBOX_COUNT_CAP,
-        lifecycle=build_lifecycle(callback, now),
+        lifecycle=build_lifecycle(health, now),
         form_key=new_form_key(),
-        checks=list_challenge_checks(callback, now),
+        checks=list_challenge_checks(health, now),
         delivers_events=callback.mode is CallbackMode.DELIVER,
-        projects=[project.slug for project in projects],
-        path=urlsplit(callback.url).path or "/",
+        projects=health.projects,
         attempts=attempts,
         page_token=token,
         is_first_page="page" not in request.args,
@@ -171,6 +180,8 @@ def _render_callback(
             session, admin.tenant_id, [entry.actor_id for entry in history.entries]
         ),
         may_decide=current_user.can(Permission.CALLBACKS_WRITE),
+        may_debug=current_user.can(Permission.CALLBACKS_DEBUG),
+        max_failures=MAX_DELIVERY_FAILURES,
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,
         error=error,
@@ -229,6 +240,56 @@ def challenge(callback_id: str) -> Response:
         callback_id,
         lambda: app_state().challenger.rechallenge_as_admin(current_user.admin, callback_id),
     )
+
+
+@blueprint.post("/callbacks/<callback_id>/test")
+@permission_required(Permission.CALLBACKS_DEBUG, outbound=True, changes=Affects.CALLBACKS)
+def send_test_delivery(callback_id: str) -> Response:
+    """Send a signed test request to an approved callback, and show the result."""
+    admin, state = current_user.admin, app_state()
+
+    def prepare(session: Session) -> PreparedTest | Response:
+        if (sent_id := previous_result(session)) is not None:
+            return _redirect_to_earlier_test(session, callback_id, sent_id)
+        test = prepare_test(
+            session, admin, callback_id, state.webhook_keys, state.challenger.secrets
+        )
+        save_result(session, test.attempt_id)
+        return test
+
+    try:
+        with state.challenger.acquire_slot():
+            test = run_in_db_session(prepare)
+            if not isinstance(test, PreparedTest):
+                return test
+            send_test(state.database, state.challenger.egress, test)
+    except (CallbackConflict, RateLimited) as error:
+        return _report_failure(callback_id, error)
+    return redirect(url_for("console.callback_attempts.show", attempt_id=test.message_id))
+
+
+def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes) -> Response:
+    """Handle a form that was submitted twice. The first request may still be waiting."""
+    attempt_id = encode_id(Prefix.ATTEMPT, sent_id)
+    try:
+        read_attempt(session, current_user.admin, attempt_id)
+    except NotFound:
+        return redirect(
+            url_for("console.callbacks.show", callback_id=callback_id, notice="testing")
+        )
+    return redirect(url_for("console.callback_attempts.show", attempt_id=attempt_id))
+
+
+@blueprint.post("/callbacks/<callback_id>/retry")
+@permission_required(Permission.CALLBACKS_DEBUG, outbound=True, changes=Affects.CALLBACKS)
+def retry(callback_id: str) -> Response:
+    """End the callback's backoff. The view has its own transaction, so that an error undoes it."""
+    try:
+        was_waiting = run_in_db_session(lambda s: retry_now(s, current_user.admin, callback_id))
+    except (CallbackConflict, RateLimited) as error:
+        return _report_failure(callback_id, error)
+    notice = "retrying" if was_waiting else "not-waiting"
+    return redirect(url_for("console.callbacks.show", callback_id=callback_id, notice=notice))
 
 
 @blueprint.post("/callbacks/<callback_id>/reject")
@@ -293,9 +354,12 @@ def _run_outbound(callback_id: str, operation: Callable[[], Callback]) -> Respon
         ChallengeFailed,
         RateLimited,
     ) as error:
-        failure = error
-        return run_in_db_session(lambda s: _render_failure(s, callback_id, failure))
+        return _report_failure(callback_id, error)
     return redirect(url_for("console.callbacks.show", callback_id=callback_id))
+
+
+def _report_failure(callback_id: str, error: RestanteError) -> Response:
+    return run_in_db_session(lambda s: _render_failure(s, callback_id, error))
 
 
 def _render_failure(session: Session, callback_id: str, error: RestanteError) -> Response:
@@ -325,9 +389,8 @@ def _describe_failure(error: RestanteError) -> str:
                 "This server no longer allows requests to the webhook's URL. Nothing was changed."
             )
         case RateLimited():
-            seconds = error.retry_after_seconds
-            minutes = max(1, round(seconds / 60))
-            return f"{error.detail} No challenge was sent. Try again in {minutes} min."
+            wait = duration(timedelta(seconds=error.retry_after_seconds))
+            return f"{error.detail.removesuffix(' Retry later.')} Nothing was sent. Try again in {wait}."
     return f"{error.detail} Nothing was changed."
 
 

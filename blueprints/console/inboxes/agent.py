@@ -8,7 +8,6 @@ from typing import Any
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.access.callbacks import callback_host
 from blueprints.console.access.scope_labels import build_cell
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
@@ -32,6 +31,7 @@ from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_stre
 from restante.reporting.memory import list_memory, read_value
 from restante.storage.transaction import Session
 from restante.webhooks.callbacks import list_for_review
+from restante.webhooks.health import load_health
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("agent", __name__)
@@ -181,8 +181,7 @@ def callbacks(session: Session, agent_id: str) -> Response:
         session,
         inbox,
         tab="callbacks",
-        callbacks=page.callbacks,
-        host_of=callback_host,
+        listed=load_health(session, current_user.admin, page.callbacks),
     )
 
 

@@ -243,7 +243,10 @@ POLICIES: Mapping[Table, Policy] = {
     webhooks.callback_secret: Policy(_CALLBACK, Job.CLEANUP),
     webhooks.callback_challenge: Policy(_CALLBACK, Job.CLEANUP),
     webhooks.callback_host: Policy(_NO_TENANT, Job.CLEANUP),
-    webhooks.callback_attempt: Policy(_CALLBACK, Job.CLEANUP, exported=True, suspends=True),
+    webhooks.callback_attempt: Policy(
+        _CALLBACK, Job.CLEANUP, exported=True, suspends=True, json_texts=("request_headers",)
+    ),
+    webhooks.callback_response: Policy(_CALLBACK, Job.CLEANUP),
     sources.source: Policy(
         _TENANT, _CONFIGURATION, exported=True, json_texts=("recipients", "types")
     ),

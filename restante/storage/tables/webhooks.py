@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sqlalchemy import CheckConstraint, Column, Index, Integer, String, Table, Text
+from sqlalchemy import Boolean, CheckConstraint, Column, Index, Integer, String, Table, Text
 
 from restante.storage.types import (
     TABLE_OPTIONS,
@@ -40,6 +40,8 @@ callback = Table(
     Column("challenge_ends_at", Instant, nullable=True),
     # Why the last challenge failed.
     Column("challenge_reason", ascii_text(16), nullable=True),
+    # The kind of network failure behind `unreachable`. It is stored only after approval.
+    Column("challenge_cause", ascii_text(16), nullable=True),
     # When a challenge last succeeded.
     Column("challenged_at", Instant, nullable=True),
     Column("challenge_failures", Integer, nullable=False, server_default="0"),
@@ -59,6 +61,10 @@ callback = Table(
     Column("lease_generation", Number, nullable=False, server_default="0"),
     Column("failures", Integer, nullable=False, server_default="0"),
     Column("failing_since", Instant, nullable=True),
+    # The number of consecutive events that the receiver rejected. They do not open the circuit.
+    Column("rejections", Integer, nullable=False, server_default="0"),
+    # The rate limit of test deliveries and manual retries: when its allowance is full again.
+    Column("manual_limit_resets_at", Instant, nullable=True),
     # The state of the circuit breaker.
     Column("circuit", ascii_text(10), nullable=False, server_default="closed"),
     # The number of parallel deliveries in the next batch.
@@ -150,9 +156,33 @@ callback_attempt = Table(
     Column("attempt", Integer, nullable=False),
     # When the next attempt is due.
     Column("next_at", Instant, nullable=True),
+    Column("is_test", Boolean, nullable=False, server_default="0"),
+    # The kind of network failure, if there was no response.
+    Column("cause", ascii_text(16), nullable=True),
+    # A JSON object. The values of signatures and of headers that derive from the event are null.
+    Column("request_headers", Text, nullable=True),
     # Lists a callback's attempts.
     Index(None, "callback_id", "attempt_id"),
     # Finds rows to prune.
     Index(None, "at"),
+    **TABLE_OPTIONS,
+)
+
+# The start of the response to a failed attempt or a test delivery. It can repeat the payload.
+callback_response = Table(
+    "restante_callback_response",
+    metadata,
+    Column("attempt_id", Id, primary_key=True),
+    Column("callback_id", Id, nullable=False),
+    Column("event_id", Id, nullable=True),
+    # UTF-8 text.
+    Column("excerpt", Blob, nullable=False),
+    Column("expires_at", Instant, nullable=False),
+    # Finds the rows to erase with an agent.
+    Index(None, "callback_id"),
+    # Finds the rows to erase with an event.
+    Index(None, "event_id"),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )

@@ -52,6 +52,9 @@ export class Receiver {
     if (this.#serverKeys)
       signed = await verifySignature(this.#serverKeys, { method, url, headers, body }, this.#clock());
     await this.#rejectReplay(signed);
+    if (message.type === "callback_test" && !("event_id" in message)) {
+      return { kind: "challenge", response: '{"verified": true}' };
+    }
     return { kind: "delivery", id: headers["webhook-id"], body: message };
   }
 

@@ -65,9 +65,10 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True)
 class ChallengeResponse:
-    """The response to a challenge. Send `body` with status 200, as application/json."""
+    """The response to a challenge or a test delivery. Send `body` with status 200, as application/json."""
 
     body: bytes
+    is_test: bool = False
 
 
 @dataclass
@@ -105,6 +106,9 @@ class Receiver:
     ) -> Delivery | ChallengeResponse:
         """Verify a request, and return the delivery or the response to a challenge.
 
+        A test delivery from the console is verified like any delivery. It carries no event, so the
+        result is a `ChallengeResponse` and your handler does not see it.
+
         Args:
             method: The HTTP method.
             url: The full URL that the server requested, including the query.
@@ -124,6 +128,8 @@ class Receiver:
         if self._server_keys is not None:
             signed = _verify_signature(self._server_keys, method, url, headers, body, self.clock())
         self._reject_replay(signed)
+        if message.get("type") == "callback_test" and "event_id" not in message:
+            return ChallengeResponse(b'{"verified": true}', is_test=True)
         return Delivery(headers["webhook-id"], message)
 
     def _answer_challenge(self, challenge: object) -> ChallengeResponse:

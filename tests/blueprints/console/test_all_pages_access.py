@@ -27,6 +27,7 @@ ABSENT = {
     "room_id": unknown_id("room"),
     "assignment_id": unknown_id("asg"),
     "callback_id": unknown_id("cb"),
+    "attempt_id": unknown_id("att"),
     "source_id": unknown_id("src"),
     "schedule_id": unknown_id("sch"),
     "service_id": unknown_id("svc"),

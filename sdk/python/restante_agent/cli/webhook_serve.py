@@ -240,7 +240,7 @@ class _RequestHandler(BaseHTTPRequestHandler):
             self._respond("failed", 503, str(error))
         else:
             if isinstance(received, ChallengeResponse):
-                self._respond("challenge", 200, None, received.body)
+                self._respond("test" if received.is_test else "challenge", 200, None, received.body)
             else:
                 self._respond("delivery", self.server.status, received)
 

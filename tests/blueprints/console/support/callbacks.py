@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import select
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
 
 from restante.permissions.roles import Role
-from restante.storage.ids import Prefix, decode_id
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.webhooks import callback
+from restante.webhooks.attempts import insert_attempt
+from restante.webhooks.delivery import DeliveryResult, classify_status
+from restante.webhooks.excerpts import store_excerpt
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.callbacks import Outside, call_out_to
@@ -47,3 +53,50 @@ def make_callback_setup(world: World) -> CallbackSetup:
     agent = world.agent("acme", "classifier", verbs("main", "read", "claim", "callback"))
     outside = call_out_to(world)
     return CallbackSetup(world, agent, signed_in(world, role=Role.TENANT_ADMIN), outside)
+
+
+def add_attempts(world: World, callback_id: str, *statuses: int, event_id: str = "") -> str:
+    """Give an active callback one past attempt per HTTP status, and return the last one's ID.
+
+    If the last attempts failed, the callback waits 15 minutes for its next retry.
+    """
+    raw, raw_event = decode_id(Prefix.CALLBACK, callback_id), decode_id(Prefix.EVENT, event_id)
+    assert raw is not None
+
+    def add(session: Session) -> str:
+        now = database_now(session)
+        start = now - timedelta(seconds=47 * len(statuses))
+        values: dict[str, Any] = dict.fromkeys(
+            ("created_at", "challenged_at", "approved_at"), start
+        )
+        for number, status in enumerate(statuses, 1):
+            attempt_id, at = new_id(), start + timedelta(seconds=47 * number)
+            headers = {"Content-Type": "application/json", "webhook-id": event_id or callback_id}
+            headers |= {"webhook-signature": "v1,c2lnbmF0dXJl"}
+            outcome = classify_status(status)
+            result = DeliveryResult(
+                outcome, status, 0.04 + number % 7 / 90, request_headers=headers
+            )
+            if outcome.is_success:
+                values |= {"failures": 0, "failing_since": None, "circuit": "closed"}
+                values |= {"delivered_at": at, "due_at": now}
+            else:
+                values |= {"failures": values.get("failures", 0) + 1, "circuit": "open"}
+                values |= {"failing_since": values.get("failing_since") or at}
+                values |= {"due_at": at + timedelta(minutes=15)}
+                store_excerpt(session, attempt_id, raw, b"<h1>Bad Gateway</h1>", event_id=raw_event)
+            next_at = None if outcome.is_success else values["due_at"]
+            insert_attempt(
+                session,
+                attempt_id,
+                raw,
+                result,
+                at=at,
+                attempt=1,
+                event_id=raw_event,
+                next_at=next_at,
+            )
+        session.connection().execute(update(callback).filter_by(callback_id=raw).values(values))
+        return encode_id(Prefix.ATTEMPT, attempt_id)
+
+    return world.state.database.run(add)

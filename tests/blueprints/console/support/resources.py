@@ -9,6 +9,7 @@ from restante.auth.login.drafts import Draft, save_draft
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import operator_session
 from tests.blueprints.console.support.browser import make_operator, signed_in
+from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.world import World
@@ -35,6 +36,7 @@ def seed_resources(
         "room_id": home.ids.room_id,
         "assignment_id": home.ids.assignment_id,
         "callback_id": home.ids.callback_id,
+        "attempt_id": add_attempts(world, home.ids.active, 502, event_id=home.ids.event_id),
         "source_id": home.ids.source_id,
         "schedule_id": home.ids.schedule_id,
         "service_id": home.ids.service_id,

@@ -1,0 +1,59 @@
+"""The page of one webhook delivery attempt, and the audited view of its response."""
+
+from __future__ import annotations
+
+from flask import Blueprint, Response, url_for
+
+from blueprints.api.call import Affects
+from blueprints.console.access.callback_health import explain_result
+from blueprints.console.forms import new_form_key
+from blueprints.console.guard import permission_required
+from blueprints.console.layout import render_page
+from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from restante.permissions.roles import Permission
+from restante.storage.transaction import Session
+from restante.webhooks.attempts import may_diagnose
+from restante.webhooks.diagnostics import AttemptDetail, read_attempt
+from restante.webhooks.excerpts import EXCERPT_RETENTION, MAX_EXCERPT_LENGTH
+
+blueprint = Blueprint("callback_attempts", __name__)
+
+
+@blueprint.get("/callbacks/attempts/<attempt_id>")
+@permission_required(Permission.CALLBACKS_READ)
+def show(session: Session, attempt_id: str) -> Response:
+    """Show an attempt's result and request headers."""
+    return _render_attempt(session, read_attempt(session, current_user.admin, attempt_id))
+
+
+@blueprint.post("/callbacks/attempts/<attempt_id>/response")
+@permission_required(Permission.CALLBACKS_DEBUG, changes=Affects.CALLBACKS)
+def show_response(session: Session, attempt_id: str) -> Response:
+    """Show an attempt with its response excerpt. This is a POST because it writes an audit entry."""
+    detail = read_attempt(session, current_user.admin, attempt_id, with_excerpt=True)
+    return _render_attempt(session, detail)
+
+
+@blueprint.get("/callbacks/attempts/<attempt_id>/response")
+@permission_required(Permission.CALLBACKS_READ)
+def redirect_from_response(session: Session, attempt_id: str) -> Response:
+    """Redirect to the attempt when the browser loads the form's URL with a GET."""
+    read_attempt(session, current_user.admin, attempt_id)  # Raises NotFound.
+    return redirect(url_for("console.callback_attempts.show", attempt_id=attempt_id))
+
+
+def _render_attempt(session: Session, detail: AttemptDetail) -> Response:
+    return render_page(
+        "access/callback_attempt.html",
+        session,
+        section="callbacks",
+        detail=detail,
+        callback=detail.callback,
+        attempt=detail.attempt,
+        explanation=explain_result(detail.attempt),
+        may_diagnose=may_diagnose(current_user.admin, detail.callback),
+        form_key=new_form_key(),
+        excerpt_length=MAX_EXCERPT_LENGTH,
+        excerpt_days=EXCERPT_RETENTION.days,
+    )

@@ -1,0 +1,91 @@
+"""Read one delivery attempt with its request headers and its response excerpt.
+
+Only a tenant admin sees the kind of a network failure or an excerpt, and only while the callback is
+approved. Agents and services never do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import orjson
+from sqlalchemy import Select, select
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditEntry
+from restante.errors import NotFound
+from restante.permissions.roles import Permission
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.tables.webhooks import callback_attempt, callback_response
+from restante.webhooks.attempts import DeliveryAttempt, attempt_from_row, may_diagnose
+from restante.webhooks.callbacks import Callback, find_callback
+
+
+@dataclass(frozen=True, slots=True)
+class AttemptDetail:
+    """A delivery attempt and its callback.
+
+    Attributes:
+        request_headers: The values by header name. A value that was not stored is None.
+        has_excerpt: Whether there is a response excerpt that the reader may ask for.
+        excerpt: The excerpt, if the reader asked for it or the attempt is a test.
+    """
+
+    callback: Callback
+    attempt: DeliveryAttempt
+    request_headers: Mapping[str, str | None]
+    has_excerpt: bool
+    excerpt: str | None
+
+
+def read_attempt(
+    session: Session, admin: Administrator, attempt_id: str, *, with_excerpt: bool = False
+) -> AttemptDetail:
+    """Return an attempt of one of the tenant's callbacks, by its public id.
+
+    Args:
+        with_excerpt: Include the response excerpt, and audit the read as that of a payload. A test
+            delivery has no payload and is already audited, so its excerpt is always included.
+
+    Raises:
+        NotFound: The callback or the attempt does not exist.
+        PermissionDenied: The caller asked for the excerpt, but is not a tenant admin.
+    """
+    admin.require(Permission.CALLBACKS_READ)
+    if with_excerpt:
+        admin.require(Permission.CALLBACKS_DEBUG)
+        admin.require(Permission.PAYLOADS_UNREDACTED)  # Redaction rules cannot match free text.
+    connection, raw_id = session.connection(), decode_id(Prefix.ATTEMPT, attempt_id)
+    if raw_id is None:
+        raise NotFound
+    query = select(callback_attempt).filter_by(attempt_id=raw_id)
+    row = connection.execute(query).first()
+    if row is None:
+        raise NotFound
+    hook = find_callback(session, admin.tenant_id, encode_id(Prefix.CALLBACK, row.callback_id))
+    is_allowed = may_diagnose(admin, hook)
+    attempt = attempt_from_row(row, with_cause=is_allowed)
+    stored = connection.scalar(_select_excerpt(session, raw_id)) if is_allowed else None
+    if stored is not None and with_excerpt:
+        target, reason = attempt.event_id or hook.public_id, f"response to {attempt.attempt_id}"
+        entry = AuditEntry(admin.tenant_id, admin.audit, Action.PAYLOAD_READ, target, reason=reason)
+        record(session, entry)
+    return AttemptDetail(
+        hook,
+        attempt,
+        orjson.loads(row.request_headers or "{}"),
+        has_excerpt=stored is not None,
+        excerpt=stored.decode() if stored and (with_excerpt or attempt.is_test) else None,
+    )
+
+
+def _select_excerpt(session: Session, attempt_id: bytes) -> Select[Any]:
+    return select(callback_response.c.excerpt).where(
+        callback_response.c.attempt_id == attempt_id,
+        callback_response.c.expires_at > database_now(session),
+    )

@@ -1,0 +1,100 @@
+"""Sign and send one request to a callback's URL, and classify the response."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from datetime import datetime
+from typing import Protocol
+
+from restante.egress.client import Egress
+from restante.egress.errors import CallFailed, EgressRefused
+from restante.egress.url import parse_url
+from restante.webhooks.callbacks import Callback, NetworkCause
+from restante.webhooks.challenger import describe_egress_error
+from restante.webhooks.delivery import (
+    DeliveryOutcome,
+    DeliveryResult,
+    classify_status,
+    parse_retry_after,
+)
+from restante.webhooks.signing import WebhookKeys, build_signed_headers
+
+log = logging.getLogger("restante.webhooks")
+
+DELIVERY_TIMEOUT_SECONDS = 10.0
+
+
+class Message(Protocol):
+    """A request's content and keys: an event, a notification or a test."""
+
+    @property
+    def message_id(self) -> str: ...
+    @property
+    def body(self) -> bytes: ...
+    @property
+    def signer(self) -> WebhookKeys: ...
+    @property
+    def now(self) -> datetime: ...
+
+
+def send_signed(
+    egress: Egress,
+    hook: Callback,
+    message: Message,
+    *,
+    before_send: Callable[[], None],
+    carries_event: bool = False,
+    traceparent: str | None = None,
+    clock: Callable[[], float] = time.monotonic,
+) -> DeliveryResult:
+    """Post a message and return the result, also of a network failure. No transaction may be open.
+
+    Args:
+        before_send: Called after connecting. If it raises an error, nothing is sent.
+        carries_event: Whether the receiver can reject the message as an invalid event.
+    """
+    started, headers = clock(), dict[str, str]()
+    try:
+        headers = build_signed_headers(
+            parse_url(hook.url),
+            message.body,
+            message_id=message.message_id,
+            signer=message.signer,
+            now=message.now,
+        )
+        if traceparent is not None:
+            headers["traceparent"] = traceparent
+        response = egress.send(
+            "POST",
+            hook.url,
+            headers=headers,
+            body=message.body,
+            total_seconds=DELIVERY_TIMEOUT_SECONDS,
+            before_send=before_send,
+        )
+    except (EgressRefused, CallFailed) as error:
+        log.info(
+            "A webhook delivery failed.",
+            extra={
+                "verb": "callback_failed",
+                "callback": hook.public_id,
+                "detail": describe_egress_error(error),
+            },
+        )
+        cause = NetworkCause.from_error(error)
+        outcome = (
+            DeliveryOutcome.BLOCKED if cause is NetworkCause.BLOCKED else DeliveryOutcome.FAILED
+        )
+        return DeliveryResult(
+            outcome, None, clock() - started, cause=cause, request_headers=headers
+        )
+    return DeliveryResult(
+        classify_status(response.status, carried_event=carries_event),
+        response.status,
+        response.seconds,
+        parse_retry_after(response, message.now),
+        request_headers=headers,
+        response_body=response.body,
+    )
