@@ -97,7 +97,7 @@ _FIXED_TEXTS = {
 
 @dataclass(frozen=True, slots=True)
 class HealthLine:
-    """A health line, such as "Failing" and "last 7 deliveries returned HTTP 502."
+    """A health line, such as `Failing: last 7 deliveries returned HTTP 502`.
 
     Attributes:
         tone: `red`, `amber`, `green` or empty.

@@ -74,7 +74,8 @@ def build_lifecycle(health: Health, now: datetime) -> list[LifecycleStep]:
         passed.append(("Challenge passed", callback.challenged_at))
     if callback.approved_at is not None:
         passed.append(("Approved", callback.approved_at))
-    mark = {"green": StepMark.HEALTHY, "red": StepMark.FAILED}.get(line.tone, StepMark.NOW)
+    usual = StepMark.HEALTHY if callback.status is Status.ACTIVE else StepMark.NOW
+    mark = {"amber": StepMark.NOW, "red": StepMark.FAILED}.get(line.tone, usual)
     if callback.status in (Status.REJECTED, Status.SUSPENDED):
         mark = StepMark.EXIT
     return [

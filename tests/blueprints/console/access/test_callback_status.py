@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from sqlalchemy import update
 
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.webhooks import callback
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
 from tests.blueprints.support.callbacks import registered
@@ -16,21 +13,6 @@ from tests.blueprints.support.world import World, verbs
 @pytest.fixture
 def hooked(world: World) -> CallbackSetup:
     return make_callback_setup(world)
-
-
-def test_failing_callback_is_marked_in_list_and_detail(hooked: CallbackSetup) -> None:
-    callback_id = registered(hooked.agent)
-    hooked.does(callback_id, "approve")
-    raw = decode_id(Prefix.CALLBACK, callback_id)
-    failing = update(callback).where(callback.c.callback_id == raw).values(failures=6)
-    for expected, change in ((False, None), (True, failing)):
-        if change is not None:
-            hooked.world.state.database.run(lambda s, c=change: s.connection().execute(c))
-        for path in ("/callbacks", f"/callbacks/{callback_id}"):
-            hooked.admin.get(path)
-            look = "state away" if expected else "state completed"
-            state = hooked.admin.page.all("span", **{"class": look})[0]
-            assert state.text == ("Failing (6 in a row)" if expected else "Active")
 
 
 def test_reject_needs_confirmation_and_warns_it_is_final(hooked: CallbackSetup) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import cached_property
 from typing import Any
 
 from sqlalchemy import select, update
@@ -18,7 +19,7 @@ from restante.webhooks.delivery import DeliveryResult, classify_status
 from restante.webhooks.excerpts import store_excerpt
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.support.callbacks import Outside, call_out_to
+from tests.blueprints.support.callbacks import Outside, call_out_to, http, registered
 from tests.blueprints.support.world import Caller, World, verbs
 
 
@@ -31,6 +32,10 @@ class CallbackSetup:
     admin: Browser
     outside: Outside
 
+    @cached_property
+    def producer(self) -> Caller:
+        return self.world.agent("acme", "producer", verbs("main", "publish"))
+
     def page(self, callback_id: str) -> str:
         assert self.admin.get(f"/callbacks/{callback_id}").status_code == 200
         check_markup(self.admin.page)
@@ -41,6 +46,29 @@ class CallbackSetup:
         """Submit a callback action as the admin and return the response."""
         form = {"csrf": self.admin.token(), "why": why}
         return self.admin.post(f"/callbacks/{callback_id}/{step}", form)
+
+    def approve_new(self, **config: Any) -> str:
+        """Register and approve a callback, and return its ID."""
+        callback_id = registered(self.agent, **config)
+        assert self.does(callback_id, "approve").status_code == 303
+        return callback_id
+
+    def publish(self, **fields: Any) -> str:
+        """Publish an event to the agent, and return its ID."""
+        return str(self.producer.publish(self.agent, **fields)[0]["event_id"])
+
+    def respond_with(self, status: int, body: bytes = b"") -> None:
+        """Set the receiver's response. A failure asks for a retry in 150 seconds."""
+        response = http(body, status=status, fields="Retry-After: 150\r\n")
+        self.outside.receiver.answering = lambda _: response
+
+    def open_latest_attempt(self, callback_id: str) -> str:
+        """Open the page of the newest attempt as the admin, and return its path."""
+        self.page(callback_id)
+        path = self.admin.page.one("section", id="attempts").all("a")[0].attributes["href"]
+        assert self.admin.get(path).status_code == 200
+        check_markup(self.admin.page)
+        return path
 
     def row(self, callback_id: str) -> Any:
         raw = decode_id(Prefix.CALLBACK, callback_id)
