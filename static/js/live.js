@@ -1,6 +1,6 @@
 /* Live updates. One SSE stream per browser reports changed topics, and one request reloads the idle
    regions that list them in data-live. Without the stream, each page polls. A region with data-poll
-   waits for a change that the stream does not report, so its topic is reloaded on a short timer. */
+   expects a change at any moment, so its topic is reloaded on a short timer. */
 "use strict";
 (() => {
   const MIN_INTERVAL_MS = 5000;
@@ -125,7 +125,7 @@
         return;
       }
     }
-    if (region.dataset.poll && region.innerHTML === incoming.innerHTML) { // Screen readers would repeat it.
+    if (incoming.dataset.poll && region.dataset.poll && region.innerHTML === incoming.innerHTML) { // Screen readers would repeat it.
       event.detail.shouldSwap = false;
       return;
     }

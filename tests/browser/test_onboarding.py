@@ -34,7 +34,7 @@ def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
 
 @pytest.fixture
 def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
-    context = server.context(browser)
+    context = server.context(browser, permissions=["clipboard-read", "clipboard-write"])
     context.set_default_timeout(STEP_MILLISECONDS)
     expect.set_options(timeout=STEP_MILLISECONDS)
     yield context.new_page()
@@ -43,7 +43,7 @@ def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
 
 @pytest.fixture
 def run_snippets(page: Page, tmp_path: Path) -> Iterator[RunSnippets]:
-    """Return a function that runs one client's snippets in a shell, with the SDKs installed."""
+    """Return a function that copies and runs one client's snippets, with the SDKs installed."""
     (tmp_path / "node_modules").mkdir()
     (tmp_path / "node_modules/restante-agent").symlink_to(JAVASCRIPT_SDK)
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
@@ -52,8 +52,11 @@ def run_snippets(page: Page, tmp_path: Path) -> Iterator[RunSnippets]:
     def run(client: str) -> Process:
         page.get_by_role("radio", name=client, exact=True).check()
         commands = []
-        for snippet in page.locator(".guides pre:visible").all():
-            kind, code = snippet.get_attribute("data-kind"), snippet.inner_text()
+        for snippet in page.locator(".snippet:visible").all():
+            snippet.get_by_role("button", name="Copy").click()
+            expect(snippet.get_by_role("button")).to_have_text("Copied")
+            code = page.evaluate("navigator.clipboard.readText()")
+            kind = snippet.locator("pre").get_attribute("data-kind")
             if kind == "shell":
                 commands.append(code)
             elif kind != "install":

@@ -91,7 +91,8 @@ def update(session: Session, agent_id: str) -> Response:
         if changes.changed:
             change_agent(session, admin, agent_id, changes.changed)
     except ValidationFailed as error:
-        return render_settings(session, agent_id, status=422, errors=field_errors(error))
+        errors = {name: f"This value {problem}" for name, problem in field_errors(error).items()}
+        return render_settings(session, agent_id, status=422, errors=errors)
     return redirect(url_for("console.agent_settings.show", agent_id=agent.public_id, saved="yes"))
 
 

@@ -263,7 +263,7 @@ def _render_event(
     ids: list[str | None] = [event.recipient_id, *(item.recipient_id for item in thread)]
     ids += [entry.recipient_id for entry in chain]
     ids += [entry.actor for item in timeline for entry in (item, *item.repeats)]
-    if event.envelope["producer"]["kind"] == "source":
+    if event.envelope["producer"]["kind"] in ("source", "operator"):
         ids.append(event.envelope["producer"]["id"])
     unredacted = not load_redacted_paths(session, admin)
     quarantined = event.status is Status.QUARANTINED

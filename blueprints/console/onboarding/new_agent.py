@@ -43,8 +43,15 @@ blueprint = Blueprint("new_agent", __name__)
 
 DEFAULT_TEMPLATE = "answers"
 _DEVICE, _CONSENT = "console.device.new", "console.consent.show"
-_FIELD_NAMES = {"slug": "new_project", "grants": "template"}
-"""The form's names for the fields that the engine names differently."""
+_ERRORS = {
+    "name": ("name", "The name"),
+    "project": ("project", "The project"),
+    "slug": ("new_project", "The project's name"),
+    "template": ("template", "The template"),
+    "grants": ("template", "The list of scopes is invalid:"),
+    "capabilities": ("capabilities", "Capabilities"),
+}
+"""For each field that a validation error can name, the form's field and the start of the sentence."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +183,10 @@ def _render_errors(
     if isinstance(error, QuotaExceeded):
         field = "new_project" if error.members.get("quota") == "projects" else "name"
         return _render_form(session, choices, request.form, 429, {field: error.detail})
-    errors = {_FIELD_NAMES.get(name, name): text for name, text in field_errors(error).items()}
+    errors = {}
+    for name, problem in field_errors(error).items():
+        field, subject = _ERRORS[name]
+        errors[field] = f"{subject} {problem}"
     return _render_form(session, choices, request.form, 422, errors)
 
 

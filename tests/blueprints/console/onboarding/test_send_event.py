@@ -33,7 +33,9 @@ def test_event_is_sent_once_and_audited(world: World, admin: Browser, alice: Cal
     assert '{"price": 1.10}' in alice.get(f"A/inbox/{event['event_id']}").text
     (entry,) = [entry for entry in audit_entries(world) if entry.action == "event.send"]
     assert (entry.target, entry.reason) == (event["event_id"], f"to {alice.id} in main")
-    assert admin.get(first).status_code == 200
+    admin.get(first)
+    assert "admin@example.com (operator)" in admin.page.text
+    assert "admin@example.com" not in str(event)
 
 
 def test_delay_schedules_the_event(world: World, admin: Browser, alice: Caller) -> None:
