@@ -104,8 +104,9 @@ class Job(ResponseModel):
     )
     canary_event_id: str | None = Field(description="The ID of the test event.")
     stopped_because: Literal["canary_failed", "canary_late"] | None = Field(
-        description="Why the job stopped early: the test event failed again (`canary_failed`), "
-        "or was not completed within 10 minutes (`canary_late`)."
+        description="Why the job stopped early: the test event failed again, was cancelled, expired "
+        "or lost its agent (`canary_failed`), or it was not completed within 10 minutes of being "
+        "claimed (`canary_late`)."
     )
     actor: JobActor | None
     created_at: TimestampText | None

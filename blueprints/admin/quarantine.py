@@ -313,7 +313,8 @@ class RedriveRequest(TriageFields):
     canary: bool = Field(
         False,
         description="Redrive one test event first, and the rest after it completes. If it fails "
-        "again or does not complete within 10 minutes, the rest stay in quarantine.",
+        "again or does not complete within 10 minutes of being claimed, the rest stay in "
+        "quarantine. The job waits for an agent that is offline.",
     )
 
     @model_validator(mode="after")

@@ -23,6 +23,7 @@ from blueprints.console.access.callback_status import callback_status_label
 from blueprints.console.inboxes import (
     a2a,
     agent,
+    agent_list_actions,
     agent_settings,
     assignments,
     bulk_cancel,
@@ -30,6 +31,7 @@ from blueprints.console.inboxes import (
     credentials,
     erasure,
     events,
+    leases,
     rooms,
 )
 from blueprints.console.inboxes import listing as inboxes
@@ -43,7 +45,6 @@ from blueprints.console.questions import answering
 from blueprints.console.questions import inboxes as question_inboxes
 from blueprints.console.tenant import audit, platform, projects, quotas, settings
 from restante.inbox.error_text import summarize_error
-from restante.inbox.failures import mask_variables
 
 __all__ = ["install"]
 
@@ -53,8 +54,8 @@ for _module in (
     *(overview, search, live, layout),
     *(sign_in, oidc, sudo, account, device, consent),
     *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
-    *(bulk_cancel, erasure),
     *(new_agent, connect, send_event, checklist),
+    *(agent_list_actions, bulk_cancel, leases, erasure),
     conversations,
     *(sources, source_secrets, schedules),
     *(answering, question_inboxes),
@@ -68,7 +69,6 @@ for _module in (
 def install(app: Flask) -> None:
     """Register the console's pages, template filters and error pages."""
     app.jinja_env.filters.update(
-        alike=mask_variables,
         browser=filters.browser,
         shell_quote=filters.shell_quote,
         callback_status_label=callback_status_label,

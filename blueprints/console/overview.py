@@ -159,6 +159,7 @@ def build_alerts(
     alerts = [Alert("cause", cause) for cause in summary.causes]
     others = {
         "causes": summary.more_causes,
+        "stopped_jobs": summary.stopped_jobs,
         "filling": summary.nearly_full,
         "failing_webhooks": summary.webhooks.failing,
         "refusing_sources": summary.refusing_sources,

@@ -733,9 +733,12 @@ def create_quarantine_tables() -> None:
         sa.Column("due_at", INSTANT),
         sa.Column("canary", sa.Boolean, nullable=False, server_default="0"),
         sa.Column("canary_id", ID),
+        sa.Column("canary_sent_at", INSTANT),
         sa.Column("canary_until", INSTANT),
         sa.Column("resumed_at", INSTANT),
         sa.Column("stop_reason", ascii_text(16)),
+        sa.Column("needs_attention", sa.Boolean, nullable=False, server_default="0"),
+        sa.Column("continued_as", ID),
         sa.Column("agent_id", ID),
         sa.Column("position", ascii_text(128)),
         sa.CheckConstraint("(state = 'running') = (finished_at IS NULL)", name="finished_has_time"),
@@ -743,6 +746,7 @@ def create_quarantine_tables() -> None:
         sa.Index(None, "due_at"),
         sa.Index(None, "finished_at"),
         sa.Index(None, "tenant_id", "job_id"),
+        sa.Index(None, "tenant_id", "needs_attention", "job_id"),
     )
     create_table(
         "restante_triage_item",

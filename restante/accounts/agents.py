@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -15,7 +15,7 @@ import orjson
 from sqlalchemy import insert, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, find_client, lock_live_client
+from restante.accounts.clients import Client, ClientStatus, find_client, lock_live_client
 from restante.accounts.enrollment import EnrolledClient, enroll_client
 from restante.accounts.grants import check_grants
 from restante.accounts.names import ME
@@ -227,6 +227,28 @@ def pause_agent(
         AuditEntry(admin.tenant_id, admin.audit, action, before.public_id, reason=before.name),
     )
     return replace(before, paused=paused)
+
+
+def pause_agents(
+    session: Session, admin: Administrator, public_ids: Collection[str], *, paused: bool
+) -> int:
+    """Pause or resume several agents together, and return how many now have that state.
+
+    Removed agents are skipped.
+
+    Raises:
+        NotFound: The tenant lacks one of the agents.
+    """
+    admin.require(Permission.AGENTS_WRITE)
+    # Lock order: all agents in ascending order, then the audit chain.
+    agents = [
+        find_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id, locked=True)
+        for public_id in sorted(public_ids)
+    ]
+    live = [agent for agent in agents if agent.status is not ClientStatus.REMOVED]
+    for agent in live:
+        pause_agent(session, admin, agent.public_id, paused=paused)
+    return len(live)
 
 
 def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,7 +8,6 @@ claim ends with an ack. Events in a final state cannot be cancelled.
 from __future__ import annotations
 
 from datetime import datetime
-from typing import cast
 
 import orjson
 from sqlalchemy import select, update
@@ -18,17 +17,16 @@ from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.errors import EventFinal, InsufficientScope, NotFound
-from restante.inbox import failures, ordering, reports, rows, transitions
+from restante.inbox import failures, reports, rows, transitions
 from restante.inbox.failures import TimelineKind
 from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.rows import select_by_pk
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, STATUS_BY_STATE, State, Status
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import agent_inbox, inbox, scheduled_event
+from restante.storage.tables.inbox import inbox, scheduled_event
 
 CANCEL_REQUESTED = "cancel_requested"
 
@@ -95,7 +93,7 @@ def cancel_at_once(
         event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)  # It may be due now.
     if event.table != "agent_inbox":
         return False
-    row, keys = _lock_event(session, event)
+    row, keys = transitions.lock_event(session, event)
     if row is None or row.state in FINAL_STATES:
         return False
     if only_waiting and row.state not in PENDING_STATES:
@@ -179,7 +177,7 @@ def _cancel_in_inbox(
     only_unclaimed: bool = False,
 ) -> str | None:
     """Lock the ordering key, then the event, then read the clock and cancel the event."""
-    row, keys = _lock_event(session, event)
+    row, keys = transitions.lock_event(session, event)
     if row is None:
         raise EventFinal.with_status(STATUS_BY_STATE[event.state])
     now = database_now(session)
@@ -197,28 +195,6 @@ def _cancel_in_inbox(
         return CANCEL_REQUESTED
     _cancel_locked(session, actor, row, keys, now, reason)
     return Status.CANCELLED
-
-
-def _lock_event(
-    session: Session, event: rows.LocatedEvent
-) -> tuple[rows.LockedEventRow | None, transitions.LockedKeys]:
-    """Lock an event's ordering key and then its row. The row is None if it was just archived."""
-    key_id = (event.recipient_id, event.project_id, event.row.key_hash)
-    keys = ordering.lock_keys(session, [key_id]) if event.row.key_hash is not None else {}
-    row = cast(
-        "rows.LockedEventRow | None",
-        session.connection()
-        .execute(
-            select_by_pk(*transitions.TRANSITION_COLUMNS)
-            .where(
-                agent_inbox.c.recipient_id == event.recipient_id,
-                agent_inbox.c.sequence_number == event.sequence_number,
-            )
-            .with_for_update()
-        )
-        .first(),
-    )
-    return row, keys
 
 
 def _cancel_locked(

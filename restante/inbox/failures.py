@@ -215,6 +215,8 @@ class TimelineKind(StrEnum):
     CLAIMED = "claimed"  # Only for a traced claim. The reason is its traceparent.
     LEASE_EXPIRED = "lease_expired"
     RELEASED = "released"
+    LEASE_RELEASED = "lease_released"  # By an operator.
+    DELIVERED_EARLY = "delivered_early"
     REJECTED = "rejected"
     QUARANTINED = "quarantined"
     REDRIVEN = "redriven"

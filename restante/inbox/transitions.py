@@ -24,7 +24,17 @@ from restante.inbox.envelope import EventOptions
 from restante.inbox.failures import Failure, TimelineKind
 from restante.inbox.ordering import OrderingKey, OrderingKeyId
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
-from restante.inbox.rows import EndingEvent, LockedEvent, load_envelope, update_event
+from restante.inbox.rows import (
+    WHERE_PK,
+    EndingEvent,
+    LocatedEvent,
+    LockedEvent,
+    LockedEventRow,
+    load_envelope,
+    primary_key,
+    select_by_pk,
+    update_event,
+)
 from restante.inbox.task_events import emit_task_event
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import ClaimEnd, State, backoff_ceiling
@@ -114,6 +124,15 @@ def ordering_key_id(row: EndingEvent) -> OrderingKeyId:
     return (row.recipient_id, row.project_id, not_null(row.key_hash))
 
 
+def lock_event(session: Session, event: LocatedEvent) -> tuple[LockedEventRow | None, LockedKeys]:
+    """Lock an event's ordering key and then its row. The row is None if it was just archived."""
+    key_id = (event.recipient_id, event.project_id, event.row.key_hash)
+    keys = ordering.lock_keys(session, [key_id]) if event.row.key_hash is not None else {}
+    query = select_by_pk(*TRANSITION_COLUMNS).where(*WHERE_PK).with_for_update()
+    row = session.connection().execute(query, primary_key(event.row)).first()
+    return None if row is None else LockedEventRow._make(row), keys
+
+
 def leave_ordering_keys(session: Session, rows: Iterable[EndingEvent], keys: LockedKeys) -> None:
     """Remove events from their ordering keys, if they have any, so that the next ones can proceed."""
     departures = [
@@ -149,6 +168,17 @@ def cancel_or_expire(
 def cancel(session: Session, row: LockedEvent, now: datetime, keys: LockedKeys) -> TransitionResult:
     """Carry out a requested cancellation, after the claim has ended without an ack."""
     return cancel_or_expire(session, row, State.CANCELLED, now, keys, reason="cancel_requested")
+
+
+def end_if_unwanted(
+    session: Session, row: LockedEvent, now: datetime, keys: LockedKeys
+) -> TransitionResult | None:
+    """Cancel or expire an event whose claim is being released, or return None if it should run."""
+    if row.cancel_requested:
+        return cancel(session, row, now, keys)
+    if row.expires_at is not None and row.expires_at <= now:
+        return cancel_or_expire(session, row, State.EXPIRED, now, keys, reason="expires_at")
+    return None
 
 
 def quarantine(

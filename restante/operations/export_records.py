@@ -42,7 +42,7 @@ _ID_COLUMNS = {
     Prefix.POST: ("post_id",),
     Prefix.SCHEDULE: ("schedule_id",),
     Prefix.TASK: ("task_id",),
-    Prefix.JOB: ("job_id",),
+    Prefix.JOB: ("job_id", "continued_as"),
     Prefix.TEMPLATE: ("template_id",),
 }
 _PREFIXES = {name: prefix for prefix, names in _ID_COLUMNS.items() for name in names}

@@ -28,6 +28,7 @@ from restante.storage.tables.quarantine import event_failure
 MAX_GROUPS = 100
 SCAN_LIMIT = 1_000
 """The number of recent events to scan when causes cannot be counted from the index."""
+VARIANT_SCAN_LIMIT = 20
 _ALL_TIME = (datetime(1970, 1, 1), datetime(9999, 1, 1))
 _SIGNATURE_INDEX = "FORCE INDEX (ix_restante_event_failure_by_signature)"
 
@@ -44,7 +45,10 @@ class SignatureSummaryRow(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailureCause:
-    """Quarantined events with the same failure signature. `sample_id` is the latest of them."""
+    """Quarantined events with the same failure signature. `sample_id` is the latest of them.
+
+    `has_variants` says that the events have different messages. Only `mark_variants` sets it.
+    """
 
     failure_signature: str
     count: int
@@ -56,6 +60,7 @@ class FailureCause:
     type: str
     code: str
     message: str
+    has_variants: bool = False
 
     @property
     def capped(self) -> bool:
@@ -111,6 +116,23 @@ def list_groups(
         for row in top_rows
         if (sample := samples.get(row.sample_id)) is not None
     ]
+
+
+def mark_variants(
+    session: Session,
+    administrator: Administrator,
+    filters: FailureFilter,
+    causes: Sequence[FailureCause],
+) -> list[FailureCause]:
+    """Return the causes with `has_variants` set, judging by the latest events of each."""
+
+    def has_variants(cause: FailureCause) -> bool:
+        of_cause = replace(filters, failure_signature=cause.failure_signature)
+        latest = select_latest_failures(administrator, of_cause, VARIANT_SCAN_LIMIT)
+        messages = session.connection().scalars(latest.with_only_columns(event_failure.c.message))
+        return len(set(messages)) > 1
+
+    return [replace(c, has_variants=c.count > 1 and has_variants(c)) for c in causes]
 
 
 def select_latest_failures(

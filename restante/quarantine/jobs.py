@@ -16,11 +16,13 @@ from typing import Any, Protocol
 from sqlalchemy import delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry, AuditOutcome
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.page_size import without_columns
+from restante.inbox.publishing.reachability import get_presences
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import CLEARED_PAYLOADS, PatchPreview, check_may_write, preview_patch
 from restante.quarantine.selection import (
@@ -34,6 +36,7 @@ from restante.quarantine.waiting_events import WaitingFilter, select_waiting
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.tables.accounts import principal
 from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.quarantine import triage_item, triage_job
 
@@ -74,6 +77,8 @@ REQUIRED_PERMISSIONS = {
 }
 QUARANTINE_ACTIONS = frozenset(TriageAction) - {TriageAction.CANCEL, TriageAction.ERASE}
 """The actions that work on quarantined events."""
+MAX_CANARY_INBOXES = 500
+"""The number of inboxes among which a job looks for an online agent to get its canary."""
 _AMENDING_ACTIONS = frozenset({TriageAction.AMEND, TriageAction.PATCH})
 _AUDIT_ACTIONS = {
     TriageAction.REDRIVE: Action.EVENT_REDRIVE,
@@ -117,7 +122,11 @@ class TriageJob:
             assignments.
         removed: In a dry run, the events that cannot run because their agent was removed.
         canary_id: The event that was processed first.
-        canary_until: The deadline for the canary, or None if the job is not waiting for one.
+        canary_sent_at: When the canary returned to its inbox.
+        canary_until: The deadline for the canary while an agent has claimed it, or else None.
+        resumed_at: When the job stopped waiting for the canary and went on.
+        needs_attention: The canary stopped the job, and nobody has continued or dismissed it.
+        continued_as: The job that took over the remaining events.
         agent_id: The agent that the job erases.
         inboxes: In a dry run, pairs of agent id and event count, largest count first.
         first_event_id: In a dry run, the event that would be processed first.
@@ -145,8 +154,12 @@ class TriageJob:
     stagger_ms: int = 0
     canary: bool = False
     canary_id: bytes | None = None
+    canary_sent_at: datetime | None = None
     canary_until: datetime | None = None
+    resumed_at: datetime | None = None
     stop_reason: str | None = None
+    needs_attention: bool = False
+    continued_as: bytes | None = None
     agent_id: bytes | None = None
     inboxes: tuple[tuple[str, int], ...] = ()
     first_event_id: str | None = None
@@ -156,6 +169,22 @@ class TriageJob:
     def public_id(self) -> str | None:
         """The `job_…` id, or None for a dry run."""
         return None if self.job_id is None else encode_id(Prefix.JOB, self.job_id)
+
+    @property
+    def remaining(self) -> int:
+        """The number of events that the job has not reached."""
+        return self.total - self.done - self.skipped
+
+    @property
+    def awaits_canary(self) -> bool:
+        """Whether the job has sent its canary and waits for the agent to complete it."""
+        is_running = self.state is JobState.RUNNING
+        return is_running and self.canary_id is not None and self.resumed_at is None
+
+    @property
+    def continued_as_public_id(self) -> str | None:
+        """The `job_…` id of the job that took over the remaining events, if any."""
+        return None if self.continued_as is None else encode_id(Prefix.JOB, self.continued_as)
 
     @property
     def agent_public_id(self) -> str | None:
@@ -277,17 +306,19 @@ def insert_job(
 def read_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
     """Return one of the tenant's jobs, or raise NotFound."""
     administrator.require(Permission.QUARANTINE_READ, *REQUIRED_PERMISSIONS.values())
-    job = job_from_row(_find_job_row(session, administrator.tenant_id, job_id))
+    job = job_from_row(find_job_row(session, administrator.tenant_id, job_id))
     administrator.require(Permission.QUARANTINE_READ, REQUIRED_PERMISSIONS[job.action])
     return job
 
 
 def cancel_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
     """Stop a running job and return it. A job that has ended is left unchanged."""
-    found = _find_job_row(session, administrator.tenant_id, job_id)
+    found = find_job_row(session, administrator.tenant_id, job_id)
     administrator.require(REQUIRED_PERMISSIONS[TriageAction(found.action)])
-    # Lock order: the job's items, then the job, as in the runner.
-    session.connection().execute(delete(triage_item).where(triage_item.c.job_id == found.job_id))
+    # A redrive keeps its items, so that it can be continued (see `remaining`).
+    if found.state == JobState.RUNNING and found.action != TriageAction.REDRIVE:
+        # Lock order: the job's items, then the job, as in the runner.
+        session.connection().execute(delete(triage_item).filter_by(job_id=found.job_id))
     ended = session.connection().execute(
         update(triage_job)
         .where(triage_job.c.job_id == found.job_id, triage_job.c.state == JobState.RUNNING)
@@ -302,7 +333,7 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
     if ended.rowcount:
         by, target = administrator.audit, encode_id(Prefix.JOB, found.job_id)
         record(session, AuditEntry(administrator.tenant_id, by, Action.JOB_CANCEL, target=target))
-    return job_from_row(_find_job_row(session, administrator.tenant_id, job_id))
+    return job_from_row(find_job_row(session, administrator.tenant_id, job_id))
 
 
 def _format_total(total: int, *, canary: bool) -> str:
@@ -321,11 +352,25 @@ def _select_events(
     if isinstance(request.chosen, WaitingFilter):
         return select_waiting(session, tenant_id, request.chosen)
     if isinstance(request.chosen, FailureFilter):
-        return select_by_filter(session, tenant_id, request.chosen, to_run=to_run)
-    found = select_by_ids(session, tenant_id, request.chosen, to_run=to_run)
-    if request.action is TriageAction.AMEND:
-        found.check_amendable()
-    return found
+        found = select_by_filter(session, tenant_id, request.chosen, to_run=to_run)
+    else:
+        found = select_by_ids(session, tenant_id, request.chosen, to_run=to_run)
+        if request.action is TriageAction.AMEND:
+            found.check_amendable()
+    return _put_online_first(session, found) if request.canary and to_run else found
+
+
+def _put_online_first(session: Session, selection: TriageSelection) -> TriageSelection:
+    """Move the inboxes of agents that can claim now to the front, so that one gets the canary."""
+    recipient_ids = list(dict.fromkeys(selection.recipients.values()))[:MAX_CANARY_INBOXES]
+    if len(recipient_ids) < 2:
+        return selection
+    presences = get_presences(session, recipient_ids)
+    may_claim = select(principal.c.principal_id).filter_by(status=ClientStatus.ACTIVE, paused=False)
+    rows = session.connection().scalars(may_claim.where(principal.c.principal_id.in_(presences)))
+    online = {agent_id for agent_id in rows if presences[agent_id]["mode"] != "away"}
+    events = sorted(selection.events, key=lambda id_: selection.recipients[id_] not in online)
+    return replace(selection, events=events)
 
 
 def _eligible_ids(request: TriageRequest, selection: TriageSelection) -> list[bytes]:
@@ -351,7 +396,8 @@ def _summarize(request: TriageRequest, selection: TriageSelection) -> TriageJob:
     )
 
 
-def _find_job_row(session: Session, tenant_id: bytes, job_id: bytes | None) -> Any:
+def find_job_row(session: Session, tenant_id: bytes, job_id: bytes | None) -> Any:
+    """Return the row of one of the tenant's jobs, or raise NotFound."""
     query = select(triage_job).filter_by(tenant_id=tenant_id, job_id=job_id)
     row = session.connection().execute(query).first()
     if row is None:

@@ -30,6 +30,7 @@ class RemainingEvents:
     code: str
     message: str
     count: int
+    has_variants: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +100,7 @@ def _load_progress(
             event_failure.c.failure_signature,
             func.count().label("events"),
             func.min(event_failure.c.event_id).label("sample_id"),
+            func.count(event_failure.c.message.distinct()).label("messages"),
         )
         .join(next_items, next_items.c.event_id == event_failure.c.event_id)
         .where(event_failure.c.quarantined_at <= job.created_at)
@@ -123,9 +125,10 @@ def _load_progress(
             code=samples[row.sample_id].code,
             message=samples[row.sample_id].message,
             count=row.events,
+            has_variants=row.messages > 1,
         )
         for row in count_rows
         if row.sample_id in samples
     ]
     remaining.sort(key=lambda item: (-item.count, item.failure_signature))
-    return JobProgress(job, tuple(remaining), job.total - job.done - job.skipped > SCAN_LIMIT)
+    return JobProgress(job, tuple(remaining), job.remaining > SCAN_LIMIT)

@@ -5,7 +5,8 @@ has failed again since the job was created, or now needs `force`. A job that can
 that are no longer pending or scheduled.
 
 A job with a canary processes one event first, and the rest once that event is completed. The rest
-stay in quarantine if the canary fails again, ends in another way, or times out.
+stay in quarantine if the canary fails again, ends in another way, or times out. The timeout starts
+when the agent claims the canary, so a job waits for an offline agent for as long as the event does.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from restante.context import context
 from restante.errors import NotFound, RestanteError
 from restante.inbox import rows
 from restante.inbox.cancel import cancel_at_once
+from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import FINAL_STATES, State
 from restante.quarantine import redrive
@@ -34,7 +36,8 @@ from restante.quarantine.amend import (
     amend,
     patch_payload,
 )
-from restante.quarantine.jobs import JobState, TriageAction
+from restante.quarantine.jobs import JobState, TriageAction, job_from_row
+from restante.quarantine.remaining import close_resolved_jobs
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import not_null
 from restante.storage.tables.inbox import agent_inbox
@@ -42,8 +45,11 @@ from restante.storage.tables.quarantine import event_failure, triage_item, triag
 from restante.storage.tenant_status import not_suspended
 
 CANARY_TIMEOUT = timedelta(minutes=10)
-"""How long a job waits for its canary to be completed."""
+"""How long an agent may hold its claim on the canary before the job stops."""
 CANARY_POLL_INTERVAL = timedelta(seconds=1)
+IDLE_POLL_INTERVAL = timedelta(seconds=10)
+"""The pause between checks once the canary has stayed unclaimed for IDLE_AFTER."""
+IDLE_AFTER = timedelta(minutes=1)
 
 
 class StopReason(StrEnum):
@@ -56,52 +62,56 @@ class StopReason(StrEnum):
 def start_canary(session: Session, event_id: bytes) -> dict[str, Any]:
     """Return the job's column values for a canary that has just been sent."""
     now = database_now(session)
-    return {
-        "canary_id": event_id,
-        "canary_until": now + CANARY_TIMEOUT,
-        "due_at": now + CANARY_POLL_INTERVAL,
-    }
+    return {"canary_id": event_id, "canary_sent_at": now, "due_at": now + CANARY_POLL_INTERVAL}
 
 
 def check_canary(session: Session, job: Any) -> dict[str, Any]:
     """Check the canary, and return column values that make the job wait, resume or stop."""
     now = database_now(session)
-    match _canary_outcome(session, job, now):
-        case None:
-            return {"canary_until": job.canary_until, "due_at": now + CANARY_POLL_INTERVAL}
-        case State.COMPLETED:
-            return {"canary_until": None, "due_at": now, "resumed_at": now}
-        case stop_reason:
-            # Lock order: the job's items, then the job.
-            session.connection().execute(
-                delete(triage_item).where(triage_item.c.job_id == job.job_id)
-            )
-            return {
-                "state": JobState.CANCELLED,
-                "finished_at": now,
-                "due_at": None,
-                "canary_until": None,
-                **CLEARED_PAYLOADS,
-                "stop_reason": stop_reason,
-            }
-
-
-def _canary_outcome(session: Session, job: Any, now: datetime) -> State | StopReason | None:
     try:
-        state = rows.find_event(session, job.canary_id).state
+        event = rows.find_event(session, job.canary_id, without=CONTENT_COLUMNS)
     except NotFound:
-        return StopReason.FAILED
-    if state is State.COMPLETED:
-        return state
-    failed_at = (
-        session.connection()
-        .execute(select(event_failure.c.failed_at).where(event_failure.c.event_id == job.canary_id))
-        .scalar()
+        return _stop(job, StopReason.FAILED, now)
+    if event.state is State.COMPLETED:
+        return {"canary_until": None, "due_at": now, "resumed_at": now}
+    if _has_failed(session, event, since=job.canary_sent_at):
+        return _stop(job, StopReason.FAILED, now)
+    if event.state is not State.CLAIMED:
+        is_idle = now - job.canary_sent_at >= IDLE_AFTER
+        pause = IDLE_POLL_INTERVAL if is_idle else CANARY_POLL_INTERVAL
+        return {"canary_until": None, "due_at": now + pause}
+    deadline = event.row.claimed_at + CANARY_TIMEOUT
+    if now >= deadline:
+        return _stop(job, StopReason.LATE, now)
+    return {"canary_until": deadline, "due_at": now + CANARY_POLL_INTERVAL}
+
+
+def _has_failed(session: Session, event: rows.LocatedEvent, *, since: datetime) -> bool:
+    """Return whether an event that is not completed has failed again or can never complete."""
+    if event.state in FINAL_STATES or event.state is State.QUARANTINED:
+        return True
+    failed_at = session.connection().scalar(
+        select(event_failure.c.failed_at).where(event_failure.c.event_id == event.event_id)
     )
-    sent_at = job.canary_until - CANARY_TIMEOUT
-    if state in FINAL_STATES or state is State.QUARANTINED or (failed_at and failed_at > sent_at):
-        return StopReason.FAILED
-    return StopReason.LATE if now >= job.canary_until else None
+    try:
+        redrive.check_recipient_exists(session, event.recipient_id)
+    except redrive.RecipientGone:
+        return True
+    return failed_at is not None and failed_at > since
+
+
+def _stop(job: Any, reason: StopReason, now: datetime) -> dict[str, Any]:
+    """Return the column values of a stopped job. It keeps its remaining events and its patch."""
+    has_remaining = job.total > job.done + job.skipped
+    return {
+        "state": JobState.CANCELLED,
+        "finished_at": now,
+        "due_at": None,
+        "canary_until": None,
+        "stop_reason": reason,
+        "needs_attention": has_remaining,
+        **({} if has_remaining else CLEARED_PAYLOADS),
+    }
 
 
 JOB_LEASE = timedelta(seconds=30)
@@ -188,9 +198,10 @@ def run_batch(
         return 0
     if job.action == TriageAction.ERASE:
         return _run_scan(session, job, not_null(erase), limit)
-    if job.canary_until is not None:
+    if job_from_row(job).awaits_canary:
         changes = check_canary(session, job)
-        _update_job(session, job_id, **changes)
+        # An operator may have chosen to continue in the meantime.
+        _update_job(session, job_id, triage_job.c.resumed_at.is_(None), **changes)
         return run_batch(session, job_id, limit=limit) if "resumed_at" in changes else 0
     is_canary = job.canary and not job.done
     items = connection.execute(
@@ -202,6 +213,7 @@ def run_batch(
     if not items:
         ended = {"state": JobState.COMPLETED, "finished_at": database_now(session), "due_at": None}
         _update_job(session, job_id, **ended, **CLEARED_PAYLOADS)
+        close_resolved_jobs(session, job.tenant_id)
         return 0
     first, last = items[0].ordinal, items[-1].ordinal
     due_at = (job.resumed_at or job.created_at) + timedelta(milliseconds=job.stagger_ms * first)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
+from datetime import datetime
 from typing import Any
 
 import orjson
@@ -15,8 +16,10 @@ from restante.accounts.names import derive_unknown_id, resolve_agent_id
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox import indexes
+from restante.inbox.envelope import format_timestamp
 from restante.inbox.reports import SERVER_PRODUCER
-from restante.lifecycle import PENDING_STATES
+from restante.inbox.rows import select_by_event_id
+from restante.lifecycle import PENDING_STATES, Status
 from restante.permissions.principal import PrincipalKind
 from restante.quarantine.selection import MAX_JOB_EVENTS, TriageSelection
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -42,12 +45,25 @@ class WaitingFilter:
         producer: The name or public id of an agent, service or source.
         project: A project's slug.
         type: An exact event type.
+        status: Pending or scheduled, to select only that one.
+        since: The earliest `available_at`, in UTC.
+        until: The exclusive end of `available_at`, in UTC.
+        event_ids: The only events to consider, if there are any.
+        published_by: Leaves out events that were published after this time, such as that of a dry
+            run. It does not count as a condition.
     """
 
     recipient: str | None = None
     producer: str | None = None
     project: str | None = None
     type: str | None = None
+    correlation_id: str | None = None
+    ordering_key: str | None = None
+    status: Status | None = None
+    since: datetime | None = None
+    until: datetime | None = None
+    event_ids: tuple[bytes, ...] = ()
+    published_by: datetime | None = None
 
 
 def check_names(session: Session, tenant_id: bytes, filters: WaitingFilter) -> None:
@@ -86,7 +102,7 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
     Raises:
         ValidationFailed: The filter is empty, or its producer is ambiguous.
     """
-    if not any(astuple(filters)):
+    if not any(astuple(replace(filters, published_by=None))):
         raise ValidationFailed.at(
             "/filter", "must have at least one of recipient, producer, project and type"
         )
@@ -95,27 +111,50 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
         .join(inbox, inbox.c.recipient_id == scheduled_event.c.recipient_id)
         .where(scheduled_event.c.due_at.is_not(None))
     )
-    pending = (
-        indexes.select_in_states(*PENDING_STATES)
-        .add_columns(agent_inbox.c.event_id, agent_inbox.c.recipient_id)
-        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .join(agent_inbox, indexes.is_event_of(queue_entry))
-        .join(event_content, indexes.is_event_of(event_content))
-    )
+    pending, pending_project = _select_pending(by_id=bool(filters.event_ids))
 
-    def find(query: Select[Any], table: Any, envelope: Any, limit: int) -> list[Any]:
-        conditions = _build_conditions(session, tenant_id, filters, table.c.project_id, envelope)
+    def find(
+        query: Select[Any], table: Any, project_id: Any, envelope: Any, limit: int
+    ) -> list[Any]:
+        conditions = _build_conditions(session, tenant_id, filters, project_id, envelope)
+        if filters.event_ids:
+            conditions.append(table.c.event_id.in_(filters.event_ids))
+        if filters.since is not None:
+            conditions.append(table.c.available_at >= filters.since)
+        if filters.until is not None:
+            conditions.append(table.c.available_at < filters.until)
         return list(session.connection().execute(query.where(*conditions).limit(limit)))
 
     # In this order, an event that becomes due meanwhile is found twice instead of being missed.
-    limit = MAX_JOB_EVENTS + 1
-    found = find(scheduled, scheduled_event, scheduled_event.c.envelope, limit)
-    found.sort(key=lambda row: row.due_at)
-    rest = find(pending, queue_entry, event_content.c.envelope, limit - len(found))
-    found += sorted(rest, key=lambda row: -row.sequence_number)
+    limit, found = MAX_JOB_EVENTS + 1, []
+    if filters.status is not Status.PENDING:
+        columns = scheduled_event.c
+        found = find(scheduled, scheduled_event, columns.project_id, columns.envelope, limit)
+        found.sort(key=lambda row: row.due_at)
+    if filters.status is not Status.SCHEDULED:
+        envelope = event_content.c.envelope
+        rest = find(pending, agent_inbox, pending_project, envelope, limit - len(found))
+        found += sorted(rest, key=lambda row: -row.sequence_number)
     recipients = {row.event_id: row.recipient_id for row in found[:MAX_JOB_EVENTS]}
     capped = len(found) > MAX_JOB_EVENTS
     return TriageSelection(list(recipients), frozenset(), frozenset(), capped, recipients)
+
+
+def _select_pending(*, by_id: bool) -> tuple[Select[Any], Any]:
+    """Return the query for pending events, and its column for the project."""
+    columns = (agent_inbox.c.event_id, agent_inbox.c.recipient_id)
+    if by_id:
+        query = (
+            select_by_event_id(agent_inbox.c.sequence_number, *columns)
+            .join(inbox, inbox.c.recipient_id == agent_inbox.c.recipient_id)
+            .where(agent_inbox.c.state.in_([state.value for state in PENDING_STATES]))
+        )
+    else:
+        query = indexes.select_in_states(*PENDING_STATES).add_columns(*columns)
+        query = query.join(agent_inbox, indexes.is_event_of(queue_entry))
+    query = query.join_from(agent_inbox, event_content, indexes.is_event_of(event_content))
+    project_id = (agent_inbox if by_id else queue_entry).c.project_id
+    return query.prefix_with("STRAIGHT_JOIN", dialect="mysql"), project_id
 
 
 def _build_conditions(
@@ -132,8 +171,16 @@ def _build_conditions(
     if filters.producer:
         producer_id = _resolve_producer(session, tenant_id, filters.producer)
         conditions.append(_has_field(envelope, "id", producer_id))
-    if filters.type:
-        conditions.append(_has_field(envelope, "type", filters.type))
+    conditions += [
+        _has_field(envelope, name, value)
+        for name in ("type", "correlation_id", "ordering_key")
+        if (value := getattr(filters, name))
+    ]
+    if filters.published_by is not None:
+        # No column holds the time of publication. Timestamps of equal length sort as text.
+        key, latest = b'"created_at":"', str(format_timestamp(filters.published_by)).encode()
+        created_at = func.substr(envelope, func.instr(envelope, key) + len(key), len(latest))
+        conditions.append(created_at <= latest)
     return conditions
 
 

@@ -27,6 +27,8 @@ from restante.lifecycle import ClaimEnd, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import FailureCause, list_groups
+from restante.quarantine.jobs import TriageJob
+from restante.quarantine.remaining import list_stopped_jobs
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.escalations import Escalation, list_unread
 from restante.reporting.inboxes import (
@@ -201,6 +203,7 @@ _REQUEUED_AFTER_EXPIRY = CompiledStatement(
 MAX_INBOXES = 20
 MAX_CAUSES = 3
 MAX_UNREAD = 20
+MAX_STOPPED_JOBS = 20
 MAX_PRODUCERS = 20
 """The limit for the sources, and for the schedules, in an alert."""
 
@@ -221,6 +224,7 @@ class Alerts:
         refusing_sources: The sources that have refused a delivery recently.
         paused_schedules: The schedules that paused themselves.
         webhooks: The outbound webhooks that are failing or have failed their challenge.
+        stopped_jobs: The redrives that their test event stopped, until someone acts on them.
         sampled: The tenant's totals at the last sample, or None if there is no recent sample.
     """
 
@@ -237,6 +241,7 @@ class Alerts:
     refusing_sources: Sequence[RefusingSource]
     paused_schedules: Sequence[Schedule]
     webhooks: UnhealthyCallbacks
+    stopped_jobs: Sequence[TriageJob]
     sampled: DepthSnapshot | None
     oldest_sampled_at: datetime | None
 
@@ -299,6 +304,7 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
         refusing_sources=list_refusing_sources(session, administrator, limit=MAX_PRODUCERS),
         paused_schedules=list_self_paused(session, administrator, limit=MAX_PRODUCERS),
         webhooks=list_unhealthy(session, administrator),
+        stopped_jobs=list_stopped_jobs(session, administrator, limit=MAX_STOPPED_JOBS),
         sampled=snapshot,
         oldest_sampled_at=now - snapshot.oldest_pending_age
         if snapshot is not None and snapshot.pending

@@ -1,4 +1,4 @@
-"""List events for administrators: across a tenant, newest first, or one inbox in claim order.
+"""List a tenant's events for administrators, newest first.
 
 No index orders all of a tenant's events by time. The tenant-wide list therefore reads the most
 recently active inboxes backwards by primary key and merges them. A page scans at most SCAN_LIMIT
@@ -8,23 +8,17 @@ events, and reports when that limit ended it.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime
-from itertools import islice
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple
 
 import orjson
-from sqlalchemy import Select, and_, bindparam, or_, select
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import load_projects
-from restante.inbox import indexes
-from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.read import effective_row_state
-from restante.inbox.rows import select_by_pk
 from restante.lifecycle import STATUS_BY_STATE, State, Status
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import EventSummary
@@ -36,15 +30,10 @@ from restante.storage.tables.inbox import (
     agent_inbox,
     event_content,
     inbox,
-    lease_entry,
-    queue_entry,
-    scheduled_event,
 )
 
 SCAN_LIMIT = 500
 """The maximum number of events scanned per page. A search for rare events takes several pages."""
-COMPLETED_SCAN_LIMIT = 10_000
-"""The maximum number of events scanned for a page of an inbox's completed events."""
 MAX_INBOXES = 30
 """The number of most recently active inboxes to merge."""
 FIRST_CHUNK_SIZE = 20
@@ -65,21 +54,6 @@ class ListedEventRow(NamedTuple):
     available_at: datetime
     expires_at: datetime | None
     due_at: datetime | None
-    envelope: bytes
-
-
-class InboxEventRow(Protocol):
-    """A listed event. The lease columns are read only if the event is claimed."""
-
-    event_id: bytes
-    state: int
-    rank: int
-    max_attempts: int
-    consumer: str | None
-    claimed_at: datetime | None
-    claim_expires_at: datetime | None
-    available_at: datetime
-    expires_at: datetime | None
     envelope: bytes
 
 
@@ -266,180 +240,3 @@ _EVENTS_BELOW = CompiledStatement(
     .limit(bindparam("limit")),
     ListedEventRow,
 )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class InboxEvent:
-    """An event in the list of one inbox. `key` is its ordering key."""
-
-    event_id: str
-    sequence_number: int | None
-    status: Status
-    type: str
-    project: str
-    producer: str
-    priority: int
-    key: str | None
-    attempts: int
-    max_attempts: int
-    generation: int
-    consumer: str | None
-    claimed_at: datetime | None
-    claim_expires_at: datetime | None
-    available_at: datetime
-
-
-def list_events(
-    session: Session,
-    administrator: Administrator,
-    agent: Client,
-    status: Status | None,
-    *,
-    limit: int,
-    token: str | None = None,
-) -> tuple[list[InboxEvent], str | None]:
-    """Return a page of an inbox's events in claim order, and the next page token.
-
-    Scheduled events are ordered by due time instead, and completed events by sequence number. A
-    page of completed events ends after it has examined `COMPLETED_SCAN_LIMIT` events, so it can be
-    short or empty and still have a next page.
-
-    `agent` is an agent that the caller has already loaded for this tenant. `status` is the status
-    to list, or None for pending, claimed and quarantined events.
-    """
-    administrator.require(Permission.EVENTS_READ)
-    token_scope = ("inbox", agent.public_id, status or "")
-    position = pagination.decode(session, token_scope, token)
-    next_position: list[Any] | None = None
-    if status is Status.SCHEDULED:
-        rows = _load_scheduled(session, agent.id, position, limit + 1)
-    elif status is Status.COMPLETED:
-        rows, next_position = _load_completed(session, agent.id, position, limit + 1)
-    else:
-        unfinished = {Status.PENDING, Status.CLAIMED, Status.QUARANTINED}
-        statuses = unfinished if status is None else {status}
-        states = [state for state, visible in STATUS_BY_STATE.items() if visible in statuses]
-        ids = [project.id for project in load_projects(session, administrator.tenant_id).values()]
-        parts = [
-            _load_by_state(session, agent.id, id_, g, position, limit + 1)
-            for id_ in ids
-            for g in states
-        ]
-        merged = heapq.merge(*parts, key=lambda row: (row.rank, row.sequence_number))
-        rows = list(islice(merged, limit + 1))
-    now = database_now(session)
-    visible = rows[:limit]
-    if len(rows) > limit:
-        last = visible[-1]
-        next_position = (
-            [last.due_at.isoformat(), last.event_id.hex()]
-            if status is Status.SCHEDULED
-            else [last.rank, last.sequence_number]
-        )
-    next_token = None
-    if next_position is not None:
-        next_token = pagination.encode(session, token_scope, next_position)
-    return [_build_inbox_event(row, now) for row in visible], next_token
-
-
-def _load_by_state(
-    session: Session,
-    recipient_id: bytes,
-    project_id: bytes,
-    state: State,
-    position: Any,
-    limit: int,
-) -> Sequence[Any]:
-    entries = lease_entry if state is State.CLAIMED else queue_entry
-    query = (
-        select(entries.c.recipient_id, entries.c.sequence_number)
-        .with_hint(entries, "FORCE INDEX (PRIMARY)", "mysql")
-        .where(entries.c.recipient_id == recipient_id, entries.c.project_id == project_id)
-        .order_by(entries.c.rank, entries.c.sequence_number)
-        .limit(limit)
-    )
-    if entries is queue_entry:
-        query = query.where(queue_entry.c.state == state.value)
-    if position is not None:
-        rank, sequence = position
-        query = query.where(
-            entries.c.rank >= rank,
-            or_(
-                entries.c.rank > rank,
-                and_(entries.c.rank == rank, entries.c.sequence_number > sequence),
-            ),
-        )
-    rows = _load_with_envelopes(session, query)
-    return sorted(rows, key=lambda row: (row.rank, row.sequence_number))
-
-
-def _load_completed(
-    session: Session, recipient_id: bytes, position: Any, limit: int
-) -> tuple[Sequence[Any], list[Any] | None]:
-    """Scan for completed events. Return them, and the position of the scan if it hit its limit."""
-    number = agent_inbox.c.sequence_number
-    following = (
-        select_by_pk(agent_inbox.c.recipient_id, number)
-        .where(
-            agent_inbox.c.recipient_id == recipient_id, number > (position[1] if position else 0)
-        )
-        .order_by(number)
-    )
-    connection = session.connection()
-    unscanned = connection.execute(following.offset(COMPLETED_SCAN_LIMIT).limit(1)).first()
-    if unscanned is not None:
-        following = following.where(number < unscanned.sequence_number)
-    completed = following.where(agent_inbox.c.state == State.COMPLETED.value).limit(limit)
-    rows = sorted(_load_with_envelopes(session, completed), key=lambda row: row.sequence_number)
-    return rows, None if unscanned is None else [0, unscanned.sequence_number - 1]
-
-
-def _load_with_envelopes(session: Session, keys: Select[Any]) -> Sequence[Any]:
-    """Load the events whose recipient id and sequence number `keys` selects, in any order."""
-    query = indexes.select_events(keys.subquery(), agent_inbox, event_content.c.envelope).join(
-        event_content, indexes.is_event_of(event_content)
-    )
-    return session.connection().execute(query).all()
-
-
-def _load_scheduled(
-    session: Session, recipient_id: bytes, position: Any, limit: int
-) -> Sequence[Any]:
-    table = scheduled_event.c
-    query = (
-        without_columns(select(scheduled_event), CONTENT_COLUMNS)
-        .where(table.recipient_id == recipient_id, table.due_at.is_not(None))
-        .order_by(table.due_at, table.event_id)
-        .limit(limit)
-    )
-    if position is not None:
-        at, event_id = datetime.fromisoformat(position[0]), bytes.fromhex(position[1])
-        query = query.where(
-            table.due_at >= at,
-            or_(table.due_at > at, and_(table.due_at == at, table.event_id > event_id)),
-        )
-    return session.connection().execute(query).all()
-
-
-def _build_inbox_event(row: InboxEventRow, now: datetime) -> InboxEvent:
-    envelope = orjson.loads(row.envelope)
-    status = STATUS_BY_STATE[effective_row_state(row, State(row.state), now)]
-    is_claimed = status is Status.CLAIMED
-    producer = envelope["producer"]
-    return InboxEvent(
-        event_id=encode_id(Prefix.EVENT, row.event_id),
-        sequence_number=getattr(row, "sequence_number", None),
-        status=status,
-        type=envelope["type"],
-        project=envelope["project"],
-        producer=producer.get("name") or producer.get("id") or producer["kind"],
-        priority=-row.rank,
-        key=envelope["ordering_key"],
-        attempts=getattr(row, "attempts", 0),
-        max_attempts=row.max_attempts,
-        generation=getattr(row, "claim_generation", 0),
-        consumer=row.consumer if is_claimed else None,
-        claimed_at=row.claimed_at if is_claimed else None,
-        claim_expires_at=row.claim_expires_at if is_claimed else None,
-        available_at=row.available_at,
-    )

@@ -43,7 +43,9 @@ from restante.accounts.clients import (
     read_client,
     select_clients,
 )
+from restante.accounts.grants import ALL_PROJECTS, load_grants_by_principal
 from restante.accounts.operators import Administrator
+from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_in_states
 from restante.inbox.publishing.reachability import POLLING_WINDOW, has_active_callback
@@ -51,10 +53,11 @@ from restante.inbox.summary import STREAM_TIMEOUT
 from restante.lifecycle import PENDING_STATES, State, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.stats.inbox_history import latest_slot, load_fresh_depths
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import principal
+from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, presence, scheduled_event
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.stats import inbox_depth
@@ -91,6 +94,13 @@ class InboxOverview:
     oldest_pending_at: datetime | None
     head: int
     oldest_cursor: int
+
+    def can_claim(self, now: datetime) -> bool:
+        """Return whether the agent is online, and is neither paused nor disabled."""
+        agent = self.agent
+        is_polling = agent.last_seen_at is not None and now - agent.last_seen_at < POLLING_WINDOW
+        is_online = bool(self.streams) or self.has_callback or is_polling
+        return is_online and agent.status is ClientStatus.ACTIVE and not agent.paused
 
 
 def read_inbox(session: Session, administrator: Administrator, public_id: str) -> InboxOverview:
@@ -231,17 +241,20 @@ _SMALL_CATEGORIES = frozenset({InboxCategory.PAUSED, InboxCategory.DISABLED, Inb
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InboxFilter:
-    """A builder of queries for the agents of a tenant that match a category and a name prefix.
+    """A builder of queries for the agents of a tenant that match all given conditions.
 
     Attributes:
         default_limit: The `max_pending` of an inbox that has no limit of its own.
+        name_part: Text that the name contains, in any case.
+        project: The slug of a project in which the agent has a scope.
     """
 
     tenant_id: bytes
     now: datetime
     default_limit: int
     category: InboxCategory | None = None
-    name_prefix: str = ""
+    name_part: str = ""
+    project: str = ""
 
     def select_agents(self) -> Select[Any]:
         """Select the matching agents. Use the name index unless the category is small."""
@@ -259,7 +272,7 @@ class InboxFilter:
         starts from the agents instead.
         """
         if (
-            self.name_prefix
+            self.name_part
             or self.category is InboxCategory.FULL
             or self.category in _SMALL_CATEGORIES
         ):
@@ -296,8 +309,10 @@ class InboxFilter:
             principal.c.kind == PrincipalKind.AGENT.value,
             self._category_condition(self.category),
         )
-        if self.name_prefix:
-            query = query.where(principal.c.name.startswith(self.name_prefix, autoescape=True))
+        if self.name_part:
+            query = query.where(principal.c.name.icontains(self.name_part, autoescape=True))
+        if self.project:
+            query = query.where(_has_scope_in(self.project))
         return query
 
     def _category_condition(self, category: InboxCategory | None) -> ColumnElement[bool]:
@@ -337,6 +352,20 @@ class InboxFilter:
             principal.c.tenant_id == self.tenant_id, principal.c.max_pending.is_not(None)
         )
         return union(near_default_limit, custom_limit).subquery("may_be_full")
+
+
+def _has_scope_in(slug: str) -> ColumnElement[bool]:
+    scopes = [
+        str(ProjectScope(name, verb)) for name in (slug, ALL_PROJECTS) for verb in ScopeAction
+    ]
+    grant = (
+        select(granted_scope.c.principal_id)
+        .with_hint(granted_scope, "FORCE INDEX (PRIMARY)", "mysql")
+        .where(granted_scope.c.principal_id == principal.c.principal_id)
+        .where(granted_scope.c.scope.in_(scopes))
+    )
+    # Use a scalar subquery. For EXISTS, MySQL and MariaDB would first collect all holders.
+    return grant.limit(1).scalar_subquery().is_not(None)
 
 
 def _has_open_stream(now: datetime) -> ColumnElement[bool]:
@@ -381,7 +410,8 @@ def list_inboxes(
     limit: int,
     token: str | None = None,
     category: InboxCategory | None = None,
-    name_prefix: str = "",
+    name_part: str = "",
+    project: str = "",
     sort_by: InboxSort = InboxSort.NAME,
     reverse: bool = False,
 ) -> InboxPage:
@@ -395,14 +425,18 @@ def list_inboxes(
     """
     administrator.require(Permission.EVENTS_READ)
     tenant_id, now = administrator.tenant_id, database_now(session)
-    token_scope = ("inboxes", tenant_id.hex(), category or "", name_prefix, sort_by, str(reverse))
+    if project and project not in load_projects(session, tenant_id):
+        return InboxPage([], None, None)
+    listed = (category or "", name_part, project, sort_by, str(reverse))
+    token_scope = ("inboxes", tenant_id.hex(), *listed)
     position = pagination.decode(session, token_scope, token)
     inbox_filter = InboxFilter(
         tenant_id=tenant_id,
         now=now,
         default_limit=context(session).limits.max_pending,
         category=category,
-        name_prefix=name_prefix,
+        name_part=name_part,
+        project=project,
     )
     rows: list[ListedInboxRow] = []
     column = _SORT_COLUMNS.get(sort_by)
@@ -421,6 +455,17 @@ def list_inboxes(
     sampled = load_fresh_depths(session, tenant_id, [row.principal_id for row in page], now)
     overviews = [load_inbox_overview(session, client_from_row(row), now, sampled) for row in page]
     return InboxPage(overviews, next_token, latest_slot(session, tenant_id))
+
+
+def load_granted_projects(
+    session: Session, overviews: Sequence[InboxOverview]
+) -> dict[bytes, list[str]]:
+    """Return the sorted slugs of the projects in which each agent has a scope. `*` stands for all."""
+    grants = load_grants_by_principal(session, [overview.agent.id for overview in overviews])
+    return {
+        agent_id: sorted({scope.project for scope in scopes if isinstance(scope, ProjectScope)})
+        for agent_id, scopes in grants.items()
+    }
 
 
 def _load_with_value(

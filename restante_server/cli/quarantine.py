@@ -293,7 +293,8 @@ def _describe_event(facts: dict[str, Any], payload: str) -> str:
 @click.option(
     "--canary",
     is_flag=True,
-    help="Redrive one test event first, and the rest only if it completes within 10 minutes.",
+    help="Redrive one test event first, and the rest only if the agent completes it within "
+    "10 minutes of claiming it.",
 )
 @click.option(
     "--stagger",

@@ -15,6 +15,7 @@ from restante.inbox.read_marks import prune_marks
 from restante.notifications.registry import prune_nodes
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.self_test import prune_self_tests
+from restante.quarantine import remaining
 from restante.storage.due import DueQuery
 from restante.storage.mysql.commit_marks import MARK_RETENTION
 from restante.storage.prune import BATCH_SIZE, prune
@@ -89,7 +90,6 @@ EXPIRY_COLUMNS = (
     (commit_mark.c.marked_at, MARK_RETENTION),
     (tenant_history.c.expires_at, timedelta(0)),
     (inbox_history.c.expires_at, timedelta(0)),
-    (triage_job.c.finished_at, timedelta(days=30)),
     (callback_secret.c.signs_until, timedelta(0)),
     (callback_challenge.c.sent_at, timedelta(days=1)),
     (callback_host.c.challenged_at, timedelta(days=1)),
@@ -108,7 +108,12 @@ _WITH_DEPENDENT_ROWS = {room.c.empty_since: prune_rooms, callback.c.removed_at: 
 """Further such columns, each with a function that also takes care of the rows in other tables."""
 
 _DUE = DueQuery(
-    [*(column for column, _ in EXPIRY_COLUMNS), *EVENT_RETENTION_COLUMNS, *_WITH_DEPENDENT_ROWS]
+    [
+        *(column for column, _ in EXPIRY_COLUMNS),
+        *EVENT_RETENTION_COLUMNS,
+        *_WITH_DEPENDENT_ROWS,
+        triage_job.c.finished_at,
+    ]
 )
 
 
@@ -141,12 +146,15 @@ class CleanupJob(BackgroundJob):
             is_due = column in ages and ages[column] >= retention
             name = column.table.name.removeprefix(TABLE_PREFIX)
             deleted[name] = self._database.run(prune_rows) if is_due else 0
+        has_old_jobs = ages.get(triage_job.c.finished_at, timedelta(0)) >= remaining.JOB_RETENTION
+        deleted["triage_job"] = self._database.run(remaining.prune_jobs) if has_old_jobs else 0
         deleted["notification"] = self._database.run(self._notification_pruner.run)
         deleted["self_test"] = self._database.run(prune_self_tests)
         deleted["node"] = self._database.run(prune_nodes)
         deleted["more"] = int(
             max(deleted.values()) >= BATCH_SIZE
             or assignments >= PRUNE_BATCH_SIZE
+            or deleted["triage_job"] >= remaining.PRUNE_BATCH_SIZE
             or tasks >= a2a_retention.BATCH_SIZE
         )
         return deleted

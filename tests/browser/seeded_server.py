@@ -20,13 +20,14 @@ from restante.audit.entries import AuditContext
 from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.errors import NotFound
 from restante.permissions.roles import Role
+from restante.quarantine.runner import run_batch
 from restante.schedules.occurrences import list_due, record_failure
 from restante.sources.schemes import Scheme
 from restante.stats.depths import measure_depths
 from restante.stats.inbox_history import SLOT, SLOTS, write_depth_history
 from restante.stats.tenant_history import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import operator
 from restante.storage.tables.schedules import schedule
 from restante.storage.tables.stats import DELIVERED_CLASSES, tenant_history
@@ -142,6 +143,7 @@ def _fill(one: SeededServer, poison: int) -> None:
     fail(clerk, poison, 'E_SCHEMA: missing field "currency"')
     send(boss, publications(clerk, "billing", "invoice.reconcile", 3))
     fail(clerk, 3, "E_TIMEOUT: the ledger did not answer")
+    one.ids["job_id"] = _add_stopped_job(one, boss, clerk)
     for number, (name, agent) in enumerate(one.agents.items()):
         send(boss, publications(agent, AGENTS[name], f"{AGENTS[name]}.updated", 3 + 7 * number))
     held = planner.claim(limit=3, lease_seconds=43_200)
@@ -205,6 +207,19 @@ def _add_webhooks(world: World, admin: Caller) -> dict[str, str]:
         "unverified_webhook": unverified.json["callback_id"],
         "attempt_id": attempt_id,
     }
+
+
+def _add_stopped_job(server: SeededServer, service: Caller, agent: Caller) -> str:
+    """Redrive the rarest cause with a test event that fails again. Return the job's ID."""
+    cause = service.get("admin/quarantine").json["groups"][-1]
+    selection = {"failure_signature": cause["failure_signature"]}
+    redrive = {"filter": selection, "reason": "The ledger is back", "canary": True}
+    job_id: str = service.post("admin/quarantine/redrive", redrive).json["job_id"]
+    advance = partial(run_batch, job_id=decode_id(Prefix.JOB, job_id))
+    server.run(advance)
+    fail(agent, 1, "E_TIMEOUT: the ledger did not answer")
+    server.run(advance)
+    return job_id
 
 
 def _add_sources(one: SeededServer) -> str:

@@ -190,7 +190,7 @@ def test_pages_update_live_and_show_when_offline(server: SeededServer, page: Pag
     expect(page.locator("#events")).to_contain_text("No open events")
     send(server.boss, publications(another, "research", "late", 1))
     expect(page.locator("#events tbody tr")).to_have_count(1)
-    expect(page.locator("#read")).to_contain_text("Latest #1")
+    expect(page.locator("#states")).to_contain_text(re.compile(r"1\s*pending"))
     page.context.set_offline(True)
     send(server.boss, publications(agent, "research", "late", 1))
     expect(page.get_by_text("Retrying every 10 s")).to_be_visible()

@@ -8,12 +8,19 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
+from restante.accounts.clients import find_client
+from restante.accounts.operators import Administrator
+from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.inbox import cancel, retention, timers
+from restante.inbox.deliver_now import deliver_now
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.claim import ClaimRequest, ClaimResult, claim
+from restante.inbox.leasing.operator_release import release_leases
 from restante.inbox.leasing.settle import Ack, Release, Renew, settle_one
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.quarantine import redrive
 from restante.storage.transaction import Database
@@ -88,3 +95,22 @@ def later(mail: Mailbox, seconds: float) -> Mailbox:
         context=mail.database.context,
     )
     return mail.on(database)
+
+
+def operator_releasing(mail: Mailbox, *events: Event) -> Work:
+    generations = {event.id: event.generation for event in events}
+
+    def work(session: Session) -> list[bytes]:
+        agent = find_client(session, mail.tenant.id, PrincipalKind.AGENT, mail.agent.public_id)
+        return release_leases(session, _operator(mail), agent, generations)
+
+    return work
+
+
+def delivering_now(mail: Mailbox, event_id: bytes, generation: int = 0) -> Work:
+    return lambda session: deliver_now(session, _operator(mail), event_id, generation)
+
+
+def _operator(mail: Mailbox) -> Administrator:
+    by = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
+    return Administrator(mail.tenant.id, by, role=Role.OPERATOR)

@@ -11,6 +11,7 @@ from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import build_cell
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
+from blueprints.console.quarantine.redrive import parse_count
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, ClientStatus, set_status
@@ -26,7 +27,7 @@ from restante.notifications.streams import MAX_STREAMS_PER_AGENT
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting.assignments import COUNT_CAP, count_held
-from restante.reporting.events import list_events
+from restante.reporting.inbox_events import list_events
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
 from restante.reporting.memory import list_memory, read_value
 from restante.storage.transaction import Session
@@ -122,6 +123,7 @@ def in_flight(session: Session, agent_id: str) -> Response:
         Status.CLAIMED,
         limit=EVENTS_PER_PAGE,
         token=request.args.get("page"),
+        newest_first=False,
     )
     return render_agent_page(
         "inboxes/agent_in_flight.html",
@@ -129,6 +131,9 @@ def in_flight(session: Session, agent_id: str) -> Response:
         inbox,
         tab="in-flight",
         in_flight=events,
+        may_release=current_user.can(Permission.EVENTS_REDRIVE),
+        released=parse_count(request.args.get("released", "")),
+        ended=parse_count(request.args.get("ended", "")),
         page_token=token,
         is_first_page="page" not in request.args,
     )

@@ -1,81 +1,187 @@
-"""Cancel pending and scheduled events in bulk, after a preview."""
+"""Cancel pending and scheduled events in bulk: a dry run, then a job for the counted events.
+
+A parameter that the job cannot apply is an error. Ignoring it would cancel more than was asked for.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import datetime, timedelta
+
 from flask import Blueprint, Response, request, url_for
+from werkzeug.datastructures import MultiDict
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import create_once, field_errors, new_form_key
-from blueprints.console.guard import permission_required
+from blueprints.console.forms import (
+    FORM_KEY_FIELD,
+    INVALID_DATETIME,
+    InvalidInput,
+    create_once,
+    field_errors,
+    join_errors,
+    new_form_key,
+    parse_datetime,
+)
+from blueprints.console.guard import CSRF_FIELD, permission_required
 from blueprints.console.layout import render_page
+from blueprints.console.quarantine.filter import (
+    COUNTED_AT_FIELD,
+    INVALID_CHOICE,
+    MAX_SELECTED_EVENTS,
+    TIME_RANGES,
+)
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
 from restante.errors import NotFound, ValidationFailed
+from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.waiting_events import WaitingFilter, check_names
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("bulk_cancel", __name__)
 
-FILTER_LABELS = {"recipient": "Inbox", "producer": "Producer", "project": "Project", "type": "Type"}
+TEXT_FILTERS = {
+    "recipient": "Inbox",
+    "producer": "Sender",
+    "project": "Project",
+    "type": "Type",
+    "correlation_id": "Correlation ID",
+    "ordering_key": "Ordering key",
+}
+TIME_FILTERS = {"since": "From (UTC)", "until": "Until (UTC)"}
+STATES = (Status.PENDING, Status.SCHEDULED)
+MAX_FILTER_LENGTH = 256
 MAX_LISTED_INBOXES = 10
+_FILTERS = (*TEXT_FILTERS, *TIME_FILTERS, "state", "hours")
+_EVENT_LIST_NAMES = {"inbox": "recipient", "sender": "producer"}
+"""The names that the event list has for two filters, so that its query string works here."""
+_OTHER_FIELDS = ("event", "selected", "why", COUNTED_AT_FIELD, CSRF_FIELD, FORM_KEY_FIELD)
 
 
 @blueprint.get("/events/cancel")
 @permission_required(Permission.EVENTS_CANCEL)
 def confirm(session: Session) -> Response:
-    """Show the filter, and the events that it selects."""
-    return _render_form(session)
+    """Show a dry run for the selected events, or for the filter."""
+    return _render_form(session, request.args)
 
 
 @blueprint.post("/events/cancel")
 @permission_required(Permission.EVENTS_CANCEL, changes=Affects.QUARANTINE)
 def start(session: Session) -> Response:
-    """Start the job for the events that match the filter now."""
-    reason = request.form.get("why", "").strip()
+    """Start the job. Events that were published after the dry run are not cancelled."""
+    form, reason = request.form, request.form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
         errors = {"why": f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."}
-        return _render_form(session, status=422, errors=errors)
+        return _render_form(session, form, status=422, errors=errors)
     try:
-        job_request = _build_request(session, reason)
+        job_request = _build_request(session, form, reason)
         job_id = create_once(
             session, lambda: jobs.start_job(session, current_user.admin, job_request)
         )
     except (NotFound, ValidationFailed) as error:
-        return _render_form(session, status=422, errors=_describe(error))
+        return _render_form(session, form, status=422, errors=_describe(error))
     return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
 
 
-def _read_filters() -> dict[str, str]:
-    values = {name: request.values.get(name, "").strip()[:190] for name in FILTER_LABELS}
-    return {name: value for name, value in values.items() if value}
+def _read_filters(fields: MultiDict[str, str]) -> dict[str, str]:
+    """Return the filters that are set. Raise InvalidInput for one that is unknown or repeated."""
+    filters: dict[str, str] = {}
+    for given, text in fields.items(multi=True):
+        name = _EVENT_LIST_NAMES.get(given, given)
+        if name in _OTHER_FIELDS or not text.strip():
+            continue
+        if name not in _FILTERS:
+            raise _invalid(
+                given[:60],
+                "Events cannot be cancelled by this filter. Remove it, or select the events in the list",
+            )
+        if name in filters:
+            raise _invalid(given, "This filter appears more than once. Keep one value")
+        if len(text) > MAX_FILTER_LENGTH:
+            raise _invalid(given, f"Enter up to {MAX_FILTER_LENGTH} characters")
+        filters[name] = text.strip()
+    return filters
 
 
-def _build_request(session: Session, reason: str) -> TriageRequest:
-    chosen = WaitingFilter(**_read_filters())
+def _read_event_ids(fields: MultiDict[str, str]) -> tuple[bytes, ...]:
+    ids = dict.fromkeys(decode_id(Prefix.EVENT, text) for text in fields.getlist("event"))
+    if None in ids or len(ids) > MAX_SELECTED_EVENTS or ("selected" in fields and not ids):
+        raise _invalid("events", f"Select 1 to {MAX_SELECTED_EVENTS} events in the list")
+    return tuple(filter(None, ids))
+
+
+def _invalid(name: str, message: str) -> InvalidInput:
+    detail = f"{join_errors({name: message})} Nothing was changed."
+    return InvalidInput(detail, back_url=url_for("console.events.index"))
+
+
+def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -> TriageRequest:
+    """Build the job's request. Raise NotFound or ValidationFailed for a value that is wrong."""
+    filters, now = _read_filters(fields), database_now(session)
+    state = next((state for state in STATES if state == filters.get("state")), None)
+    if "state" in filters and state is None:
+        raise ValidationFailed.at(
+            "/state", "Only pending and scheduled events can be cancelled in bulk"
+        )
+    counted_at = _parse_time(fields, COUNTED_AT_FIELD) or now
+    since = _parse_time(filters, "since")
+    if "hours" in filters and filters["hours"] not in TIME_RANGES:
+        raise ValidationFailed.at("/hours", INVALID_CHOICE)
+    if "hours" in filters and since is None:
+        since = counted_at - timedelta(hours=int(filters["hours"]))
+    chosen = WaitingFilter(
+        **{name: filters.get(name) for name in TEXT_FILTERS},
+        status=state,
+        since=since,
+        until=_parse_time(filters, "until", timedelta(days=1)),
+        event_ids=_read_event_ids(fields),
+    )
     check_names(session, current_user.admin.tenant_id, chosen)
+    chosen = replace(chosen, published_by=counted_at)
     return TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=reason)
+
+
+def _parse_time(
+    fields: Mapping[str, str], name: str, date_offset: timedelta = timedelta(0)
+) -> datetime | None:
+    at = parse_datetime(fields.get(name, ""), date_offset)
+    if at is None and fields.get(name):
+        raise ValidationFailed.at(f"/{name}", INVALID_DATETIME)
+    return at
 
 
 def _describe(error: NotFound | ValidationFailed) -> dict[str, str]:
     if isinstance(error, NotFound):
         return {"filter": error.detail}
-    subject = "The producer" if _read_filters() else "The filter"
-    return {"filter": f"{subject} {field_errors(error)['filter']}"}
+    errors = field_errors(error)
+    if "filter" not in errors:
+        return {"filter": join_errors(errors)}
+    is_producer = error.members["errors"][0]["pointer"].endswith("producer")
+    return {
+        "filter": f"The sender {errors['filter']}" if is_producer else "Enter at least one filter"
+    }
 
 
 def _render_form(
-    session: Session, *, status: int = 200, errors: dict[str, str] | None = None
+    session: Session,
+    fields: MultiDict[str, str],
+    *,
+    status: int = 200,
+    errors: dict[str, str] | None = None,
 ) -> Response:
-    admin, filters, preview = current_user.admin, _read_filters(), None
+    admin, preview, chosen = current_user.admin, None, None
+    filters, event_ids = _read_filters(fields), _read_event_ids(fields)
     try:
-        if filters:
-            preview = jobs.preview_job(session, admin, _build_request(session, ""))
+        if filters or event_ids:
+            job_request = _build_request(session, fields, "")
+            preview, chosen = jobs.preview_job(session, admin, job_request), job_request.chosen
     except (NotFound, ValidationFailed) as error:
         errors = _describe(error)
     inboxes = preview.inboxes[:MAX_LISTED_INBOXES] if preview else ()
@@ -85,12 +191,17 @@ def _render_form(
         section="events",
         status=status,
         errors=errors or {},
-        labels=FILTER_LABELS,
+        text_filters=TEXT_FILTERS,
+        time_filters=TIME_FILTERS,
+        states=STATES,
         filters=filters,
+        chosen=chosen,
+        event_ids=[encode_id(Prefix.EVENT, event_id) for event_id in event_ids],
         preview=preview,
         inboxes=inboxes,
         names=display_names(session, admin.tenant_id, [agent_id for agent_id, _ in inboxes]),
         reason=request.form.get("why", "")[:MAX_REASON_LENGTH],
         max_reason_length=MAX_REASON_LENGTH,
+        max_filter_length=MAX_FILTER_LENGTH,
         form_key=new_form_key(),
     )

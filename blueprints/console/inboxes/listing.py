@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
-from urllib.parse import urlencode
 
 from flask import Blueprint, Response, request, url_for
 from werkzeug.datastructures import MultiDict
@@ -13,11 +12,13 @@ from werkzeug.datastructures import MultiDict
 from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import build_cell
 from blueprints.console.charts import sparkline
+from blueprints.console.filter_bar import with_query
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_grants, render_agent_page
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE
+from blueprints.console.quarantine.redrive import parse_count
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agent
@@ -25,11 +26,15 @@ from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.grants import ALL_PROJECTS
 from restante.accounts.projects import load_projects
 from restante.inbox.publishing.reachability import POLLING_WINDOW
-from restante.inbox.read_marks import read_positions
 from restante.lifecycle import Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.reporting.events import list_events
+from restante.reporting.inbox_events import (
+    EventCount,
+    count_finished,
+    list_events,
+    load_cursor_positions,
+)
 from restante.reporting.inboxes import (
     INBOX_COUNT_CAP,
     LIVE_COUNT_CAP,
@@ -38,6 +43,7 @@ from restante.reporting.inboxes import (
     InboxPage,
     InboxSort,
     list_inboxes,
+    load_granted_projects,
     read_inbox,
 )
 from restante.stats.inbox_history import SLOT, SLOTS, load_pending_history
@@ -51,11 +57,7 @@ MAX_IN_FLIGHT_SHOWN = 10
 MAX_GRANTS_SHOWN = 12
 """The number of projects listed next to the inbox. The Scopes tab lists all of them."""
 AGENT = PrincipalKind.AGENT
-STATES = (
-    *(Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED),
-    *(Status.COMPLETED, Status.CANCELLED, Status.EXPIRED),
-)
-"""The unsettled states, then the final ones."""
+ORDERS = ("newest", "oldest")
 STATE_LABELS = {
     InboxCategory.ACTIVE: "Active",
     InboxCategory.AWAY: "Offline",
@@ -76,16 +78,7 @@ def index(session: Session) -> Response:
     admin, query = current_user.admin, parse_inbox_query(request.args)
     page = InboxPage([], None, None)
     if not query.errors:
-        page = list_inboxes(
-            session,
-            admin,
-            limit=INBOXES_PER_PAGE,
-            token=request.args.get("page"),
-            category=query.state,
-            name_prefix=query.name_prefix,
-            sort_by=query.sort,
-            reverse=query.reverse,
-        )
+        page = query.load_page(session, limit=INBOXES_PER_PAGE, token=request.args.get("page"))
     ids = [inbox.agent.id for inbox in page.lines]
     return render_page(
         "inboxes/list.html",
@@ -97,7 +90,12 @@ def index(session: Session) -> Response:
         is_first_page="page" not in request.args,
         query=query,
         columns=COLUMNS,
+        page=request.args.get("page"),
         state_labels=STATE_LABELS,
+        slugs=sorted(load_projects(session, admin.tenant_id)),
+        projects=load_granted_projects(session, page.lines),
+        may_pause=current_user.can(Permission.AGENTS_WRITE),
+        changed={name: parse_count(request.args.get(name, "")) for name in ("paused", "resumed")},
         sparklines={
             agent_id: pending_sparkline(counts)
             for agent_id, counts in load_pending_history(session, admin.tenant_id, ids).items()
@@ -118,11 +116,24 @@ def show(session: Session, agent_id: str) -> Response:
             back_url=url_for("console.inboxes.show", agent_id=agent_id),
         )
     inbox = read_inbox(session, admin, agent_id)
+    # The scheduled event that is due next matters most.
+    default_order = "oldest" if state is Status.SCHEDULED else "newest"
+    order = request.args["order"] if request.args.get("order") in ORDERS else default_order
     rows, token = list_events(
-        session, admin, inbox.agent, state, limit=EVENTS_PER_PAGE, token=request.args.get("page")
+        session,
+        admin,
+        inbox.agent,
+        state,
+        limit=EVENTS_PER_PAGE,
+        token=request.args.get("page"),
+        newest_first=order == "newest",
     )
+    counts = {
+        status: EventCount(min(count, INBOX_COUNT_CAP), count > INBOX_COUNT_CAP)
+        for status, count in inbox.counts.items()
+    }
     in_flight, more_in_flight = list_events(
-        session, admin, inbox.agent, Status.CLAIMED, limit=MAX_IN_FLIGHT_SHOWN
+        session, admin, inbox.agent, Status.CLAIMED, limit=MAX_IN_FLIGHT_SHOWN, newest_first=False
     )
     grants = load_grants(session, inbox.agent)
     slugs = [ALL_PROJECTS, *sorted(load_projects(session, admin.tenant_id))]
@@ -133,12 +144,13 @@ def show(session: Session, agent_id: str) -> Response:
         inbox,
         tab="inbox",
         state=state,
-        states=STATES,
+        order=order,
+        counts=counts | count_finished(session, inbox),
         rows=rows,
         page_token=token,
         is_first_page="page" not in request.args,
         in_flight=in_flight,
-        read_positions=read_positions(session, inbox.agent.id),
+        read_positions=load_cursor_positions(session, inbox.agent),
         more_in_flight=more_in_flight is not None,
         cells=[cell for cell in cells if cell.granted][:MAX_GRANTS_SHOWN],
         grant_count=len(grants.grants),
@@ -200,6 +212,7 @@ COLUMNS = (
     Column("In progress", InboxSort.CLAIMED, descending=True),
     Column("Quarantined", InboxSort.QUARANTINED, descending=True),
     Column("Last seen", InboxSort.SEEN),
+    Column("Projects", is_number=False),
 )
 
 
@@ -208,7 +221,8 @@ class InboxQuery:
     """The filter and sort order of the inbox table."""
 
     state: InboxCategory | None = None
-    name_prefix: str = ""
+    name_part: str = ""
+    project: str = ""
     sort: InboxSort = DEFAULT_SORT
     reverse: bool = False
     errors: Mapping[str, str] = field(default_factory=dict)
@@ -217,17 +231,42 @@ class InboxQuery:
     @property
     def is_filtered(self) -> bool:
         """Whether a filter is set."""
-        return bool(self.state or self.name_prefix or self.errors)
+        return bool(any(self.filters.values()) or self.errors)
 
-    def url(self, page: str | None = None) -> str:
+    @property
+    def filters(self) -> dict[str, str | None]:
+        """The query parameters of the filters."""
+        return {"name": self.name_part, "project": self.project, "state": self.state}
+
+    @property
+    def order(self) -> dict[str, str]:
+        """The query parameters of the sort order. They are empty for the default order."""
+        sort = "" if self.sort is DEFAULT_SORT else self.sort
+        return {"sort": sort, "order": "back" if self.reverse else ""}
+
+    def load_page(self, session: Session, *, limit: int, token: str | None) -> InboxPage:
+        """Return one page of the matching inboxes."""
+        return list_inboxes(
+            session,
+            current_user.admin,
+            limit=limit,
+            token=token,
+            category=self.state,
+            name_part=self.name_part,
+            project=self.project,
+            sort_by=self.sort,
+            reverse=self.reverse,
+        )
+
+    def url(self, page: str | None = None, **extra: object) -> str:
         """Return the table's URL with the current filter and order, for a page token if given."""
-        return self._build_url(self.sort, reverse=self.reverse, page=page)
+        path = url_for("console.inboxes.index")
+        return with_query(path, self.filters, self.order, {"page": page}, extra)
 
     def sort_url(self, column: Column) -> str:
         """Return the URL that sorts by a column, or reverses the order if it is already sorted by it."""
-        return self._build_url(
-            column.sort or DEFAULT_SORT, reverse=column.sort is self.sort and not self.reverse
-        )
+        reverse = column.sort is self.sort and not self.reverse
+        return replace(self, sort=column.sort or DEFAULT_SORT, reverse=reverse).url()
 
     def aria_sort(self, column: Column) -> str | None:
         """Return `ascending` or `descending`, or None if the table is sorted by another column."""
@@ -235,24 +274,14 @@ class InboxQuery:
             return None
         return "descending" if column.descending is not self.reverse else "ascending"
 
-    def _build_url(self, sort: InboxSort, *, reverse: bool, page: str | None = None) -> str:
-        fields = {
-            "name": self.name_prefix,
-            "state": self.state,
-            "sort": "" if sort is DEFAULT_SORT else sort,
-            "order": "back" if reverse else "",
-            "page": page,
-        }
-        query = urlencode({name: text for name, text in fields.items() if text})
-        return f"/inboxes?{query}" if query else url_for("console.inboxes.index")
-
 
 def parse_inbox_query(args: MultiDict[str, str]) -> InboxQuery:
     """Parse the query string. An unknown sort order falls back to the default."""
     state = args.get("state", type=InboxCategory)
     return InboxQuery(
         state=state,
-        name_prefix=args.get("name", "").strip()[:190],
+        name_part=args.get("name", "").strip()[:190],
+        project=args.get("project", "").strip()[:190],
         sort=args.get("sort", DEFAULT_SORT, type=InboxSort),
         reverse=args.get("order") == "back",
         errors={"state": INVALID_CHOICE} if args.get("state") and state is None else {},

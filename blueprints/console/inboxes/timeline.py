@@ -18,6 +18,8 @@ _ICON_AND_TITLE = {
     "claimed": ("lease", "Claimed with a trace context"),
     "lease_expired": ("lease", "Lease expired"),
     "released": ("failed", "Released"),
+    "lease_released": ("back", "Lease released by an operator"),
+    "delivered_early": ("scheduled", "Delivered early by an operator"),
     "rejected": ("failed", "Rejected"),
     "quarantined": ("quarantined", "Quarantined"),
     "redriven": ("back", "Redriven"),

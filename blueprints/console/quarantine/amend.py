@@ -21,7 +21,6 @@ from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import ALL_FIELD, QuarantineFilter, parse_selection
 from blueprints.console.quarantine.line_diff import diff_lines
 from blueprints.console.quarantine.redrive import (
-    MAX_INBOXES_SHOWN,
     MAX_REASON_LENGTH,
     PACE_SECONDS,
     SELECTION_CHANGED,
@@ -236,7 +235,9 @@ def _render_patch_form(session: Session) -> Response:
     selection = load_selection(session, draft)
     try:
         dry_run = jobs.preview_job(
-            session, admin, _build_patch_order(selection, patch=patch, force=force)
+            session,
+            admin,
+            replace(_build_patch_order(selection, patch=patch, force=force), canary=True),
         )
     except ValidationFailed:
         return render_no_matches(session, "amend", status=404)
@@ -254,7 +255,6 @@ def _render_patch_form(session: Session) -> Response:
         selection=selection,
         dry_run=dry_run,
         **describe_dry_run(session, admin, selection, dry_run),
-        max_inboxes=MAX_INBOXES_SHOWN,
         json_text=text or EMPTY_PATCH,
         patch_hash=_hash_patch(draft),
         force=force,

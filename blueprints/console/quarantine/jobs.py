@@ -1,4 +1,4 @@
-"""Triage jobs: their history, progress and cancellation."""
+"""Triage jobs: their history, progress, cancellation and continuation."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
+from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.permissions.roles import Permission
-from restante.quarantine import jobs
-from restante.quarantine.jobs import find_cancelling_actor, list_jobs
+from restante.quarantine import jobs, remaining
+from restante.quarantine.jobs import JobState, find_cancelling_actor, list_jobs
 from restante.quarantine.progress import list_job_progress
-from restante.storage.ids import Prefix, decode_id
+from restante.reporting.canaries import load_canary
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("jobs", __name__)
@@ -61,6 +63,30 @@ def cancel(session: Session, job_id: str) -> Response:
     return redirect(url_for("console.jobs.show", job_id=job.public_id))
 
 
+@blueprint.post("/quarantine/jobs/<job_id>/continue")
+@permission_required(Permission.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
+def resume(session: Session, job_id: str) -> Response:
+    """Redrive the remaining events of a job that waits for its test event or has stopped.
+
+    The field `state` is the state that the operator saw. If the test event has failed since then,
+    the job stays stopped and its page shows why.
+    """
+    admin, raw_id = current_user.admin, decode_id(Prefix.JOB, job_id)
+    if request.form.get("state") == JobState.RUNNING:
+        remaining.skip_canary(session, admin, raw_id)
+    elif new_id := remaining.continue_job(session, admin, raw_id, canary="test" in request.form):
+        job_id = encode_id(Prefix.JOB, new_id)
+    return redirect(url_for("console.jobs.show", job_id=job_id))
+
+
+@blueprint.post("/quarantine/jobs/<job_id>/dismiss")
+@permission_required(Permission.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
+def dismiss(session: Session, job_id: str) -> Response:
+    """Remove a stopped job from the overview's alerts."""
+    remaining.dismiss_job(session, current_user.admin, decode_id(Prefix.JOB, job_id))
+    return redirect(url_for("console.jobs.show", job_id=job_id))
+
+
 def _render_job(
     session: Session, job_id: str, template: str, *, is_fragment: bool = False
 ) -> Response:
@@ -75,6 +101,11 @@ def _render_job(
         job=job,
         progress=running[0] if running else None,
         is_fragment=is_fragment,
+        canary=load_canary(session, admin, job),
+        polling_window=POLLING_WINDOW,
+        has_remaining=(job.awaits_canary or job.state is JobState.CANCELLED)
+        and remaining.has_remaining(session, job.job_id),
+        may_continue=current_user.can(Permission.EVENTS_REDRIVE),
         stopped_by=stopper_id,
         names=display_names(
             session, admin.tenant_id, [job.actor_id, stopper_id, job.agent_public_id]

@@ -15,16 +15,31 @@ from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, par
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
+from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.permissions.roles import Permission
-from restante.quarantine.causes import MAX_GROUPS, SCAN_LIMIT, list_groups, load_trends
+from restante.quarantine.causes import (
+    MAX_GROUPS,
+    SCAN_LIMIT,
+    FailureCause,
+    list_groups,
+    load_trends,
+    mark_variants,
+)
 from restante.quarantine.jobs import QUARANTINE_ACTIONS, list_jobs
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
 from restante.quarantine.progress import list_job_progress
+from restante.quarantine.selection import FailureFilter
+from restante.reporting.cause_breakdown import load_breakdown
+from restante.reporting.event_detail import read_content
+from restante.reporting.inboxes import read_inbox
+from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("quarantine", __name__)
 
 PAGE_SIZE = 20
+MAX_SHARES = 5
+"""The number of inboxes, and of senders, that a cause's page names."""
 CAUSE_COUNT_CAP = 2_000
 """A list of causes stops counting here. A cause's own page and a dry run count further."""
 
@@ -45,7 +60,7 @@ def index(session: Session) -> Response:
         session,
         section="quarantine",
         selection=selection,
-        groups=groups,
+        groups=mark_variants(session, admin, selection.filter, groups),
         trends=load_trends(
             session, admin, selection.filter, [group.failure_signature for group in groups]
         ),
@@ -75,6 +90,35 @@ def show_cause(session: Session, signature: str) -> Response:
     return _render_events(session, cause=signature)
 
 
+@blueprint.post("/quarantine/causes/<signature>")
+@permission_required(Permission.QUARANTINE_READ, changes=())
+def show_sample(session: Session, signature: str) -> Response:
+    """Show a cause with its latest payload. This is a POST because it writes an audit entry."""
+    return _render_events(session, cause=signature)
+
+
+def _describe_cause(
+    session: Session, filters: FailureFilter, cause: FailureCause
+) -> dict[str, Any]:
+    """Return the template variables for the top of a cause's page."""
+    admin, signature = current_user.admin, cause.failure_signature
+    breakdown = load_breakdown(session, admin, filters)
+    return {
+        "breakdown": breakdown,
+        "max_shares": MAX_SHARES,
+        "affected_inboxes": [
+            (read_inbox(session, admin, agent_id), count)
+            for agent_id, count in breakdown.inboxes[:MAX_SHARES]
+        ],
+        "polling_window": POLLING_WINDOW,
+        "trend": load_trends(session, admin, filters, [signature]).get(signature),
+        "sample_id": encode_id(Prefix.EVENT, cause.sample_id),
+        "sample": read_content(session, admin, cause.sample_id)
+        if request.method == "POST"
+        else None,
+    }
+
+
 def _render_events(session: Session, *, cause: str | None) -> Response:
     admin, args = current_user.admin, request.args.copy()
     group, running = None, []
@@ -90,7 +134,7 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
         groups = list_groups(session, admin, selection.filter)
         if not groups:
             return _render_not_found(session)
-        group = groups[0]
+        (group,) = mark_variants(session, admin, selection.filter, groups[:1])
         running = [
             progress
             for progress in list_job_progress(session, admin, selection.filter)
@@ -106,6 +150,7 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
         section="quarantine",
         selection=selection,
         group=group,
+        **({} if group is None else _describe_cause(session, selection.filter, group)),
         count_cap=COUNT_CAP,
         rows=rows,
         page_token=token,

@@ -31,13 +31,15 @@ from blueprints.console.user import current_user
 from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
 from restante.errors import ValidationFailed
+from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
-from restante.quarantine.causes import list_groups
+from restante.quarantine.causes import list_groups, mark_variants
 from restante.quarantine.jobs import SelectionChanged, TriageAction, TriageJob, TriageRequest
 from restante.quarantine.listing import COUNT_CAP as EVENT_COUNT_CAP
 from restante.quarantine.progress import list_job_progress
 from restante.reporting.event_detail import inspect_event
+from restante.reporting.inboxes import read_inbox
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
@@ -91,7 +93,7 @@ def _render_dry_run(session: Session, action: TriageAction) -> Response:
     admin, draft = current_user.admin, load_triage_form(session)
     selection = load_selection(session, draft)
     try:
-        dry_run = jobs.preview_job(session, admin, _build_request(action, selection))
+        dry_run = jobs.preview_job(session, admin, _build_request(action, selection, canary=True))
     except ValidationFailed:
         return render_no_matches(session, action, status=404)
     if not dry_run.matched:  # A cause without events is treated as unknown.
@@ -107,7 +109,6 @@ def _render_dry_run(session: Session, action: TriageAction) -> Response:
         selection=selection,
         dry_run=dry_run,
         **describe_dry_run(session, admin, selection, dry_run),
-        max_inboxes=MAX_INBOXES_SHOWN,
         reason=draft.get("why", "")[:MAX_REASON_LENGTH],
         pace=pace if (pace := draft.get("way")) in PACE_SECONDS else "first",
         patch=draft.get("patch", ""),
@@ -165,9 +166,11 @@ def redirect_with_error(
 def describe_dry_run(
     session: Session, admin: Administrator, selection: QuarantineFilter, dry_run: TriageJob
 ) -> dict[str, Any]:
-    """Return the template variables for a dry run: causes, first event, names and running jobs."""
+    """Return the template variables for a dry run: causes, first event, inboxes and running jobs."""
     cap = EVENT_COUNT_CAP if "cause" in selection.fields else CAUSE_COUNT_CAP
     causes = [] if selection.events else list_groups(session, admin, selection.filter, cap=cap)
+    if "cause" in selection.fields:
+        causes = mark_variants(session, admin, selection.filter, causes)
     running = [
         progress
         for progress in list_job_progress(session, admin, selection.target)
@@ -188,6 +191,9 @@ def describe_dry_run(
         "first_event": first,
         "names": names,
         "running": running,
+        "max_inboxes": MAX_INBOXES_SHOWN,
+        "polling_window": POLLING_WINDOW,
+        "inboxes": {agent_id: read_inbox(session, admin, agent_id) for agent_id in set(ids)},
     }
 
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import csv
-import io
-import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass
 from datetime import timedelta
@@ -16,6 +13,7 @@ from flask import Blueprint, Response, request
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
+from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.forms import INVALID_DATETIME, InvalidInput, join_errors, parse_datetime
 from blueprints.console.guard import is_background_request, permission_required
 from blueprints.console.layout import render_page
@@ -73,8 +71,6 @@ EXPORT_COLUMNS = (
     *("entry_id", "at", "actor_kind", "actor_id", "action"),
     *("target", "outcome", "reason", "address", "request_id"),
 )
-# The characters that start a spreadsheet formula, also in full width and after spaces.
-_FORMULA = re.compile(r"\s*[=+\-@\uff1d\uff0b\uff0d\uff20]|[\t\r\n]")
 
 
 @blueprint.get("/audit")
@@ -254,12 +250,6 @@ def export(session: Session) -> Response:
     return add_security_headers(response)
 
 
-def escape_csv_cell(text: str | None) -> str:
-    """Prefix text with an apostrophe if a spreadsheet would run it as a formula."""
-    value = text or ""
-    return f"'{value}" if _FORMULA.match(value) else value
-
-
 def _stream_entries(
     first_page: EntryPage, tenant_id: bytes, filters: Mapping[str, Any]
 ) -> Iterator[list[StoredEntry]]:
@@ -297,18 +287,12 @@ def _stream_entries(
 
 
 def _to_csv(pages: Iterator[list[StoredEntry]]) -> Iterator[str]:
-    yield _csv_row(EXPORT_COLUMNS)
+    yield format_csv_row(EXPORT_COLUMNS)
     for entries in pages:
         yield "".join(
-            _csv_row([escape_csv_cell(row[name]) for name in EXPORT_COLUMNS])
+            format_csv_row(row[name] for name in EXPORT_COLUMNS)
             for row in map(_serialize_entry, entries)
         )
-
-
-def _csv_row(cells: Any) -> str:
-    text = io.StringIO()
-    csv.writer(text, quoting=csv.QUOTE_ALL).writerow(cells)
-    return text.getvalue()
 
 
 def _to_json_lines(pages: Iterator[list[StoredEntry]]) -> Iterator[bytes]:
@@ -321,6 +305,6 @@ def _serialize_entry(entry: StoredEntry) -> dict[str, str | None]:
 
 
 _FORMATS: Mapping[str, tuple[Callable[[Iterator[list[StoredEntry]]], Iterator[Any]], str]] = {
-    "csv": (_to_csv, "text/csv; charset=utf-8"),
+    "csv": (_to_csv, CSV_MEDIA_TYPE),
     "jsonl": (_to_json_lines, "application/jsonl"),
 }

@@ -452,12 +452,8 @@ def _release_without_error(
 ) -> TransitionResult:
     """Requeue an event, or quarantine it after more than `max_releases` undelayed releases in a row."""
     now, max_releases = locked.now, context(session).limits.max_releases
-    if row.cancel_requested:
-        return transitions.cancel(session, row, now, locked.keys)
-    if row.expires_at is not None and row.expires_at <= now:
-        return transitions.cancel_or_expire(
-            session, row, State.EXPIRED, now, locked.keys, reason="expires_at"
-        )
+    if (ended := transitions.end_if_unwanted(session, row, now, locked.keys)) is not None:
+        return ended
     releases = 0 if delay else row.releases + 1
     if releases > max_releases:
         failure = Failure(

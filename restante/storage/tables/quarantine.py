@@ -120,14 +120,20 @@ triage_job = Table(
     Column("finished_at", Instant, nullable=True, index=True),
     # When a worker should next take the job: the next event's time, or the end of a worker's lease.
     Column("due_at", Instant, nullable=True),
-    # A canary job tries one event (canary_id) first, and waits for it until canary_until.
+    # A canary job tries one event (canary_id) first, and waits until it is completed.
     Column("canary", Boolean, nullable=False, server_default="0"),
     Column("canary_id", Id, nullable=True),
+    Column("canary_sent_at", Instant, nullable=True),
+    # The canary's deadline. It is set only while an agent has claimed the canary.
     Column("canary_until", Instant, nullable=True),
-    # When the job went on with the other events, after the canary completed.
+    # When the job stopped waiting for the canary and went on with the other events.
     Column("resumed_at", Instant, nullable=True),
-    # Why the canary stopped the job (canary.Stopped).
+    # Why the canary stopped the job (runner.StopReason).
     Column("stop_reason", ascii_text(16), nullable=True),
+    # The canary stopped the job, and nobody has continued or dismissed it.
+    Column("needs_attention", Boolean, nullable=False, server_default="0"),
+    # The job that took over the remaining events.
+    Column("continued_as", Id, nullable=True),
     # For erase, which has no rows in triage_item: the agent, and how far the search has come.
     Column("agent_id", Id, nullable=True),
     Column("position", ascii_text(128), nullable=True),
@@ -137,10 +143,12 @@ triage_job = Table(
     Index(None, "due_at"),
     # Lists a tenant's jobs.
     Index(None, "tenant_id", "job_id"),
+    # Finds a tenant's stopped jobs.
+    Index(None, "tenant_id", "needs_attention", "job_id"),
     **TABLE_OPTIONS,
 )
 
-# One event that a job still has to process.
+# One event that a job still has to process, or that a stopped redrive did not reach.
 triage_item = Table(
     "restante_triage_item",
     metadata,

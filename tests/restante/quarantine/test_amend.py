@@ -129,7 +129,7 @@ def test_cancelled_job_stops_and_deletes_its_patch(mail: Mailbox) -> None:
     mail.run(lambda s: jobs.cancel_job(s, admin_of(mail.tenant), job_id))
     pass_time(mail.database, 61)
     assert (work_off(mail), mail.state(ids[1])) == (0, State.QUARANTINED)
-    row = mail.run(lambda s: jobs._find_job_row(s, mail.tenant.id, job_id))
+    row = mail.run(lambda s: jobs.find_job_row(s, mail.tenant.id, job_id))
     assert (row.merge_patch, row.action) == (None, "patch")
 
 

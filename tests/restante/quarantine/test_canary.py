@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import pytest
+from sqlalchemy import select
 
 from restante.inbox import cancel
 from restante.inbox.failures import Failure
 from restante.lifecycle import State
-from restante.quarantine import jobs
+from restante.notifications.presence import write_presence
+from restante.quarantine import jobs, remaining
 from restante.quarantine.jobs import JobState, TriageAction
-from restante.quarantine.runner import CANARY_TIMEOUT
+from restante.quarantine.runner import CANARY_TIMEOUT, IDLE_POLL_INTERVAL, tenants_with_due_jobs
+from restante.storage.tables.quarantine import triage_item, triage_job
+from restante_server.jobs.cleanup import CleanupJob
 from tests.factories import Mailbox, pass_time
 from tests.restante.quarantine.factories import (
     EVERYTHING,
@@ -34,7 +38,7 @@ def start_canary_job(mail: Mailbox, count: int = 3) -> tuple[bytes, list[bytes]]
 
 def run_next_check(mail: Mailbox) -> None:
     """Run the worker when its next check is due."""
-    pass_time(mail.database, 2)
+    pass_time(mail.database, IDLE_POLL_INTERVAL.total_seconds())
     work_off(mail)
 
 
@@ -68,6 +72,7 @@ def test_job_is_cancelled_if_canary_does_not_complete(mail: Mailbox, ends: str) 
     job_id, ids = start_canary_job(mail)
     pass_time(mail.database, 1)
     if ends == "waits":
+        mail.take_one(lease_seconds=3600)
         pass_time(mail.database, CANARY_TIMEOUT.total_seconds())
     elif ends == "is cancelled":
         mail.run(lambda s: cancel.withdraw(s, ids[0], actor="opr_1", reason="no more"))
@@ -111,3 +116,105 @@ def test_discard_job_has_no_canary(mail: Mailbox) -> None:
     start(mail, order(EVERYTHING, TriageAction.DISCARD, canary=True))
     work_off(mail)
     assert [mail.state(e) for e in ids] == [State.CANCELLED] * 2
+
+
+def stop_canary_job(mail: Mailbox) -> tuple[bytes, list[bytes]]:
+    """Return a job of four events whose canary has failed again."""
+    job_id, ids = start_canary_job(mail, 4)
+    mail.reject(mail.take_one())
+    run_next_check(mail)
+    return job_id, ids
+
+
+def list_stopped(mail: Mailbox) -> list[bytes | None]:
+    found = mail.run(lambda s: remaining.list_stopped_jobs(s, admin_of(mail.tenant), limit=9))
+    return [job.job_id for job in found]
+
+
+def test_job_waits_for_days_and_then_continues(mail: Mailbox) -> None:
+    job_id, ids = start_canary_job(mail)
+    pass_time(mail.database, days=3)
+    work_off(mail)
+    assert read(mail, job_id).awaits_canary
+    pass_time(mail.database, 2)
+    assert mail.run(tenants_with_due_jobs) == [], "an idle job is checked less often"
+    event = mail.take_one(lease_seconds=600)
+    pass_time(mail.database, 500)
+    work_off(mail)
+    assert read(mail, job_id).canary_until == mail.row(ids[0]).claimed_at + CANARY_TIMEOUT
+    mail.ack(event)
+    run_next_check(mail)
+    assert (read(mail, job_id).state, read(mail, job_id).done) == (JobState.COMPLETED, 3)
+
+
+def test_release_without_error_stops_the_canary_timer(mail: Mailbox) -> None:
+    job_id, _ = start_canary_job(mail)
+    event = mail.take_one()
+    run_next_check(mail)
+    mail.release(event)
+    pass_time(mail.database, days=1)
+    work_off(mail)
+    assert (read(mail, job_id).awaits_canary, read(mail, job_id).canary_until) == (True, None)
+
+
+def test_waiting_job_does_not_block_other_jobs(mail: Mailbox) -> None:
+    _, ids = start_canary_job(mail)
+    start(mail, order([ids[2]], TriageAction.DISCARD))
+    work_off(mail)
+    assert mail.state(ids[2]) is State.CANCELLED
+
+
+def test_job_stops_if_the_canarys_agent_is_removed(mail: Mailbox) -> None:
+    job_id, _ = start_canary_job(mail)
+    mail.set_limits(status="removed")
+    run_next_check(mail)
+    assert read(mail, job_id).stop_reason == "canary_failed"
+
+
+@pytest.mark.parametrize("online", [0, 1])
+def test_canary_goes_to_an_agent_that_is_online(mail: Mailbox, online: int) -> None:
+    inboxes = [mail, mail.tenant.agent()]
+    ids = [poison(inbox, 2) for inbox in inboxes]
+    mail.run(lambda s: write_presence(s, [inboxes[online].id]))
+    job_id = start(mail, order(EVERYTHING, canary=True))
+    work_off(mail)
+    assert read(mail, job_id).canary_id == ids[online][0]
+
+
+def test_operator_can_skip_the_wait(mail: Mailbox) -> None:
+    job_id, ids = start_canary_job(mail)
+    mail.run(lambda s: remaining.skip_canary(s, admin_of(mail.tenant), job_id))
+    work_off(mail)
+    assert [mail.state(event_id) for event_id in ids] == [State.CLAIMABLE] * 3
+
+
+def test_stopped_job_is_continued_once_with_its_remaining_events(mail: Mailbox) -> None:
+    job_id, ids = stop_canary_job(mail)
+    (later,) = poison(mail, 1)
+    mail.discard(ids[1])
+    assert list_stopped(mail) == [job_id]
+    first, second = (
+        mail.run(lambda s: remaining.continue_job(s, admin_of(mail.tenant), job_id))
+        for _ in range(2)
+    )
+    work_off(mail)
+    assert first == second == read(mail, job_id).continued_as
+    assert (read(mail, first).done, read(mail, first).skipped, list_stopped(mail)) == (2, 1, [])
+    assert [mail.state(event_id) for event_id in (ids[0], later)] == [State.QUARANTINED] * 2
+
+
+def test_stopped_job_is_closed_when_other_jobs_resolve_its_events(mail: Mailbox) -> None:
+    job_id, ids = stop_canary_job(mail)
+    for event_ids, expected in ((ids[1:3], [job_id]), (ids[3:], [])):
+        start(mail, order(event_ids, TriageAction.DISCARD))
+        work_off(mail)
+        assert list_stopped(mail) == expected
+
+
+def test_old_job_is_pruned_with_its_remaining_events(mail: Mailbox) -> None:
+    stop_canary_job(mail)
+    for days, expected in ((29, 0), (2, 1)):
+        pass_time(mail.database, days=days)
+        assert CleanupJob(mail.database).run_once()["triage_job"] == expected
+    for table in (triage_job, triage_item):
+        assert mail.run(lambda s, table=table: s.connection().execute(select(table)).all()) == []

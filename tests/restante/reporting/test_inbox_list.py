@@ -15,7 +15,12 @@ from restante.quarantine.listing import count_quarantined
 from restante.reporting import inboxes
 from restante.reporting.alerts import load_alerts
 from restante.reporting.event_detail import inspect_event, list_correlated_events, read_payload
-from restante.reporting.events import InboxEvent, list_events
+from restante.reporting.inbox_events import (
+    InboxEvent,
+    count_finished,
+    list_events,
+    load_cursor_positions,
+)
 from restante.reporting.inboxes import list_inboxes, read_inbox
 from restante.stats.inbox_history import MAX_SAMPLE_AGE
 from restante.storage.ids import Prefix, encode_id
@@ -31,7 +36,9 @@ def operator(tenant_id: bytes) -> Administrator:
     return Administrator(tenant_id, BY, role=Role.OPERATOR)
 
 
-def events(mail: Mailbox, status: Status | None, limit: int = 2) -> list[InboxEvent]:
+def events(
+    mail: Mailbox, status: Status | None, limit: int = 2, *, newest_first: bool = False
+) -> list[InboxEvent]:
     """Return the events from all pages."""
     found: list[InboxEvent] = []
     token = None
@@ -41,7 +48,9 @@ def events(mail: Mailbox, status: Status | None, limit: int = 2) -> list[InboxEv
 
         def page(session, token=token):
             agent = read_inbox(session, who, public_id).agent
-            return list_events(session, who, agent, status, limit=limit, token=token)
+            return list_events(
+                session, who, agent, status, limit=limit, token=token, newest_first=newest_first
+            )
 
         rows, token = mail.run(page)
         found += rows
@@ -91,16 +100,16 @@ def test_deep_inbox_count_comes_from_fresh_sample(
     assert sum(told()) == 6
 
 
-def test_events_are_paged_in_claim_order(mail: Mailbox) -> None:
+def test_events_are_paged_in_sequence_order(mail: Mailbox) -> None:
     for n in range(5):
         mail.publish(project="pq"[n % 2], priority=n % 3)
     (held,) = mail.take(limit=1)
     pending = events(mail, Status.PENDING)
     assert [(row.priority, row.sequence_number) for row in pending] == [
-        (1, 2),
-        (1, 5),
         (0, 1),
+        (1, 2),
         (0, 4),
+        (1, 5),
     ]
     (row,) = events(mail, Status.CLAIMED)
     assert (row.event_id, row.generation, row.attempts) == (held.told["event_id"], 1, 1)
@@ -176,7 +185,7 @@ def test_alerts_use_each_inboxs_pending_bound(mail: Mailbox) -> None:
 def test_page_of_completed_events_ends_at_the_scan_limit_and_continues(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante.reporting.events.COMPLETED_SCAN_LIMIT", 2)
+    monkeypatch.setattr("restante.reporting.inbox_events.COMPLETED_SCAN_LIMIT", 2)
     mail.publish_many(mail.publication(project=slug) for slug in "qqpqp")
     for event in mail.take("p"):
         mail.ack(event)
@@ -189,4 +198,45 @@ def test_page_of_completed_events_ends_at_the_scan_limit_and_continues(
         )
         return [[row.sequence_number for row in rows], *(numbers_from(token) if token else [])]
 
-    assert numbers_from(None) == [[], [3], [5]]
+    assert numbers_from(None) == [[5], [3], []]
+
+
+def test_open_events_include_scheduled_ones_in_both_orders(mail: Mailbox) -> None:
+    ids = [mail.publish(priority=n % 3, project="pq"[n % 2]).event_id for n in range(5)]
+    ids += [mail.publish(delay_seconds=delay).event_id for delay in (300, 600, 900)]
+    mail.take(limit=1)
+    expected = [encode_id(Prefix.EVENT, event_id) for event_id in ids]
+    assert [row.event_id for row in events(mail, None)] == expected
+    assert [row.event_id for row in events(mail, None, newest_first=True)] == expected[::-1]
+
+
+def test_counts_of_finished_events_match_the_lists(
+    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mail.publish_many(mail.publication() for _ in range(7))
+    for event in mail.take():
+        mail.ack(event)
+    for delay in (None, 60, 60, 60):
+        mail.cancel(mail.publish(delay_seconds=delay).event_id)
+    who = operator(mail.tenant.id)
+
+    def count() -> list[tuple[int, bool]]:
+        found = mail.run(lambda s: count_finished(s, read_inbox(s, who, mail.agent.public_id)))
+        return list(found.values())
+
+    assert count() == [(7, False), (4, False), (0, False)]
+    for newest_first in (True, False):
+        assert len(events(mail, Status.CANCELLED, newest_first=newest_first)) == 4
+    monkeypatch.setattr("restante.reporting.inbox_events.FINAL_COUNT_CAP", 2)
+    assert count() == [(3, True), (2, True), (0, False)]
+
+
+def test_cursor_is_ignored_once_the_agent_claims_beyond_it(mail: Mailbox) -> None:
+    mail.publish()
+    mail.mark_read()
+    who = operator(mail.tenant.id)
+    agent = mail.run(lambda s: read_inbox(s, who, mail.agent.public_id)).agent
+    assert mail.run(lambda s: load_cursor_positions(s, agent))
+    mail.publish()
+    mail.take()
+    assert mail.run(lambda s: load_cursor_positions(s, agent)) == {}

@@ -120,8 +120,8 @@ def test_table_filters_by_category_and_name(five: list[Mailbox]) -> None:
         InboxCategory.DISABLED: [fourth.id],
         InboxCategory.REMOVED: [fifth.id],
     }
-    assert ids(table(first, name_prefix=first.agent.name)) == [first.id]
-    assert ids(table(first, name_prefix="%")) == []
+    assert ids(table(first, name_part=first.agent.name)) == [first.id]
+    assert ids(table(first, name_part="%")) == []
 
 
 def test_unsampled_inboxes_are_sorted_by_name(mail: Mailbox) -> None:

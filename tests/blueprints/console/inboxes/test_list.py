@@ -40,10 +40,10 @@ def test_list_shows_counts_and_can_be_filtered(world: World, alice: Caller, bob:
         assert bool(find_rows(browser, name)[0].all("span", **{"class": "away"})) is highlighted
     assert [waiting[n].split()[0] for n in (1, 4, 5)] == ["2", "1", "1"]
     assert cells(browser, "bob")[1].endswith("pending")
-    browser.get("/inboxes?name=al")
+    browser.get("/inboxes?name=LIC")
     assert (len(find_rows(browser, "alice")), len(find_rows(browser, "bob"))) == (1, 0)
     browser.get("/inboxes?name=zed")
-    assert 'only finds names that start with "zed"' in browser.page.text
+    assert "No agents match these filters" in browser.page.text
     for none in ("?state=disabled", "?name=%25", "?name=_lice"):
         browser.get(f"/inboxes{none}")
         assert find_rows(browser, "alice") == [], none
@@ -114,7 +114,7 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
         assert {t: how for t, (how, _) in sort_headers(browser).items() if how} == {title: falls}
         assert names(browser)[0] == "bob" or title == "Last seen"
         assert names(browser)[-1] == "carol"
-        assert browser.page.one("option", selected="", value="active")
+        assert browser.page.one("summary", id="chip-state").text == "Status Active"
         browser.get(sort_headers(browser)[title][1])
         assert sort_headers(browser)[title][0] != falls, title
         browser.get(sort_headers(browser)[title][1])
@@ -175,7 +175,7 @@ def test_inbox_page_filters_events_by_state(world: World, alice: Caller, bob: Ca
     (later,) = bob.publish(alice, delay_seconds=600)
     browser = signed_in(world)
     for state, expected in (
-        ("", {bad, held["event_id"], waits["event_id"]}),
+        ("", {bad, held["event_id"], waits["event_id"], later["event_id"]}),
         ("pending", {waits["event_id"]}),
         ("claimed", {held["event_id"]}),
         ("quarantined", {bad}),
@@ -228,7 +228,7 @@ def test_inbox_events_are_paginated(world: World, alice: Caller, bob: Caller, st
         more = browser.page.all("a", rel="next")
         if not more:
             break
-        browser.get(f"/inboxes/{alice.id}{more[0].attributes['href']}")
+        browser.get(more[0].attributes["href"])
     assert len(seen) == 30
     assert set(seen) == {f"/events/{event}" for event in ids}
 

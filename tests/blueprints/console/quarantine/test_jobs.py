@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events, run_triage_jobs
-from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
+from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
 from tests.blueprints.support.world import Caller, World
 
 
@@ -95,3 +97,53 @@ def test_operator_sees_no_scope_form(world: World, alice: Caller) -> None:
     assert browser.page.one("table")
     actions = {form.attributes.get("action") for form in browser.page.all("form")}
     assert "/scopes/preview" not in actions
+
+
+def test_job_for_an_offline_agent_says_what_it_waits_for(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    quarantine_events(alice, bob, "x", "x", "x")
+    browser = signed_in(world)
+    browser.get("/quarantine/redrive?all=yes")
+    assert "alice 3 Never connected" in browser.page.one("p", id="inboxes").text
+    assert "The job waits for it" in browser.page.text
+    job = start_redrive(browser, "first")
+    run_triage_jobs(world)
+    world.pass_time(900)
+    run_triage_jobs(world)
+    browser.get(job)
+    assert "Waiting for alice to claim the test event" in browser.page.text
+    assert "Redrive remaining 2 events now" in browser.page.buttons()
+    browser.send(f"{job}/continue")
+    world.pass_time(1)
+    run_triage_jobs(world)
+    assert "3 of 3" in browser.follow().text
+
+
+@pytest.mark.parametrize("action", ["continue", "dismiss"])
+def test_stopped_job_needs_attention_until_it_is_handled(
+    world: World, alice: Caller, bob: Caller, action: str
+) -> None:
+    quarantine_events(alice, bob, "x", "x", "x")
+    browser = signed_in(world)
+    job = start_redrive(browser, "first")
+    run_triage_jobs(world)
+    browser.get(job)
+    stale_form = browser.page.form(f"{job}/continue")
+    world.pass_time(1)
+    (event,) = alice.claim()
+    rejection = {"claim_generation": event["claim_generation"], "reason": "still broken"}
+    alice.post(f"A/inbox/{event['event_id']}/reject", rejection)
+    run_triage_jobs(world)
+    assert browser.post(f"{job}/continue", stale_form).headers["Location"] == job
+    assert "A redrive job stopped with 2 events remaining" in browser.get("/overview").text
+    browser.get(job)
+    assert "because the test event failed again" in browser.page.text
+    assert "still broken" in browser.page.one("pre").text
+    browser.post(f"{job}/{action}", browser.page.form(f"{job}/continue"))
+    assert actions(world)[-1] == (f"job.{action}", "done")
+    assert "redrive job stopped" not in browser.get("/overview").text
+    run_triage_jobs(world)
+    world.pass_time(1)
+    run_triage_jobs(world)
+    assert len(alice.claim()) == (2 if action == "continue" else 0)

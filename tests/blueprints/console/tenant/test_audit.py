@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
+from blueprints.console.csv_format import escape_csv_cell
 from blueprints.console.tenant import audit
-from blueprints.console.tenant.audit import EXPORT_COLUMNS, escape_csv_cell
+from blueprints.console.tenant.audit import EXPORT_COLUMNS
 from restante.accounts.names import display_names
 from restante.audit.chain import record
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry, AuditOutcome

@@ -1,0 +1,102 @@
+"""Actions on the list of agents: pause or resume the selected agents, and export the list."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flask import Blueprint, Response, request
+
+from blueprints.api.call import Affects
+from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
+from blueprints.console.forms import InvalidInput, join_errors
+from blueprints.console.guard import permission_required
+from blueprints.console.inboxes.listing import INBOXES_PER_PAGE, InboxQuery, parse_inbox_query
+from blueprints.console.responses import add_security_headers, redirect
+from blueprints.console.user import current_user
+from restante.accounts.agents import pause_agents
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditEntry
+from restante.inbox.envelope import format_timestamp
+from restante.lifecycle import Status
+from restante.permissions.roles import Permission
+from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, load_granted_projects
+from restante.storage.transaction import Session
+
+blueprint = Blueprint("agent_list_actions", __name__)
+
+MAX_EXPORTED_AGENTS = 10_000
+EXPORT_BATCH_SIZE = 500
+_COUNTED = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
+EXPORT_COLUMNS = (
+    *("agent_id", "name", "status", "paused", "projects"),
+    *_COUNTED,
+    *("oldest_pending_at", "last_seen_at"),
+)
+
+
+@blueprint.post("/inboxes/pause")
+@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+def pause(session: Session) -> Response:
+    """Pause the selected agents."""
+    return _set_paused(session, paused=True)
+
+
+@blueprint.post("/inboxes/resume")
+@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+def resume(session: Session) -> Response:
+    """Resume the selected agents."""
+    return _set_paused(session, paused=False)
+
+
+def _set_paused(session: Session, *, paused: bool) -> Response:
+    """Change the agents, and return to the page of the list that the form's URL describes."""
+    query, agent_ids = parse_inbox_query(request.args), set(request.form.getlist("agent"))
+    page = request.args.get("page")
+    if not 0 < len(agent_ids) <= INBOXES_PER_PAGE:
+        detail = f"Go back and select 1 to {INBOXES_PER_PAGE} agents. Nothing was changed."
+        raise InvalidInput(detail, title="No agents selected", back_url=query.url(page))
+    count = pause_agents(session, current_user.admin, agent_ids, paused=paused)
+    return redirect(query.url(page, **{"paused" if paused else "resumed": count}))
+
+
+@blueprint.post("/inboxes/export")
+@permission_required(Permission.EVENTS_READ, changes=())
+def export(session: Session) -> Response:
+    """Return the agents that match the filter as CSV. This is a POST because it is audited."""
+    admin, query = current_user.admin, parse_inbox_query(request.args)
+    if query.errors:
+        raise InvalidInput(join_errors(query.errors), back_url=query.url())
+    rows = list(_iter_rows(session, query))
+    reason = f"Agents exported: {len(rows)}"
+    record(session, AuditEntry(admin.tenant_id, admin.audit, Action.AGENT_EXPORT, reason=reason))
+    response = Response([format_csv_row(EXPORT_COLUMNS), *rows], content_type=CSV_MEDIA_TYPE)
+    response.headers["Content-Disposition"] = 'attachment; filename="agents.csv"'
+    return add_security_headers(response)
+
+
+def _iter_rows(session: Session, query: InboxQuery) -> Iterator[str]:
+    token = None
+    for _ in range(MAX_EXPORTED_AGENTS // EXPORT_BATCH_SIZE):
+        page = query.load_page(session, limit=EXPORT_BATCH_SIZE, token=token)
+        projects = load_granted_projects(session, page.lines)
+        yield from (_format_row(inbox, projects[inbox.agent.id]) for inbox in page.lines)
+        if (token := page.next_page_token) is None:
+            return
+    detail = f"More than {MAX_EXPORTED_AGENTS:,} agents match. Add a filter, and export again."
+    raise InvalidInput(detail, title="Too many agents", back_url=query.url())
+
+
+def _format_row(inbox: InboxOverview, projects: list[str]) -> str:
+    agent, counts = inbox.agent, (inbox.counts[status] for status in _COUNTED)
+    return format_csv_row(
+        (
+            agent.public_id,
+            agent.name,
+            agent.status,
+            "true" if agent.paused else "false",
+            " ".join(projects),
+            *(f"{INBOX_COUNT_CAP}+" if count > INBOX_COUNT_CAP else str(count) for count in counts),
+            format_timestamp(inbox.oldest_pending_at),
+            format_timestamp(agent.last_seen_at),
+        )
+    )

@@ -1,0 +1,124 @@
+"""Release leases, and deliver an event before its scheduled time or the end of its retry delay."""
+
+from __future__ import annotations
+
+import re
+
+from flask import Blueprint, Response, request, url_for
+from werkzeug.datastructures import MultiDict
+
+from blueprints.api.body_limits import BodyLimit
+from blueprints.api.call import Affects
+from blueprints.console.forms import InvalidInput, new_form_key, previous_result, save_result
+from blueprints.console.guard import permission_required
+from blueprints.console.inboxes.agent import load_inbox
+from blueprints.console.layout import render_page
+from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH, parse_count
+from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from restante.accounts.clients import Client
+from restante.inbox.deliver_now import deliver_now
+from restante.inbox.leasing.operator_release import MAX_LEASES, release_leases
+from restante.permissions.roles import Permission
+from restante.reporting.inbox_events import list_leases
+from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.transaction import Session
+
+blueprint = Blueprint("leases", __name__)
+
+_LEASE = re.compile(r"evt_([0-9a-f]{32}):([0-9]{1,15})")
+"""A lease in a URL or form: the event's id and the claim generation."""
+
+
+@blueprint.get("/inboxes/<agent_id>/release")
+@permission_required(Permission.EVENTS_REDRIVE)
+def confirm(session: Session, agent_id: str) -> Response:
+    """Show the leases that `lease` names, or else those of `consumer`, or else all of them."""
+    return _render_form(session, load_inbox(session, agent_id).agent, request.args)
+
+
+@blueprint.post("/inboxes/<agent_id>/release")
+@permission_required(
+    Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.EVENTS
+)
+def release(session: Session, agent_id: str) -> Response:
+    """Release the leases in the form. A claim that was made since then is never released."""
+    agent, reason = load_inbox(session, agent_id).agent, request.form.get("why", "").strip()
+    generations = _parse_leases(agent, request.form)
+    if not generations:
+        raise _invalid(agent, "Select at least one lease.")
+    if len(reason) > MAX_REASON_LENGTH:
+        error = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters."
+        return _render_form(session, agent, request.form, status=422, errors={"why": error})
+    if (stored := previous_result(session)) is not None:
+        count = int.from_bytes(stored)
+    else:
+        admin = current_user.admin
+        count = len(release_leases(session, admin, agent, generations, reason=reason or None))
+        if not count:
+            return _render_form(session, agent, request.form, status=409)
+        save_result(session, count.to_bytes(2))
+    if len(generations) == 1:
+        (event_id,) = generations
+        return redirect(url_for("console.events.show", event_id=encode_id(Prefix.EVENT, event_id)))
+    ended = len(generations) - count or None
+    return redirect(
+        url_for("console.agent.in_flight", agent_id=agent_id, released=count, ended=ended)
+    )
+
+
+@blueprint.post("/events/<event_id>/deliver")
+@permission_required(Permission.EVENTS_REDRIVE, changes=Affects.EVENTS)
+def deliver(session: Session, event_id: str) -> Response:
+    """Make a waiting event available. The event's page shows the outcome, also of a repeat."""
+    generation = parse_count(request.form.get("generation", "")) or 0
+    deliver_now(session, current_user.admin, decode_id(Prefix.EVENT, event_id), generation)
+    return redirect(url_for("console.events.show", event_id=event_id))
+
+
+def _parse_leases(agent: Client, fields: MultiDict[str, str]) -> dict[bytes, int]:
+    """Return the claim generation by event id. Raise InvalidInput for a malformed lease."""
+    matches = [_LEASE.fullmatch(text) for text in fields.getlist("lease")]
+    if not all(matches) or len(matches) > MAX_LEASES:
+        raise _invalid(agent, f"Select up to {MAX_LEASES} leases in the list.")
+    return {bytes.fromhex(match[1]): int(match[2]) for match in matches if match}
+
+
+def _invalid(agent: Client, remedy: str) -> InvalidInput:
+    back_url = url_for("console.agent.in_flight", agent_id=agent.public_id)
+    return InvalidInput(f"Lease: {remedy} Nothing was changed.", back_url=back_url)
+
+
+def _render_form(
+    session: Session,
+    agent: Client,
+    fields: MultiDict[str, str],
+    *,
+    status: int = 200,
+    errors: dict[str, str] | None = None,
+) -> Response:
+    generations = _parse_leases(agent, fields)
+    if "selected" in fields and not generations:
+        raise _invalid(agent, "Select at least one lease.")
+    leases = list_leases(
+        session,
+        current_user.admin,
+        agent,
+        consumer=fields.get("consumer"),
+        generations=generations,
+        limit=MAX_LEASES + 1,
+    )
+    return render_page(
+        "inboxes/release.html",
+        session,
+        section="inboxes",
+        status=status,
+        errors=errors or {},
+        agent=agent,
+        leases=leases[:MAX_LEASES],
+        has_more=len(leases) > MAX_LEASES,
+        ended=len(generations) - len(leases) if generations else 0,
+        reason=fields.get("why", "")[:MAX_REASON_LENGTH],
+        max_reason_length=MAX_REASON_LENGTH,
+        form_key=new_form_key(),
+    )

@@ -1,0 +1,85 @@
+"""Make an event available before its scheduled time, or before its retry delay has ended."""
+
+from __future__ import annotations
+
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditEntry
+from restante.inbox import failures, rows, timers, transitions
+from restante.inbox.failures import TimelineKind
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.publishing.append import lock_inboxes
+from restante.lifecycle import State, effective_state
+from restante.permissions.roles import Permission
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.inbox import scheduled_event
+
+
+def deliver_now(
+    session: Session, administrator: Administrator, event_id: bytes | None, generation: int
+) -> bool:
+    """End an event's wait, and write an audit entry. Its deadline and attempts do not change.
+
+    A scheduled event gets its sequence number now, and joins the end of its ordering key.
+
+    Args:
+        session: The open transaction.
+        administrator: The caller.
+        event_id: The event.
+        generation: The claim generation that the caller saw. A repeated request therefore does not
+            end the delay that follows a later attempt.
+
+    Returns:
+        Whether the event was waiting. If it was not, nothing is changed.
+
+    Raises:
+        NotFound: The tenant has no such event.
+    """
+    administrator.require(Permission.EVENTS_REDRIVE)
+    tenant_id, by = administrator.tenant_id, administrator.audit
+    event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
+    if event.state is State.SCHEDULED:
+        was_waiting = _append_scheduled(session, event)
+    else:
+        was_waiting = event.state is State.DELAYED and _end_delay(session, event, generation)
+    if was_waiting:
+        failures.add_timeline_entry(
+            session,
+            event.event_id,
+            TimelineKind.DELIVERED_EARLY,
+            database_now(session),
+            generation=0 if event.state is State.SCHEDULED else generation,
+            actor=by.actor.id or by.actor.kind,
+        )
+        target = encode_id(Prefix.EVENT, event.event_id)
+        record(session, AuditEntry(tenant_id, by, Action.EVENT_DELIVER, target))
+    return was_waiting
+
+
+def _append_scheduled(session: Session, event: rows.LocatedEvent) -> bool:
+    """Lock the inbox and then the scheduled event, as the timers do, and make the event due."""
+    connection, is_event = session.connection(), scheduled_event.c.event_id == event.event_id
+    lock_inboxes(session, [event.recipient_id])
+    due_at = connection.scalar(select(scheduled_event.c.due_at).where(is_event).with_for_update())
+    now = database_now(session)
+    if due_at is None or due_at <= now:
+        return False
+    connection.execute(update(scheduled_event).where(is_event).values(available_at=now, due_at=now))
+    timers.append_scheduled(session, event.recipient_id, nowait=False)
+    return True
+
+
+def _end_delay(session: Session, event: rows.LocatedEvent, generation: int) -> bool:
+    row, _ = transitions.lock_event(session, event)
+    if row is None or row.claim_generation != generation:
+        return False
+    now = database_now(session)
+    state = effective_state(State(row.state), now, expires_at=row.expires_at, due_at=row.due_at)
+    if state is not State.DELAYED:
+        return False
+    transitions.requeue(session, row, now, until=None)
+    return True

@@ -1,0 +1,200 @@
+"""Continue or dismiss the remaining events of a redrive that waits or has stopped.
+
+A redrive that stops keeps the list of events that it did not reach. A job never runs again once it
+has ended, so continuing moves that list to a new job.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import delete, func, insert, literal, select, true, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditEntry
+from restante.inbox.page_size import without_columns
+from restante.permissions.roles import Permission
+from restante.quarantine.amend import CLEARED_PAYLOADS, check_may_write
+from restante.quarantine.jobs import (
+    JobState,
+    TriageAction,
+    TriageJob,
+    find_job_row,
+    insert_job,
+    job_from_row,
+)
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
+from restante.storage.tenant_status import not_suspended
+from restante.storage.types import Id
+
+JOB_RETENTION = timedelta(days=30)
+"""How long a job is kept after it has ended."""
+PRUNE_BATCH_SIZE = 10
+"""The number of jobs to delete per transaction. Each can have 50,000 remaining events."""
+
+
+def skip_canary(session: Session, administrator: Administrator, job_id: bytes | None) -> None:
+    """Let a job process its remaining events without waiting for its test event.
+
+    A job that is not waiting is left unchanged.
+
+    Raises:
+        NotFound: The tenant has no such job.
+    """
+    administrator.require(Permission.EVENTS_REDRIVE)
+    job, now = find_job_row(session, administrator.tenant_id, job_id), database_now(session)
+    resumed = session.connection().execute(
+        update(triage_job)
+        .filter_by(job_id=job.job_id, state=JobState.RUNNING, resumed_at=None)
+        .where(triage_job.c.canary_id.is_not(None))
+        .values(resumed_at=now, due_at=now, canary_until=None)
+    )
+    if resumed.rowcount:
+        _audit(session, administrator, Action.JOB_CONTINUE, job, "Did not wait for the test event")
+
+
+def continue_job(
+    session: Session, administrator: Administrator, job_id: bytes | None, *, canary: bool = False
+) -> bytes | None:
+    """Start a job for the events that a stopped job did not reach, at the same rate.
+
+    Pass `canary` to send another test event first.
+
+    Returns:
+        The id of the new job, also if an earlier call started it. None if the job has not stopped
+        or has no remaining events.
+
+    Raises:
+        NotFound: The tenant has no such job.
+        PermissionDenied: The job's patch writes a path that is redacted for the caller.
+    """
+    administrator.require(Permission.EVENTS_REDRIVE)
+    connection = session.connection()
+    job = find_job_row(session, administrator.tenant_id, job_id)
+    if job.state != JobState.CANCELLED:
+        return None
+    if job.merge_patch is not None:
+        check_may_write(session, administrator, job.merge_patch)
+    # Lock order: the job's items, then the job. The first item serves as the lock of the list.
+    is_remaining = triage_item.c.job_id == job.job_id
+    first = connection.scalar(
+        select(triage_item.c.ordinal)
+        .where(is_remaining)
+        .order_by(triage_item.c.ordinal)
+        .limit(1)
+        .with_for_update()
+    )
+    if first is None:
+        continued_as: bytes | None = find_job_row(session, job.tenant_id, job_id).continued_as
+        return continued_as
+    total = connection.execute(select(func.count()).where(is_remaining)).scalar_one()
+    new_id = insert_job(
+        session,
+        administrator,
+        TriageAction(job.action),
+        job.reason,
+        forced=job.forced,
+        stagger_ms=job.stagger_ms,
+        merge_patch=job.merge_patch,
+        canary=canary,
+        matched=total,
+        total=total,
+    )
+    items = select(literal(new_id, Id), triage_item.c.ordinal - first, triage_item.c.event_id)
+    connection.execute(insert(triage_item).from_select(triage_item.c, items.where(is_remaining)))
+    _drop_remaining(session, job.job_id, continued_as=new_id)
+    reason = f"Remaining events: {total}. New job: {encode_id(Prefix.JOB, new_id)}"
+    _audit(session, administrator, Action.JOB_CONTINUE, job, reason)
+    return new_id
+
+
+def dismiss_job(session: Session, administrator: Administrator, job_id: bytes | None) -> None:
+    """Remove a stopped job from the alerts. Its remaining events can still be redriven.
+
+    Raises:
+        NotFound: The tenant has no such job.
+    """
+    administrator.require(Permission.EVENTS_REDRIVE)
+    job = find_job_row(session, administrator.tenant_id, job_id)
+    dismissed = session.connection().execute(
+        update(triage_job)
+        .filter_by(job_id=job.job_id, needs_attention=True)
+        .values(needs_attention=False)
+    )
+    if dismissed.rowcount:
+        _audit(session, administrator, Action.JOB_DISMISS, job)
+
+
+def list_stopped_jobs(
+    session: Session, administrator: Administrator, *, limit: int
+) -> list[TriageJob]:
+    """Return the jobs that their test event stopped and that need a decision, newest first."""
+    administrator.require(Permission.QUARANTINE_READ)
+    query = (
+        without_columns(select(triage_job), CLEARED_PAYLOADS)
+        .where(*_needs_attention(administrator.tenant_id))
+        .order_by(triage_job.c.job_id.desc())
+        .limit(limit)
+    )
+    return [job_from_row(row) for row in session.connection().execute(query)]
+
+
+def has_remaining(session: Session, job_id: bytes | None) -> bool:
+    """Return whether a job still has a list of events that it has not reached."""
+    query = select(triage_item.c.ordinal).where(triage_item.c.job_id == job_id).limit(1)
+    return session.connection().scalar(query) is not None
+
+
+def close_resolved_jobs(session: Session, tenant_id: bytes) -> None:
+    """Close the stopped jobs whose remaining events have all left the quarantine in other ways."""
+    connection = session.connection()
+    stopped = select(triage_job.c.job_id).where(*_needs_attention(tenant_id))
+    for job_id in connection.scalars(stopped.order_by(triage_job.c.job_id)).all():
+        quarantined = (
+            select(triage_item.c.ordinal)
+            .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+            .join(event_failure, event_failure.c.event_id == triage_item.c.event_id)
+            .where(triage_item.c.job_id == job_id, event_failure.c.quarantined_at.is_not(None))
+        )
+        if connection.scalar(quarantined.limit(1)) is None:
+            _drop_remaining(session, job_id)
+
+
+def prune_jobs(session: Session) -> int:
+    """Delete a batch of jobs that are past JOB_RETENTION, and return how many there were."""
+    connection, cutoff = session.connection(), database_now(session) - JOB_RETENTION
+    job_ids = connection.scalars(
+        select(triage_job.c.job_id)
+        .where(triage_job.c.finished_at < cutoff, not_suspended(triage_job))
+        .order_by(triage_job.c.finished_at)
+        .limit(PRUNE_BATCH_SIZE)
+    ).all()
+    for table in (triage_item, triage_job) if job_ids else ():
+        connection.execute(delete(table).where(table.c.job_id.in_(job_ids)))
+    return len(job_ids)
+
+
+def _needs_attention(tenant_id: bytes) -> tuple[Any, ...]:
+    return triage_job.c.tenant_id == tenant_id, triage_job.c.needs_attention == true()
+
+
+def _drop_remaining(session: Session, job_id: bytes, **values: Any) -> None:
+    connection = session.connection()
+    connection.execute(delete(triage_item).where(triage_item.c.job_id == job_id))
+    connection.execute(
+        update(triage_job)
+        .filter_by(job_id=job_id)
+        .values(needs_attention=False, **CLEARED_PAYLOADS, **values)
+    )
+
+
+def _audit(
+    session: Session, admin: Administrator, action: Action, job: Any, reason: str | None = None
+) -> None:
+    target = encode_id(Prefix.JOB, job.job_id)
+    record(session, AuditEntry(admin.tenant_id, admin.audit, action, target, reason=reason))

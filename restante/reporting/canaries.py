@@ -1,0 +1,60 @@
+"""Describe the test event (canary) of a redrive, and what the job is waiting for."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.errors import NotFound
+from restante.inbox import rows
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.read import effective_row_state
+from restante.lifecycle import STATUS_BY_STATE, State, Status
+from restante.quarantine.jobs import TriageJob
+from restante.quarantine.runner import CANARY_TIMEOUT
+from restante.reporting.inboxes import InboxOverview, read_inbox
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.quarantine import event_failure
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Canary:
+    """The current state of a job's test event.
+
+    Attributes:
+        is_blocked: The event waits behind another event with the same ordering key.
+        deadline: When the job stops if the event is still claimed, or None if it is not claimed.
+        error: The error message, if the event has failed since the job sent it.
+    """
+
+    status: Status
+    inbox: InboxOverview
+    is_blocked: bool
+    deadline: datetime | None
+    error: str | None
+
+
+def load_canary(session: Session, administrator: Administrator, job: TriageJob) -> Canary | None:
+    """Return the job's test event, or None if it has not sent one or the event was deleted."""
+    try:
+        event = rows.find_tenant_event(
+            session, administrator.tenant_id, job.canary_id, without=CONTENT_COLUMNS
+        )
+    except NotFound:
+        return None
+    state = effective_row_state(event.row, event.state, database_now(session))
+    error = select(event_failure.c.message).where(
+        event_failure.c.event_id == event.event_id, event_failure.c.failed_at > job.canary_sent_at
+    )
+    return Canary(
+        status=STATUS_BY_STATE[state],
+        inbox=read_inbox(session, administrator, encode_id(Prefix.AGENT, event.recipient_id)),
+        is_blocked=state is State.WAITING,
+        deadline=event.row.claimed_at + CANARY_TIMEOUT if state is State.CLAIMED else None,
+        error=session.connection().scalar(error),
+    )

@@ -1,0 +1,140 @@
+"""Test cancelling selected or matching events, and the actions on the list of agents."""
+
+from __future__ import annotations
+
+import csv
+from typing import Any
+
+import pytest
+
+from restante.permissions.roles import Role
+from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.support.world import Caller, World, verbs
+
+
+def start_cancel(browser: Browser, **fields: Any) -> None:
+    """Submit the dry run that the browser shows, and run the job."""
+    form = browser.page.form("/events/cancel", -1) | {"why": "Obsolete", **fields}
+    assert browser.post("/events/cancel", form).status_code == 303
+    run_triage_jobs(browser.world)
+
+
+def status_of(agent: Caller, event: dict[str, Any]) -> str:
+    return str(agent.get(f"events/{event['event_id']}").json["status"])
+
+
+def test_only_selected_events_of_the_tenant_are_cancelled(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    world.tenant("rival", "main")
+    rival = world.agent("rival", "rival", verbs("main"))
+    (foreign,) = rival.publish(rival)
+    events = [bob.publish(alice, **extra)[0] for extra in ({}, {"delay_seconds": 60}, {})]
+    ids = [event["event_id"] for event in (*events[:2], foreign)]
+    browser = signed_in(world)
+    browser.get(f"/inboxes/{alice.id}")
+    assert len(browser.page.all("input", name="event")) == 3
+    browser.get("/events/cancel", query_string={"selected": "yes", "event": ids})
+    assert "Cancel 2 events" in browser.page.buttons()
+    start_cancel(browser, event=ids)
+    assert [status_of(bob, event) for event in events] == ["cancelled", "cancelled", "pending"]
+    assert status_of(rival, foreign) == "pending"
+
+
+@pytest.mark.parametrize(
+    ("query", "cancelled"),
+    [
+        ("inbox=alice", [0, 1, 2]),
+        ("state=scheduled", [2]),
+        ("sender=bob&state=pending", [0, 1]),
+        ("correlation_id=order-1", [0]),
+        ("ordering_key=k", [1]),
+        ("hours=1&state=pending", [1]),
+    ],
+)
+def test_job_cancels_exactly_the_events_of_the_dry_run(
+    world: World, alice: Caller, bob: Caller, query: str, cancelled: list[int]
+) -> None:
+    events = bob.publish(alice, correlation_id="order-1")
+    events += bob.publish(alice, ordering_key="k", correlation_id="order-10", delay_seconds=3000)
+    events += bob.publish(alice, delay_seconds=9000)
+    world.pass_time(4000)
+    alice, bob = (world.narrowed(agent, verbs("main")) for agent in (alice, bob))
+    alice.get("A/inbox")
+    browser = signed_in(world)
+    browser.get(f"/events/cancel?{query}")
+    world.pass_time(1)
+    events += bob.publish(alice, correlation_id="order-1", ordering_key="k")
+    start_cancel(browser)
+    assert [
+        n for n, event in enumerate(events) if status_of(bob, event) == "cancelled"
+    ] == cancelled
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "payload=x",
+        "type=a&type=b",
+        "sender=bob&producer=alice",
+        "selected=yes",
+        "event=x",
+        "state=claimed",
+        "since=x",
+        "hours=5",
+        "counted=x",
+        "type=%00%ff",
+    ],
+)
+def test_filter_that_cannot_be_applied_cancels_nothing(
+    world: World, alice: Caller, bob: Caller, query: str
+) -> None:
+    bob.publish(alice)
+    browser = signed_in(world)
+    assert browser.get(f"/events/cancel?inbox=alice&{query}").status_code in (200, 422)
+    assert "Cancel 1 event" not in browser.page.buttons()
+    body = f"csrf={browser.token()}&why=x&inbox=alice&{query}"
+    browser.ask(
+        "POST", "/events/cancel", data=body, content_type="application/x-www-form-urlencoded"
+    )
+    run_triage_jobs(world)
+    assert len(alice.claim()) == 1
+
+
+def test_selected_agents_are_paused_and_resumed(world: World, alice: Caller, bob: Caller) -> None:
+    world.tenant("rival", "main")
+    rival = world.agent("rival", "rival", verbs("main"))
+    admin = signed_in(world, role=Role.TENANT_ADMIN)
+    form = {"csrf": admin.token(), "agent": [alice.id, bob.id]}
+    bob.publish(alice)
+    assert admin.post("/inboxes/pause", form | {"agent": []}).status_code == 422
+    assert admin.post("/inboxes/pause", form | {"agent": [alice.id, rival.id]}).status_code == 404
+    assert ("agent.pause", "done") not in actions(world)
+    admin.post("/inboxes/pause?name=a", form)
+    assert admin.answer.headers["Location"] == "/inboxes?name=a&paused=2"
+    admin.follow()
+    assert ("Paused 2 inboxes." in admin.page.text, alice.claim()) == (True, [])
+    admin.post("/inboxes/resume", form)
+    assert len(alice.claim()) == 1
+
+
+def test_export_applies_the_project_filter_and_escapes_formulas(world: World) -> None:
+    world.tenant("shop", "billing", "support")
+    for name, project in (("=cmd()", "billing"), ("everywhere", "*"), ("helpdesk", "support")):
+        world.agent(
+            "shop",
+            name,
+            verbs(project, "read"),
+            scopes=verbs(project.replace("*", "billing"), "read"),
+        )
+    browser = signed_in(world, tenant="shop")
+    browser.get("/inboxes?project=billing")
+    rows = list(csv.DictReader(browser.send("/inboxes/export?project=billing").text.splitlines()))
+    assert [(row["name"], row["projects"]) for row in rows] == [
+        ("'=cmd()", "billing"),
+        ("everywhere", "*"),
+    ]
+    assert actions(world)[-1] == ("agent.export", "done")
+    browser.get("/inboxes?project=%C3%A9")
+    assert "No agents match" in browser.page.text
