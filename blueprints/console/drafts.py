@@ -28,7 +28,7 @@ _SAVABLE_FIELDS = frozenset(
         *("change", "agent", "grant", "shown", "alone", "agents", "from", "project", "template"),
         *("description", "answered_by", f"{FINGERPRINT_PREFIX}answered_by"),
         *("new_project", "capabilities", "next", "requested", "client"),
-        *("revoke_logins", "scheme", *_SOURCE_SETTINGS),
+        *("had", "scheme", *_SOURCE_SETTINGS),
         *(f"{FINGERPRINT_PREFIX}{name}" for name in _SOURCE_SETTINGS),
         *(f"{column}-{row}" for column in ("pattern", "verb") for row in range(100)),
     }

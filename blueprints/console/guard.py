@@ -77,6 +77,7 @@ def permission_required(
     permission: Permission | None,
     *,
     sudo_label: str | None = None,
+    draft_label: str | None = None,
     sudo_resume: str | None = None,
     changes: Sequence[Topic] = Affects.TENANT,
     polled: bool = False,
@@ -94,6 +95,8 @@ def permission_required(
             require sudo mode, which is a recent re-authentication.
         sudo_label: Require sudo mode, and save the form while the operator re-authenticates. The
             label is the text of the button that then submits the form.
+        draft_label: Like `sudo_label`, but do not require sudo mode. The form is saved if the
+            session has expired, or if the view returns `require_sudo()`.
         sudo_resume: The endpoint that receives the saved form instead of this view.
         changes: The live-update topics that a POST changes.
         polled: The page sends this request by itself, so it does not extend the session.
@@ -127,8 +130,8 @@ def permission_required(
                 raise result
             return result
 
-        if sudo_label is not None:
-            setattr(guarded, _SUDO_FORM, SudoForm(sudo_label, sudo_resume))
+        if label := sudo_label or draft_label:
+            setattr(guarded, _SUDO_FORM, SudoForm(label, sudo_resume))
         return requires(signed_in(permission))(guarded)
 
     return decorate
@@ -231,7 +234,7 @@ def _check_access(
     if permission is not None and not current_user.can(permission):
         return deny(session, permission_error(permission))
     if needs_sudo and not current_user.in_sudo_mode:
-        return _require_sudo(session)
+        return require_sudo(session)
     return None
 
 
@@ -259,7 +262,7 @@ def _is_sudo_form() -> bool:
     return request.method == "POST" and find_sudo_form(request.path) is not None
 
 
-def _require_sudo(session: Session) -> SudoRequired:
+def require_sudo(session: Session) -> SudoRequired:
     """Save the form if possible, and return the error that leads to re-authentication."""
     return (
         SudoRequired(draft=save_form(session, current_user)) if _is_sudo_form() else SudoRequired()

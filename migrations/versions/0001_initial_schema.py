@@ -197,9 +197,30 @@ def create_account_tables() -> None:
         sa.Column("created_at", INSTANT, nullable=False),
         sa.Column("expires_at", INSTANT, nullable=False),
         sa.Column("used_at", INSTANT),
-        sa.CheckConstraint("purpose IN ('invite', 'sign_in')", name="purpose"),
+        sa.CheckConstraint("purpose IN ('invite', 'sign_in', 'recovery')", name="purpose"),
         sa.Index(None, "expires_at"),
         sa.Index(None, "operator_id"),
+    )
+    create_table(
+        "restante_passkey",
+        sa.Column("passkey_id", ID, primary_key=True),
+        sa.Column("operator_id", ID, nullable=False),
+        sa.Column("name", sa.String(64), nullable=False),
+        sa.Column("rp_id", ascii_text(253), nullable=False),
+        sa.Column("credential_id", BLOB, nullable=False),
+        sa.Column("credential_hash", HASH, nullable=False),
+        sa.Column("public_key", BLOB, nullable=False),
+        sa.Column("sign_count", sa.BigInteger, nullable=False),
+        sa.Column("created_at", INSTANT, nullable=False),
+        sa.Column("used_at", INSTANT),
+        sa.UniqueConstraint("credential_hash"),
+        sa.Index(None, "operator_id"),
+    )
+    create_table(
+        "restante_used_challenge",
+        sa.Column("challenge_hash", HASH, primary_key=True),
+        sa.Column("expires_at", INSTANT, nullable=False),
+        sa.Index(None, "expires_at"),
     )
     create_table(
         "restante_oidc_transaction",
@@ -226,7 +247,7 @@ def create_account_tables() -> None:
         sa.Column("sudo_at", INSTANT),
         sa.Column("address", ascii_text(45)),
         sa.Column("user_agent", sa.String(512)),
-        sa.CheckConstraint("method IN ('link', 'oidc')", name="method"),
+        sa.CheckConstraint("method IN ('link', 'oidc', 'passkey')", name="method"),
         sa.UniqueConstraint("token_hash"),
         sa.Index(None, "expires_at"),
         sa.Index(None, "operator_id"),

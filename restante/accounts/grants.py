@@ -146,12 +146,14 @@ def replace_grants(
         NotFound: The agent does not exist or is removed.
         ValidationFailed: A scope cannot be granted.
     """
-    admin.require(Permission.GRANTS_WRITE)
+    admin.require(Permission.GRANTS_REVOKE)
     agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
     slugs = load_projects(session, admin.tenant_id)
     wanted = set(check_grants(grants, PrincipalKind.AGENT, slugs=slugs, pointer="/grants"))
     current = get_grants(session, agent.id)
     given, withdrawn = wanted - current, current - wanted
+    if given:
+        admin.require(Permission.GRANTS_WRITE)
     if withdrawn:
         session.connection().execute(
             delete(granted_scope).where(
@@ -242,7 +244,7 @@ def change_grants(
         NotFound: An agent does not exist or is removed.
         ValidationFailed: The reason, the number of changes or a scope is invalid.
     """
-    admin.require(Permission.GRANTS_WRITE)
+    admin.require(Permission.GRANTS_REVOKE)
     if not reason.strip() or len(reason) > MAX_REASON_LENGTH:
         raise ValidationFailed.at("/reason", f"must be 1 to {MAX_REASON_LENGTH} characters long")
     if not 1 <= len(changes) <= MAX_CHANGES:

@@ -267,7 +267,7 @@ def revoke_credential(
     Raises:
         NotFound: The client or the credential does not exist.
     """
-    admin.require(Permission.CREDENTIALS_WRITE)
+    admin.require(Permission.CREDENTIALS_REVOKE)
     client = find_client(session, admin.tenant_id, kind, public_id, locked=True)
     raw_id = decode_id(Prefix.KEY, credential_id)
     conditions = (credential.c.credential_id == raw_id, credential.c.principal_id == client.id)

@@ -1,7 +1,8 @@
 """Operator roles and their permissions.
 
 `RULES` is the single source for the console, the API and docs/reference/scopes-and-roles.md.
-A tenant permission applies only to the operator's own tenant.
+A tenant permission applies only to the operator's own tenant. An action that only reduces access
+has a permission of its own, which never requires re-authentication.
 """
 
 from __future__ import annotations
@@ -45,12 +46,16 @@ class Permission(StrEnum):
     AGENTS_WRITE = "agents.write"
     ANSWERERS_WRITE = "answerers.write"
     GRANTS_WRITE = "grants.write"
+    GRANTS_REVOKE = "grants.revoke"
     CREDENTIALS_WRITE = "credentials.write"
+    CREDENTIALS_REVOKE = "credentials.revoke"
     CALLBACKS_WRITE = "callbacks.write"
+    CALLBACKS_SUSPEND = "callbacks.suspend"
     SOURCES_WRITE = "sources.write"
     DATA_ERASE = "data.erase"
     OPERATORS_READ = "operators.read"
     OPERATORS_WRITE = "operators.write"
+    OPERATORS_DISABLE = "operators.disable"
     SETTINGS_WRITE = "settings.write"
     TENANTS_READ = "tenants.read"
     TENANTS_WRITE = "tenants.write"
@@ -163,14 +168,23 @@ RULES: Mapping[Permission, PermissionRule] = {
         requires_sudo=True,
         scope=TenantScope.GRANTS_WRITE,
     ),
+    Permission.GRANTS_REVOKE: PermissionRule(
+        "revoke scopes from agents", _ADMIN, scope=TenantScope.GRANTS_WRITE
+    ),
     Permission.CREDENTIALS_WRITE: PermissionRule(
-        "create and revoke credentials", _ADMIN, requires_sudo=True, scope=TenantScope.AGENTS_WRITE
+        "create credentials", _ADMIN, requires_sudo=True, scope=TenantScope.AGENTS_WRITE
+    ),
+    Permission.CREDENTIALS_REVOKE: PermissionRule(
+        "revoke credentials", _ADMIN, scope=TenantScope.AGENTS_WRITE
     ),
     Permission.CALLBACKS_WRITE: PermissionRule(
-        "approve, reject, suspend, resume and challenge webhooks, and rotate their secrets",
+        "approve, resume and challenge webhooks, and rotate their secrets",
         _ADMIN,
         requires_sudo=True,
         scope=TenantScope.CALLBACKS_WRITE,
+    ),
+    Permission.CALLBACKS_SUSPEND: PermissionRule(
+        "suspend and reject webhooks", _ADMIN, scope=TenantScope.CALLBACKS_WRITE
     ),
     Permission.SOURCES_WRITE: PermissionRule(
         "create, change and delete sources",
@@ -186,9 +200,12 @@ RULES: Mapping[Permission, PermissionRule] = {
     ),
     Permission.OPERATORS_READ: PermissionRule("view operators and their sessions", _ADMIN),
     Permission.OPERATORS_WRITE: PermissionRule(
-        "invite, disable and enable operators, change their roles and revoke their sessions",
+        "invite and enable operators, change their roles and create recovery links",
         _ADMIN,
         requires_sudo=True,
+    ),
+    Permission.OPERATORS_DISABLE: PermissionRule(
+        "disable operators, and revoke their sessions and passkeys", _ADMIN
     ),
     Permission.SETTINGS_WRITE: PermissionRule(
         "change the tenant's settings", _ADMIN, scope=TenantScope.AGENTS_WRITE

@@ -40,6 +40,7 @@ class Prefix(StrEnum):
     POST = "post"
     AUDIT = "aud"
     SESSION = "ses"
+    PASSKEY = "psk"
     TASK = "tsk"
     CONTEXT = "ctx"
     MESSAGE = "msg"

@@ -185,7 +185,8 @@ def check_decision(
     Returns:
         The callback, and whether the decision would change its status.
     """
-    admin.require(Permission.CALLBACKS_WRITE)
+    stops = transition in (CallbackTransition.SUSPEND, CallbackTransition.REJECT)
+    admin.require(Permission.CALLBACKS_SUSPEND if stops else Permission.CALLBACKS_WRITE)
     hook = find_callback(session, admin.tenant_id, public_id)
     return hook, not _has_target_status(hook, transition) and bool(hook.status_after(transition))
 

@@ -27,6 +27,7 @@ from restante.storage.tables.accounts import (
     operator_session,
     server_key,
     sign_in_link,
+    used_challenge,
 )
 from restante.storage.tables.auth import (
     authorization_code,
@@ -78,7 +79,9 @@ EXPIRY_COLUMNS = (
     (server_key.c.verifies_until, timedelta(0)),
     (subscribe_ticket.c.expires_at, timedelta(0)),
     (oidc_transaction.c.expires_at, timedelta(0)),
-    (operator_session.c.expires_at, timedelta(0)),
+    (used_challenge.c.expires_at, timedelta(0)),
+    # For one day, a form from an expired session is saved for the operator's next sign-in.
+    (operator_session.c.expires_at, timedelta(days=1)),
     (form_draft.c.expires_at, timedelta(0)),
     # For one day, a late request learns that the code or link has expired or was already used.
     (device_authorization.c.expires_at, timedelta(days=1)),

@@ -1,6 +1,6 @@
 """Callbacks (webhooks): health, approval, tests, retries, suspension and secret rotation.
 
-Every change requires sudo mode. A view that sends a request holds no transaction while it waits.
+A view that sends a request holds no transaction while it waits.
 """
 
 from __future__ import annotations
@@ -294,7 +294,7 @@ def retry(callback_id: str) -> Response:
 
 @blueprint.post("/callbacks/<callback_id>/reject")
 @permission_required(
-    Permission.CALLBACKS_WRITE, sudo_label="Reject webhook", changes=Affects.CALLBACKS
+    Permission.CALLBACKS_SUSPEND, draft_label="Reject webhook", changes=Affects.CALLBACKS
 )
 def reject(session: Session, callback_id: str) -> Response:
     """Reject the callback, so that nothing is sent to it."""
@@ -303,7 +303,7 @@ def reject(session: Session, callback_id: str) -> Response:
 
 @blueprint.post("/callbacks/<callback_id>/suspend")
 @permission_required(
-    Permission.CALLBACKS_WRITE, sudo_label="Suspend webhook", changes=Affects.CALLBACKS
+    Permission.CALLBACKS_SUSPEND, draft_label="Suspend webhook", changes=Affects.CALLBACKS
 )
 def suspend(session: Session, callback_id: str) -> Response:
     """Suspend the callback. No delivery starts until it is resumed."""

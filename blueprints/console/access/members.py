@@ -96,7 +96,7 @@ def set_role(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/disable")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Disable member")
+@permission_required(Permission.OPERATORS_DISABLE)
 def disable(session: Session, operator_id: str) -> Response:
     """Disable a member and end their sessions."""
     try:
@@ -109,7 +109,7 @@ def disable(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/logins/revoke")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Revoke device logins")
+@permission_required(Permission.OPERATORS_DISABLE)
 def revoke_logins(session: Session, operator_id: str) -> Response:
     """Revoke all device logins that the member approved."""
     members.revoke_logins_approved_by(session, current_user.admin, operator_id)
@@ -125,7 +125,7 @@ def enable(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/sessions/end")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="End all sessions")
+@permission_required(Permission.OPERATORS_DISABLE)
 def end_sessions(session: Session, operator_id: str) -> Response:
     """End all of a member's sessions."""
     members.end_member_sessions(session, current_user.admin, operator_id)
@@ -133,7 +133,7 @@ def end_sessions(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/sessions/<session_id>/end")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="End session")
+@permission_required(Permission.OPERATORS_DISABLE)
 def end_session(session: Session, operator_id: str, session_id: str) -> Response:
     """End one of a member's sessions."""
     members.end_member_session(session, current_user.admin, operator_id, session_id)
@@ -216,5 +216,4 @@ def _render_member(
         ],
         may_change=can_edit,
         last_admin=members.is_last_administrator(session, admin, member.operator),
-        needs_sudo=can_edit and not current_user.in_sudo_mode,
     )

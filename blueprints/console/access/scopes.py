@@ -17,7 +17,7 @@ from blueprints.console.access.scope_labels import (
     SHORTCUT_KEYS,
     build_cell,
 )
-from blueprints.console.guard import permission_required
+from blueprints.console.guard import permission_required, require_sudo
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -40,7 +40,7 @@ from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries
 from restante.errors import NotFound, ValidationFailed
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Permission
+from restante.permissions.roles import Permission, SudoRequired
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scope
 from restante.reporting.grant_impact import AGENT_COUNT_CAP, COUNT_CAP, preview_grant_changes
 from restante.storage.transaction import Session
@@ -180,15 +180,14 @@ def _common_context() -> dict[str, Any]:
         "abbreviations": ABBREVIATIONS,
         "shortcut_keys": SHORTCUT_KEYS,
         "may_change": may_change,
-        "editable": may_change and current_user.in_sudo_mode,
     }
 
 
 @blueprint.post("/scopes/preview")
 @permission_required(
-    Permission.GRANTS_WRITE,
+    Permission.GRANTS_REVOKE,
     max_bytes=MAX_FORM_BYTES,
-    sudo_label="Preview scope changes",
+    draft_label="Preview scope changes",
     changes=Affects.SCOPES,
 )
 def preview(session: Session) -> Response:
@@ -199,14 +198,14 @@ def preview(session: Session) -> Response:
 
 @blueprint.post("/scopes/apply")
 @permission_required(
-    Permission.GRANTS_WRITE,
+    Permission.GRANTS_REVOKE,
     max_bytes=MAX_FORM_BYTES,
-    sudo_label="Preview scope changes",
+    draft_label="Preview scope changes",
     sudo_resume="console.scopes.preview",
     changes=Affects.SCOPES,
 )
-def apply(session: Session) -> Response:
-    """Apply all the changes, or none of them."""
+def apply(session: Session) -> Response | SudoRequired:
+    """Apply all the changes, or none of them. Only adding a scope requires sudo mode."""
     admin, reason = current_user.admin, request.form.get("why", "").strip()
     changes = _parse_changes(session, admin)
     if not changes:
@@ -215,6 +214,8 @@ def apply(session: Session) -> Response:
         return render_preview(session, changes)
     if not reason or len(reason) > MAX_REASON_LENGTH:
         return render_preview(session, changes, status=422, error=REASON_REQUIRED)
+    if not current_user.in_sudo_mode and any(change.given for change in changes):
+        return require_sudo(session)
     try:
         stale = change_grants(session, admin, changes, reason=reason)
     except ValidationFailed as exc:

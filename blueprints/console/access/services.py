@@ -146,9 +146,7 @@ def create_secret(session: Session, service_id: str) -> Response:
 
 
 @blueprint.post("/services/<service_id>/credentials/<credential_id>/revoke")
-@permission_required(
-    Permission.CREDENTIALS_WRITE, sudo_label="Revoke credential", changes=Affects.AGENTS
-)
+@permission_required(Permission.CREDENTIALS_REVOKE, changes=Affects.AGENTS)
 def revoke(session: Session, service_id: str, credential_id: str) -> Response:
     """Revoke a credential."""
     revoke_credential(session, current_user.admin, SERVICE, service_id, credential_id)

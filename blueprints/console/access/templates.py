@@ -107,9 +107,9 @@ def show(session: Session, template_id: str) -> Response:
 
 @blueprint.post("/scopes/templates/<template_id>/apply")
 @permission_required(
-    Permission.GRANTS_WRITE,
+    Permission.GRANTS_REVOKE,
     max_bytes=MAX_FORM_BYTES,
-    sudo_label="Preview template changes",
+    draft_label="Preview template changes",
     changes=Affects.SCOPES,
 )
 def apply(session: Session, template_id: str) -> Response:
@@ -220,5 +220,4 @@ def _common_context() -> dict[str, Any]:
     return {
         "abbreviations": ABBREVIATIONS,
         "may_change": may_change,
-        "editable": may_change and current_user.in_sudo_mode,
     }

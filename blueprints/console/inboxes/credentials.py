@@ -87,9 +87,7 @@ def create_key(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/revoke")
-@permission_required(
-    Permission.CREDENTIALS_WRITE, sudo_label="Revoke credential", changes=Affects.AGENTS
-)
+@permission_required(Permission.CREDENTIALS_REVOKE, changes=Affects.AGENTS)
 def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     """Revoke a credential with its tokens, signing keys and login, at once on all nodes."""
     revoke_credential(session, current_user.admin, AGENT, agent_id, credential_id)

@@ -42,7 +42,7 @@ def revoke(session: Session, session_id: str) -> Response:
 
 
 @blueprint.post("/account/sessions/revoke-others")
-@login_required(sudo_label="End other sessions")
+@login_required()
 def revoke_other_sessions(session: Session) -> Response:
     """End all of the operator's sessions except the current one."""
     revoke_sessions_except_current(session, current_user, audit=current_user.origin)

@@ -149,11 +149,10 @@ def revoke_logins_approved_by(session: Session, admin: Administrator, public_id:
     Raises:
         NotFound: The tenant has no such member.
         PermissionDenied: The caller's role may not change members and credentials.
-        SudoRequired: The caller has not authenticated recently.
     """
-    admin.require(Permission.CREDENTIALS_WRITE)
+    admin.require(Permission.CREDENTIALS_REVOKE)
     revoke_approved_logins(
-        session, _lock_for_change(session, admin, public_id).operator.id, audit=admin.audit
+        session, _lock_for_revocation(session, admin, public_id).operator.id, audit=admin.audit
     )
 
 
@@ -200,7 +199,7 @@ def set_member_role(session: Session, admin: Administrator, public_id: str, role
 
 def disable_member(session: Session, admin: Administrator, public_id: str) -> Operator:
     """Disable a member and end their sessions and sign-in links. Raises LastAdministrator."""
-    target = _lock_for_change(session, admin, public_id).operator
+    target = _lock_for_revocation(session, admin, public_id).operator
     if target.status is OperatorStatus.DISABLED:
         return target
     _require_another_admin(session, admin, target, Action.OPERATOR_DISABLE)
@@ -218,20 +217,25 @@ def end_member_session(
     session: Session, admin: Administrator, public_id: str, session_id: str
 ) -> Operator:
     """End one of a member's sessions, on every node at once."""
-    target = _lock_for_change(session, admin, public_id).operator
+    target = _lock_for_revocation(session, admin, public_id).operator
     revoke_session(session, target, session_id, audit=admin.audit)
     return target
 
 
 def end_member_sessions(session: Session, admin: Administrator, public_id: str) -> Operator:
     """End all of a member's sessions."""
-    target = _lock_for_change(session, admin, public_id).operator
+    target = _lock_for_revocation(session, admin, public_id).operator
     revoke_all_sessions(session, target, audit=admin.audit)
     return target
 
 
 def _lock_for_change(session: Session, admin: Administrator, public_id: str) -> Member:
     admin.require(Permission.OPERATORS_WRITE)
+    return _find_member(session, admin, public_id, locked=True)
+
+
+def _lock_for_revocation(session: Session, admin: Administrator, public_id: str) -> Member:
+    admin.require(Permission.OPERATORS_DISABLE)
     return _find_member(session, admin, public_id, locked=True)
 
 

@@ -17,7 +17,16 @@ from sqlalchemy import (
     UniqueConstraint,
 )
 
-from restante.storage.types import TABLE_OPTIONS, Blob, Hash, Id, Instant, ascii_text, metadata
+from restante.storage.types import (
+    TABLE_OPTIONS,
+    Blob,
+    Hash,
+    Id,
+    Instant,
+    Number,
+    ascii_text,
+    metadata,
+)
 
 # One tenant. Tenants cannot see each other's data.
 tenant = Table(
@@ -223,7 +232,7 @@ operator = Table(
     **TABLE_OPTIONS,
 )
 
-# One single-use invitation or sign-in link.
+# One single-use invitation, sign-in link or recovery link.
 sign_in_link = Table(
     "restante_sign_in_link",
     metadata,
@@ -234,9 +243,42 @@ sign_in_link = Table(
     Column("expires_at", Instant, nullable=False),
     # Set by an update with the condition "used_at IS NULL", so that only one request wins.
     Column("used_at", Instant, nullable=True),
-    CheckConstraint("purpose IN ('invite', 'sign_in')", name="purpose"),
+    CheckConstraint("purpose IN ('invite', 'sign_in', 'recovery')", name="purpose"),
     # Finds an operator's links.
     Index(None, "operator_id"),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
+    **TABLE_OPTIONS,
+)
+
+# One WebAuthn credential of an operator.
+passkey = Table(
+    "restante_passkey",
+    metadata,
+    Column("passkey_id", Id, primary_key=True),
+    Column("operator_id", Id, nullable=False),
+    Column("name", String(64), nullable=False),
+    # The host name for which the passkey was created. It works for no other.
+    Column("rp_id", ascii_text(253), nullable=False),
+    # The authenticator chooses this id. It has up to 1,023 bytes, so its hash is indexed instead.
+    Column("credential_id", Blob, nullable=False),
+    Column("credential_hash", Hash, nullable=False, unique=True),
+    # A COSE key (RFC 9052).
+    Column("public_key", Blob, nullable=False),
+    Column("sign_count", Number, nullable=False),
+    Column("created_at", Instant, nullable=False),
+    Column("used_at", Instant, nullable=True),
+    # Lists an operator's passkeys.
+    Index(None, "operator_id"),
+    **TABLE_OPTIONS,
+)
+
+# One WebAuthn challenge that was answered. The row prevents a replay until the challenge expires.
+used_challenge = Table(
+    "restante_used_challenge",
+    metadata,
+    Column("challenge_hash", Hash, primary_key=True),
+    Column("expires_at", Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
@@ -283,7 +325,7 @@ operator_session = Table(
     Column("sudo_at", Instant, nullable=True),
     Column("address", ascii_text(45), nullable=True),
     Column("user_agent", String(512), nullable=True),
-    CheckConstraint("method IN ('link', 'oidc')", name="method"),
+    CheckConstraint("method IN ('link', 'oidc', 'passkey')", name="method"),
     # Lists an operator's sessions.
     Index(None, "operator_id"),
     # Finds rows to prune.

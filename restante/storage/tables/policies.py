@@ -144,6 +144,8 @@ POLICIES: Mapping[Table, Policy] = {
     ),
     accounts.operator: Policy(_TENANT, _CONFIGURATION, exported=True),
     accounts.sign_in_link: Policy(_OPERATOR, Job.CLEANUP),
+    accounts.passkey: Policy(_OPERATOR, _CONFIGURATION),
+    accounts.used_challenge: Policy(_NO_TENANT, Job.CLEANUP),
     accounts.operator_session: Policy(_OPERATOR, Job.CLEANUP),
     accounts.oidc_transaction: Policy(
         _SESSION + _via(accounts.sign_in_link.c.link_hash), Job.CLEANUP

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -224,9 +225,11 @@ def test_changes_require_role_and_recent_authentication(
     boss = active(database, tenants[0], "boss@example.com")
     stale, operator = administrator(boss, anew=False), administrator(boss, role=Role.OPERATOR)
     for verb in CHANGES:
-        for who, refusal in ((stale, SudoRequired), (operator, PermissionDenied)):
-            with pytest.raises(refusal):
-                database.run(lambda s, v=verb, w=who: v(s, w, boss.public_id))
+        with pytest.raises(PermissionDenied):
+            database.run(lambda s, v=verb: v(s, operator, boss.public_id))
+    for verb in (enable_member, reinvite_member, partial(set_member_role, role="operator")):
+        with pytest.raises(SudoRequired):
+            database.run(lambda s, v=verb: v(s, stale, boss.public_id))
     with pytest.raises(PermissionDenied):
         database.run(lambda s: list_members(s, operator, limit=1))
     assert Action.OPERATOR_DISABLE not in dict(audit_outcomes(database, tenants[0]))

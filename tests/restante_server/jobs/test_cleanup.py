@@ -40,6 +40,7 @@ ROWS: dict[str, dict[str, Any]] = {
         "purpose": "invite",
         "operator_id": bytes(16),
     },
+    "restante_used_challenge": {"challenge_hash": bytes(32)},
     "restante_form_draft": {
         "draft_id": bytes(16),
         "session_id": bytes(16),

@@ -259,12 +259,22 @@ def test_decisions_require_recent_authentication(hooked: CallbackSetup) -> None:
     hooked.world.pass_time(601)
     hooked.page(callback_id)
     assert "Approve webhook" in hooked.admin.page.buttons()
-    for step in STEPS:
+    for step in ("approve", "resume", "challenge", "secret"):
         response = hooked.admin.post(
             f"/callbacks/{callback_id}/{step}", {"csrf": token, "why": "agreed"}
         )
         assert response.headers["Location"].startswith("/sign-in/again"), step
     assert hooked.row(callback_id).status == "pending_approval"
+
+
+def test_suspending_and_rejecting_need_no_recent_authentication(hooked: CallbackSetup) -> None:
+    callback_id = registered(hooked.agent)
+    form = {"csrf": hooked.admin.token(), "why": "agreed"}
+    hooked.admin.post(f"/callbacks/{callback_id}/approve", form)
+    hooked.world.pass_time(601)
+    for step, status in (("suspend", "suspended"), ("reject", "rejected")):
+        hooked.admin.post(f"/callbacks/{callback_id}/{step}", form)
+        assert hooked.row(callback_id).status == status
 
 
 def test_wu_038_operator_can_view_but_not_change_callbacks(hooked: CallbackSetup) -> None:

@@ -98,21 +98,17 @@ def test_invalid_and_duplicate_changes_are_ignored(desk: ScopeSetup) -> None:
     assert desk.admin.heading == "1 change, not applied yet"
 
 
-def test_changes_require_recent_authentication(desk: ScopeSetup) -> None:
-    token = desk.admin.token()
+def test_only_adding_scopes_requires_recent_authentication(desk: ScopeSetup) -> None:
+    before = desk.held()
     desk.world.pass_time(601)
     desk.admin.get("/scopes")
-    assert not desk.admin.page.all("form", action=APPLY)
-    assert desk.admin.page.one("a", href="/sign-in/again?next=/scopes")
-    desk.admin.get(f"/scopes/{desk.agent.id}")
-    assert not desk.admin.page.all("input", name="grant")
-    form = {"csrf": token, "change": desk.change("-", "agent:main:claim"), "why": "x"}
-    for path in (PREVIEW, APPLY):
-        assert desk.admin.post(path, form).headers["Location"].startswith("/sign-in/again")
-    part = desk.admin.post(PREVIEW, form, headers={"HX-Request": "true"})
-    assert (part.status_code, part.text) == (401, "")
-    assert part.headers["HX-Redirect"].startswith("/sign-in/again")
-    assert "agent:main:claim" in desk.held()
+    assert desk.admin.page.all("form", action=APPLY)
+    removal, addition = desk.change("-", "agent:main:claim"), desk.change("+", "agent:other:claim")
+    assert desk.sends(PREVIEW, removal, addition).status_code == 200
+    assert desk.sends(APPLY, removal, addition).headers["Location"].startswith("/sign-in/again")
+    assert desk.held() == before
+    assert desk.sends(APPLY, removal).headers["Location"] == "/scopes?applied=1"
+    assert "agent:main:claim" not in desk.held()
 
 
 def test_wu_038_operator_can_view_but_not_change_scopes(desk: ScopeSetup) -> None:

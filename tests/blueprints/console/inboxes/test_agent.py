@@ -242,16 +242,17 @@ def test_history_shows_refused_outcome_on_small_screens(
     )
 
 
-def test_credential_changes_require_recent_authentication(
+def test_creating_credentials_requires_recent_authentication(
     world: World, admin: Browser, alice: Caller
 ) -> None:
     base = f"/inboxes/{alice.id}/credentials"
     token = admin.token()
     world.pass_time(601)
     open_tab(admin, alice, "credentials")
-    assert not [b for b in admin.page.buttons() if b.startswith(("Create", "Register", "Revoke"))]
+    assert {"Create client secret", "Revoke credential"} <= set(admin.page.buttons())
     assert admin.page.one("a", href=f"/sign-in/again?next={base}")
-    for act in ("secret", "key", f"{unknown_id('key')}/revoke"):
+    assert admin.post(f"{base}/{unknown_id('key')}/revoke", {"csrf": token}).status_code == 404
+    for act in ("secret", "key"):
         response = admin.post(f"{base}/{act}", {"csrf": token})
         assert response.headers["Location"].startswith("/sign-in/again"), act
     assert ("credential.create", "done") not in actions(world)[-3:]

@@ -22,7 +22,6 @@ from tests.blueprints.support.world import World
 
 # ruff: noqa: F811 - fixtures are arguments
 
-OTHERS = "/account/sessions/revoke-others"
 AGAIN = "/sign-in/again?next=/account"
 KEPT = "/sign-in/again?next=/sign-in/again/kept/"
 
@@ -42,26 +41,21 @@ def cookie(visitor: Visitor) -> str:
     return str(found.value)
 
 
-def end_others(visitor: Visitor, world: World) -> str:
-    """Open a second session, submit the form that ends it, and return the redirect URL."""
-    assert Visitor(world, visitor.provider).sign_in().status_code == 303
+def asks_to_reauthenticate(visitor: Visitor) -> bool:
+    """Submit a form that requires sudo mode, and return whether it was saved for later."""
     visitor.get("/account")
-    headers = {"Referer": f"{visitor.base}/account"}
-    response = visitor.client.post(
-        OTHERS, base_url=visitor.base, data={"csrf": visitor.token()}, headers=headers
-    )
-    assert response.status_code == 303
-    return str(response.headers["Location"])
+    response = visitor.post("/members/invite", email="not an address", role="operator")
+    assert response.status_code in (303, 422)
+    return response.headers.get("Location", "").startswith(KEPT)
 
 
 def test_reauthentication_is_required_after_ten_minutes(
     visitor: Visitor, world: World, who: Operator
 ) -> None:
     assert visitor.sign_in().status_code == 303
-    assert end_others(visitor, world) == "/account"
+    assert not asks_to_reauthenticate(visitor)
     visitor.pass_time(601)
-    assert end_others(visitor, world).startswith(KEPT)
-    assert "End 1 other session" in visitor.get("/account").text, "nothing was done"
+    assert asks_to_reauthenticate(visitor)
 
 
 def test_oidc_reauthentication_rotates_the_cookie(
@@ -76,7 +70,7 @@ def test_oidc_reauthentication_rotates_the_cookie(
     assert "max_age=0" in url
     back = visitor.come_back(visitor.provider.approve(url))
     assert (back.status_code, back.headers["Location"]) == (303, "/account"), back.text
-    assert end_others(visitor, world) == "/account"
+    assert not asks_to_reauthenticate(visitor)
     after = cookie(visitor)
     assert after != before
     visitor.client.set_cookie("restante-session", before, domain="127.0.0.1")
@@ -153,7 +147,7 @@ def test_reauthentication_by_own_fresh_link(visitor: Visitor, world: World, who:
     )
     assert (proved.status_code, proved.headers["Location"]) == (303, "/account")
     assert cookie(visitor) != before
-    assert end_others(visitor, world) == "/account"
+    assert not asks_to_reauthenticate(visitor)
     assert isinstance(world.state.database.run(lambda s: consume_link(s, mine)), LinkRejected)
 
 

@@ -213,8 +213,7 @@ def test_sensitive_actions_redirect_to_reauthentication(world: World, ci: Caller
         ("GET", "/services/new"),
         ("GET", "/members/invite"),
         ("POST", f"/services/{ci.id}/credentials"),
-        ("POST", f"/services/{ci.id}/credentials/{unknown_id('key')}/revoke"),
-        ("POST", f"/members/{unknown_id('opr')}/disable"),
+        ("POST", f"/members/{unknown_id('opr')}/enable"),
     ):
         response = browser.ask(method, path, data={"csrf": token})
         assert response.headers["Location"].startswith("/sign-in/again"), path
