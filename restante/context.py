@@ -47,6 +47,21 @@ class Limits:
 
 
 @dataclass(frozen=True, slots=True)
+class SessionTimeouts:
+    """How long an operator's console session lasts.
+
+    Attributes:
+        idle: The time without activity after which it expires.
+        lifetime: The time after sign-in at which it expires in any case.
+        sudo: How long sudo mode lasts after the operator has authenticated.
+    """
+
+    idle: timedelta = timedelta(minutes=30)
+    lifetime: timedelta = timedelta(hours=12)
+    sudo: timedelta = timedelta(minutes=10)
+
+
+@dataclass(frozen=True, slots=True)
 class KeySchedule:
     """How often the server's signing keys rotate, and the secret keys that encrypt new ones."""
 
@@ -96,6 +111,7 @@ class EngineContext:
 
     Attributes:
         limits: The installation's limits.
+        session_timeouts: How long console sessions last.
         page_token_keys: The keys that sign page tokens, newest first. By default, tokens are valid
             only in this process.
         key_schedule: When signing keys rotate. Without it, they never do.
@@ -111,6 +127,7 @@ class EngineContext:
     """
 
     limits: Limits = Limits()
+    session_timeouts: SessionTimeouts = SessionTimeouts()
     page_token_keys: Sequence[bytes] = field(default=(_PROCESS_KEY,), repr=False)
     key_schedule: KeySchedule | None = None
     user_codes: UserCodeHasher | None = None

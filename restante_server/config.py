@@ -10,6 +10,7 @@ import ipaddress
 import os
 import re
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
@@ -32,6 +33,7 @@ from pydantic_settings import (
 
 from restante.accounts.tenants import MAX_PENDING
 from restante.auth.login import oidc_settings
+from restante.context import SessionTimeouts
 from restante.egress.connection import create_tls_context, parse_proxy
 from restante.egress.policy import (
     Policy,
@@ -54,6 +56,7 @@ __all__ = ["PREFIX", "SettingsError"]  # Callers import these together with the 
 MIN_SECRET_LENGTH = 32
 DATABASE_FILE = "restante.db"
 MIN_RATE_PER_SECOND = 0.001
+MAX_SESSION_SECONDS = 30 * 86_400
 MAX_SHOWN_CHARACTERS = 40
 GENERATE_SECRET_COMMAND = "python3 -c 'import secrets; print(secrets.token_urlsafe(48))'"
 DEFAULT_PUBLIC_URL = "http://127.0.0.1:8000"
@@ -119,6 +122,11 @@ class Settings(BaseSettings):
     max_streams: int = Field(default=10_000, ge=1, le=1_000_000)
     heavy_tenant_percent: int = Field(default=10, ge=1, le=100)
 
+    session_idle_seconds: int = Field(default=1_800, ge=120, le=MAX_SESSION_SECONDS)
+    session_lifetime_seconds: int = Field(default=43_200, ge=120, le=MAX_SESSION_SECONDS)
+    reauthentication_seconds: int = Field(default=600, ge=60, le=MAX_SESSION_SECONDS)
+    local_demo: Literal["on", "off"] = "off"  # `restante serve` always overwrites this.
+
     oidc_issuer: str = ""
     oidc_client_id: str = ""
     oidc_client_secret: SecretStr = SecretStr("")
@@ -177,6 +185,36 @@ class Settings(BaseSettings):
     def forward_proxy(self) -> tuple[str, int] | None:
         """The host and port of the proxy for outbound requests, or None to connect directly."""
         return parse_proxy(self.egress_proxy)
+
+    @property
+    def timeouts(self) -> SessionTimeouts:
+        """How long console sessions and their sudo mode last."""
+        return SessionTimeouts(
+            idle=timedelta(seconds=self.session_idle_seconds),
+            lifetime=timedelta(seconds=self.session_lifetime_seconds),
+            sudo=timedelta(seconds=self.reauthentication_seconds),
+        )
+
+    @property
+    def passkey_obstacle(self) -> Literal["identity_provider", "ip_address"] | None:
+        """The reason why passkeys are unavailable, or None if they are available.
+
+        A passkey would bypass an identity provider's policies, and WebAuthn needs a host name.
+        """
+        if self.oidc_issuer:
+            return "identity_provider"
+        try:
+            ipaddress.ip_address(urlsplit(self.public_url).hostname or "")
+        except ValueError:
+            return None
+        return "ip_address"
+
+    @property
+    def localhost_url(self) -> str | None:
+        """The public URL with the host name `localhost`, or None if it is not a loopback URL."""
+        url = urlsplit(self.public_url)
+        port = "" if url.port is None else f":{url.port}"
+        return f"{url.scheme}://localhost{port}" if is_loopback(url.hostname or "") else None
 
     @property
     def oidc(self) -> oidc_settings.OidcConfig | None:

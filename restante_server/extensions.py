@@ -27,6 +27,7 @@ from restante.auth.authenticator import Authenticator
 from restante.auth.denials import DenialRecorder
 from restante.auth.login.oidc_client import OidcProvider
 from restante.auth.login.oidc_flow import OidcFlow
+from restante.auth.login.relying_party import RelyingParty
 from restante.auth.login.sessions import Watcher
 from restante.auth.oauth.refresh_tokens import RefreshTokens
 from restante.auth.rate_limits import RateLimiter
@@ -136,6 +137,7 @@ class AppState:
         scheduler: Shares the process fairly between tenants.
         known_clients: The tenants of the client secrets and webhook sources that were accepted.
         oidc_flow: Sign-in through the identity provider, or None if none is configured.
+        relying_party: Sign-in with passkeys, or None if they are unavailable.
         egress: The client for outbound HTTP requests.
         challenger: Sends verification challenges to callback URLs.
         webhook_keys: The keys that sign test deliveries.
@@ -166,6 +168,7 @@ class AppState:
     scheduler: Scheduler
     known_clients: LRUCache[bytes, Owner]
     oidc_flow: OidcFlow | None
+    relying_party: RelyingParty | None
     egress: Egress
     challenger: Challenger
     webhook_keys: ServerKeys
@@ -222,6 +225,7 @@ def install(app: Flask, settings: Settings) -> AppState:
         scheduler=_make_scheduler(settings, database, metrics),
         known_clients=LRUCache(MAX_KNOWN_CLIENTS),
         oidc_flow=_make_oidc_flow(settings, database, egress),
+        relying_party=_make_relying_party(settings),
         egress=egress,
         challenger=Challenger(database, egress, CallbackSecrets(settings.secret_keys)),
         webhook_keys=ServerKeys(settings.secret_keys, KeyPurpose.WEBHOOK),
@@ -285,6 +289,12 @@ def _make_oidc_flow(settings: Settings, database: Database, egress: Egress) -> O
     if oidc_config is None:
         return None
     return OidcFlow(database, OidcProvider(oidc_config, egress), settings.secret_keys)
+
+
+def _make_relying_party(settings: Settings) -> RelyingParty | None:
+    if settings.passkey_obstacle is not None:
+        return None
+    return RelyingParty(settings.public_url, settings.secret_keys)
 
 
 def app_state() -> AppState:

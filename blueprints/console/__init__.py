@@ -36,7 +36,7 @@ from blueprints.console.inboxes import (
 )
 from blueprints.console.inboxes import listing as inboxes
 from blueprints.console.json_viewer import view_json
-from blueprints.console.login import account, consent, device, oidc, sign_in, sudo
+from blueprints.console.login import account, consent, device, oidc, passkeys, sign_in, sudo
 from blueprints.console.onboarding import checklist, connect, new_agent, send_event
 from blueprints.console.publishing import schedules, source_secrets, sources
 from blueprints.console.quarantine import amend, jobs, redrive
@@ -52,7 +52,7 @@ blueprint = Blueprint("console", __name__)
 errors.register_error_pages(blueprint)
 for _module in (
     *(overview, search, live, layout),
-    *(sign_in, oidc, sudo, account, device, consent),
+    *(sign_in, oidc, sudo, account, passkeys, device, consent),
     *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
     *(new_agent, connect, send_event, checklist),
     *(agent_list_actions, bulk_cancel, leases, erasure),
@@ -94,5 +94,6 @@ def install(app: Flask) -> None:
         pairs=filter_bar.pair_with_labels,
         datetime_field=filter_bar.format_datetime_field,
     )
+    app.jinja_env.globals.update(sign_in_settings=account.get_sign_in_settings)
     app.register_blueprint(blueprint)
     errors.register_routing_errors(app)

@@ -22,8 +22,10 @@ from blueprints.console.responses import (
     htmx_redirect,
     match_rule,
     redirect,
+    referring_page,
     safe_next_url,
     sign_in_url,
+    url_with_next,
 )
 from blueprints.console.user import current_user, forget_user, reload_user
 from restante.accounts.operators import Operator
@@ -279,7 +281,7 @@ def _handle_invalid_session() -> Response:
 
 def _save_interrupted_form(session: Session, operator: Operator) -> str | None:
     """Save the form, and return the URL that resumes it. Return None if nothing was saved."""
-    if _is_sudo_form():
+    if _is_sudo_form() and not htmx:
         draft_id = save_form(session, operator)
         return None if draft_id is None else url_for("console.sudo.show_draft", draft_id=draft_id)
     if request.method == "POST" or safe_next_url(request.full_path) is None:
@@ -289,7 +291,7 @@ def _save_interrupted_form(session: Session, operator: Operator) -> str | None:
 
 def _redirect_to_sign_in(next_url: str | None = None) -> Response:
     if htmx and not htmx.history_restore_request:
-        return htmx_redirect(url_for("console.sign_in.index"))
+        return htmx_redirect(url_with_next("console.sign_in.index", next_url or referring_page()))
     return redirect(sign_in_url(next_url))
 
 

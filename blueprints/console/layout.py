@@ -16,6 +16,7 @@ from blueprints.console.cookies import (
     set_cookie,
 )
 from blueprints.console.guard import LIVE_HEADER, login_required
+from blueprints.console.login.passkey_forms import needs_passkey
 from blueprints.console.responses import (
     MAX_URL_LENGTH,
     NEXT_FIELD,
@@ -27,7 +28,8 @@ from blueprints.console.responses import (
     requested_url,
     safe_next_url,
 )
-from blueprints.console.user import current_user
+from blueprints.console.user import current_user, is_local_demo
+from restante.auth.login.sessions import LoginMethod
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import find_spike
 from restante.quarantine.listing import count_quarantined
@@ -204,9 +206,20 @@ def render_page(
         nav_items=[item for item in NAV_ITEMS if current_user.can(item.permission)],
         **(load_badges(session, BADGE_COUNT_CAP) if badges is None else badges),
         live_url=live_url or (current_url if request.method == "GET" else None),
+        suggests_passkey=_should_suggest_passkey(session),
         now=database_now(session),
         current_url=current_url,
         **context,
+    )
+
+
+def _should_suggest_passkey(session: Session) -> bool:
+    """Return whether the operator has no passkey, and can still create one without a new link."""
+    return (
+        current_user.method is LoginMethod.LINK
+        and current_user.in_sudo_mode
+        and not is_local_demo()
+        and needs_passkey(session, current_user.operator)
     )
 
 

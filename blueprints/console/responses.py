@@ -84,6 +84,11 @@ def htmx_redirect(url: str) -> Response:
     return add_security_headers(flask_htmx.make_response("", 401, redirect=url))
 
 
+def json_response(data: dict[str, Any]) -> Response:
+    """Return a JSON object for one of the console's scripts."""
+    return add_security_headers(make_response(data))
+
+
 def no_content() -> Response:
     """Return a 204, which leaves the page and its unsent input as they are."""
     return add_security_headers(make_response("", 204))

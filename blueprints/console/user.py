@@ -6,7 +6,7 @@ Flask-Login's "remember me" cookie are not used, so deleting the row signs the o
 
 from __future__ import annotations
 
-from dataclasses import fields
+from dataclasses import fields, replace
 
 import flask_login
 from flask import Request, g, request
@@ -17,7 +17,10 @@ from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.login.sessions import SignedIn, resume_session
 from restante.permissions.roles import Permission, role_allows
-from restante_server.extensions import db, login_manager
+from restante_server.config import is_loopback
+from restante_server.extensions import app_state, db, login_manager
+
+_PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-IP")
 
 
 class ConsoleUser(SignedIn):
@@ -57,6 +60,21 @@ def anonymous_origin() -> AuditContext:
     return AuditContext(Actor(ActorKind.CLIENT), request.remote_addr, request_id(request))
 
 
+def is_local_demo() -> bool:
+    """Return whether this is a demo that only this machine uses, which needs no re-authentication.
+
+    A reverse proxy also connects from loopback, so any sign of one rules this out.
+    """
+    settings = app_state().settings
+    return (
+        settings.local_demo == "on"
+        and settings.localhost_url is not None
+        and not settings.trusted_proxies
+        and is_loopback(request.remote_addr or "")
+        and not any(name in request.headers for name in _PROXY_HEADERS)
+    )
+
+
 def reload_user(*, extend_session: bool) -> None:
     """Make the next use of `current_user` read the session row in the current transaction.
 
@@ -83,6 +101,8 @@ def _load_user(http_request: Request) -> ConsoleUser | None:
     login = resume_session(db.session(), token, extend=g.extend_session)
     if login is None:
         return None
+    if is_local_demo():
+        login = replace(login, in_sudo_mode=True)
     return ConsoleUser(**{field.name: getattr(login, field.name) for field in fields(login)})
 
 

@@ -187,6 +187,28 @@ def get_operator(session: Session, operator_id: bytes) -> Operator:
     return operator_from_row(row)
 
 
+def lock_operator(session: Session, operator_id: bytes) -> Operator:
+    """Lock the operator's row and return the operator, or raise NotFound."""
+    session.connection().execute(
+        select(operator.c.operator_id)
+        .where(operator.c.operator_id == operator_id)
+        .with_for_update()
+    )
+    return get_operator(session, operator_id)
+
+
+def mark_signed_in(session: Session, account: Operator) -> bool:
+    """Mark the operator as active and signed in. Return False if they have been disabled."""
+    result = session.connection().execute(
+        update(operator)
+        .where(
+            operator.c.operator_id == account.id, operator.c.status != OperatorStatus.DISABLED.value
+        )
+        .values(status=OperatorStatus.ACTIVE.value, signed_in_at=database_now(session))
+    )
+    return bool(result.rowcount)
+
+
 def disable_operator(
     session: Session,
     tenant_id: bytes | None,
@@ -213,7 +235,7 @@ def disable_operator(
 def enable_operator(
     session: Session, account: Operator, *, audit: AuditContext = IN_PROCESS
 ) -> Operator:
-    """Let a disabled operator sign in again, with a new link or OIDC. Others are left unchanged."""
+    """Let a disabled operator sign in again. Other operators are left unchanged."""
     if account.status is not OperatorStatus.DISABLED:
         return account
     connection = session.connection()

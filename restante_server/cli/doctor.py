@@ -109,6 +109,18 @@ def check_settings(settings: Settings) -> Iterator[Finding]:
         )
 
 
+def check_passkeys(settings: Settings) -> Iterator[Finding]:
+    """Report that operators can sign in only with one-time links."""
+    if settings.passkey_obstacle == "ip_address":
+        yield Finding(
+            Severity.NOTE if settings.localhost_url else Severity.WARNING,
+            "passkeys",
+            "Passkeys are unavailable, because RESTANTE_PUBLIC_URL has an IP address. Operators "
+            "need a link from `restante operator link` for every sign-in. Set RESTANTE_PUBLIC_URL "
+            f"to {settings.localhost_url or 'an https URL with a host name'}.",
+        )
+
+
 def check_host(settings: Settings, environ: Mapping[str, str], *, files: int) -> Iterator[Finding]:
     """Report what the host lacks. `files` is the limit on open files, or -1 for no limit."""
     if 0 <= files < settings.max_streams + REQUEST_CONNECTIONS:
@@ -231,6 +243,7 @@ class Doctor:
             return
         _, files = resource.getrlimit(resource.RLIMIT_NOFILE)  # `serve` raises its limit to this.
         self.findings += check_settings(settings)
+        self.findings += check_passkeys(settings)
         self.findings += check_host(settings, environ, files=files)
         engine = make_engine(settings.database_url, busy_seconds=10)
         try:

@@ -190,6 +190,8 @@ def start_server(
     finally:
         engine.dispose()
     save_public_url(settings)
+    is_local_demo = demo and settings.embedded and is_loopback(host)
+    settings = settings.model_copy(update={"local_demo": "on" if is_local_demo else "off"})
     exec_gunicorn(
         settings, host=host, port=port, workers=workers, banner=format_banner(banner_data, text)
     )
@@ -242,7 +244,7 @@ def exec_gunicorn(settings: Settings, *, host: str, port: int, workers: int, ban
         name: text for name, text in os.environ.items() if not name.startswith(ignored_prefixes)
     }
     # These values depend on the options and on the database, so the workers cannot derive them.
-    for name in ("public_url", "database_slots", "database_job_slots"):
+    for name in ("public_url", "database_slots", "database_job_slots", "local_demo"):
         environment.pop(f"{PREFIX}{name.upper()}{FILE_SUFFIX}", None)
         environment[PREFIX + name.upper()] = str(getattr(settings, name))
     # -P keeps the current directory, which may hold a config.py or app.py, out of sys.path.

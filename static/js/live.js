@@ -29,13 +29,13 @@
     }
     document.dispatchEvent(new Event("restante:render-times"));
   };
+  const hasEdits = (region) => [...region.querySelectorAll("input, textarea")].some(
+    (element) => (element.checked ?? false) !== (element.defaultChecked ?? false) || element.value !== element.defaultValue);
   const isInUse = (region) => {
     const focus = document.activeElement;
     const selected = document.getSelection();
-    const edited = [...region.querySelectorAll("input, textarea")].some(
-      (element) => (element.checked ?? false) !== (element.defaultChecked ?? false) || element.value !== element.defaultValue);
     return (
-      edited ||
+      hasEdits(region) ||
       region.matches(":hover:not([data-refresh-on-hover], [data-rows])") ||
       region.querySelector("details[open]:not(.json-tree *), dialog[open]") !== null ||
       (region.contains(focus) && (focus.matches("input, textarea, select") || !focusKey(focus))) ||
@@ -146,6 +146,11 @@
         .find((element) => focusKey(element) === focused.name)?.focus({ preventScroll: true });
     }
     focused = null;
+  });
+  // If the session ends during a refresh, stay on a page with unsent input. Submitting it leads to sign-in.
+  document.addEventListener("htmx:beforeOnLoad", (event) => {
+    if (event.detail.elt !== page || event.detail.xhr.status !== 401) return;
+    if ([...page.querySelectorAll("form[method=post]")].some(hasEdits)) event.preventDefault();
   });
   document.addEventListener("htmx:afterRequest", (event) => {
     failing = !event.detail.successful;

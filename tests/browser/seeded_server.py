@@ -70,6 +70,11 @@ class SeededServer:
     ids: dict[str, str] = field(default_factory=dict)
     boss: Caller | None = None
 
+    @property
+    def url(self) -> str:
+        """The public URL. Passkeys work if its host is `localhost`."""
+        return self.world.state.settings.public_url
+
     def run(self, work: Any) -> Any:
         return self.world.state.database.run(work)
 
@@ -82,14 +87,14 @@ class SeededServer:
         token = self.run(
             lambda s: begin_session(s, who, method=LoginMethod.LINK, user_agent=FIREFOX, audit=by)
         )
-        context = browser.new_context(base_url=self.served.url, **how)
-        context.add_cookies([{"name": COOKIE, "value": token, "url": self.served.url}])
+        context = browser.new_context(base_url=self.url, **how)
+        context.add_cookies([{"name": COOKIE, "value": token, "url": self.url}])
         return context
 
 
 @contextmanager
 def seeded_server(
-    url: str, folder: Path, *, full: bool = True, poison: int = 120
+    url: str, folder: Path, *, full: bool = True, poison: int = 120, host: str = "127.0.0.1"
 ) -> Iterator[SeededServer]:
     """Serve a database that has no tables yet; `poison`: how many events fail by one cause."""
     settings = {
@@ -99,9 +104,8 @@ def seeded_server(
     }
     RestanteCommand(url, settings=settings).upgrade()
     port = free_port()
-    with open_world(
-        url, {"public_url": f"http://127.0.0.1:{port}", "egress_allow": WEBHOOK_HOST}
-    ) as world:
+    public_url = settings["RESTANTE_PUBLIC_URL"] = f"http://{host}:{port}"
+    with open_world(url, {"public_url": public_url, "egress_allow": WEBHOOK_HOST}) as world:
         one = SeededServer(world)
         _create_tenant(one)
         one.ids["tenant_id"] = encode_id(Prefix.TENANT, world.tenants[TENANT])

@@ -125,7 +125,7 @@ def test_sign_in_reauthenticate_and_sign_out(
     at.sign_in(page, "ops")
     page.wait_for_url(f"{served.url}/device")
     page.goto(f"{served.url}/account")
-    expect(page.get_by_role("heading", level=1)).to_have_text("Your sessions")
+    expect(page.get_by_role("heading", level=1)).to_have_text("Your account")
     expect(page.get_by_role("main")).to_contain_text("ops@example.com")
 
     page.goto(f"{served.url}/sign-in/again?next=/account")

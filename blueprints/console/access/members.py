@@ -1,16 +1,17 @@
-"""The tenant's members (operators), with their roles and sessions."""
+"""The tenant's members (operators), with their roles, passkeys and sessions."""
 
 from __future__ import annotations
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.console.forms import field_errors
+from blueprints.console.forms import field_errors, new_form_key, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.operators import Operator
 from restante.auth.login import members
+from restante.auth.login.links import OperatorDisabled
 from restante.errors import ValidationFailed
 from restante.permissions.roles import RULES, Permission, PermissionRule, Role, role_allows
 from restante.storage.transaction import Session
@@ -20,6 +21,14 @@ blueprint = Blueprint("members", __name__)
 
 PAGE_SIZE = 50
 MAX_LOGINS_SHOWN = 100
+RECOVERY_UNAVAILABLE = (
+    "Recovery links are turned off, because this server uses an identity provider. Recover the "
+    "account at the provider."
+)
+ALREADY_CREATED = (
+    "You created a recovery link a moment ago, and a link is shown only once. If you did not copy "
+    "it, create another link."
+)
 ROLE_DESCRIPTIONS = {
     Role.OPERATOR: "Can view the tenant's agents and events, and redrive, discard or cancel events.",
     Role.TENANT_ADMIN: "Has all operator permissions. Can also manage agents, scopes, credentials, "
@@ -79,6 +88,31 @@ def reinvite(session: Session, operator_id: str) -> Response:
     """Replace the invitation link of a member who has never signed in."""
     operator, secret = members.reinvite_member(session, current_user.admin, operator_id)
     return _render_link(session, operator, secret)
+
+
+@blueprint.post("/members/<operator_id>/recovery")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Create recovery link")
+def create_recovery_link(session: Session, operator_id: str) -> Response:
+    """Create a recovery link, and show it only in this response."""
+    if _has_identity_provider():
+        return _render_member(session, operator_id, status=409, error=RECOVERY_UNAVAILABLE)
+    members.read_member(session, current_user.admin, operator_id)
+    if previous_result(session) is not None:
+        return _render_member(session, operator_id, status=409, error=ALREADY_CREATED)
+    try:
+        operator, secret = members.create_recovery_link(session, current_user.admin, operator_id)
+    except OperatorDisabled as error:
+        return _render_member(session, operator_id, status=409, error=error.detail)
+    save_result(session, operator.id)
+    return _render_link(session, operator, secret, is_recovery=True)
+
+
+@blueprint.post("/members/<operator_id>/passkeys/revoke")
+@permission_required(Permission.OPERATORS_DISABLE)
+def revoke_passkeys(session: Session, operator_id: str) -> Response:
+    """Remove all of a member's passkeys, and end their sessions."""
+    members.revoke_member_passkeys(session, current_user.admin, operator_id)
+    return _redirect_to_member(operator_id)
 
 
 @blueprint.post("/members/<operator_id>/role")
@@ -149,6 +183,11 @@ def _redirect_to_member(operator_id: str) -> Response:
     return redirect(url_for("console.members.show", operator_id=operator_id))
 
 
+def _has_identity_provider() -> bool:
+    """Return whether an identity provider is configured, which a recovery link would bypass."""
+    return app_state().oidc_flow is not None
+
+
 def _roles_come_from_groups() -> bool:
     """Return whether the identity provider's groups decide the roles."""
     return bool(app_state().settings.oidc_groups)
@@ -170,12 +209,15 @@ def _render_form(
     )
 
 
-def _render_link(session: Session, operator: Operator, secret: str) -> Response:
+def _render_link(
+    session: Session, operator: Operator, secret: str, *, is_recovery: bool = False
+) -> Response:
     return render_page(
-        "access/member_invite_link.html",
+        "access/member_link.html",
         session,
         section="members",
-        invited=operator,
+        operator=operator,
+        is_recovery=is_recovery,
         url=app_state().settings.public_url + url_for("console.sign_in.confirm", secret=secret),
     )
 
@@ -198,6 +240,9 @@ def _render_member(
         status=status,
         member=member,
         sessions=members.list_member_sessions(session, admin, member),
+        passkeys=members.list_member_passkeys(session, admin, member),
+        can_recover=not _has_identity_provider(),
+        form_key=new_form_key(),
         logins=logins[:MAX_LOGINS_SHOWN],
         more_logins=len(logins) > MAX_LOGINS_SHOWN,
         may_approve=role_allows(member.operator.role, Permission.DEVICES_APPROVE),

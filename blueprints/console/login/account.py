@@ -1,20 +1,24 @@
-"""The operator's own sessions."""
+"""The operator's own account: passkeys and sessions."""
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, url_for
+from dataclasses import dataclass
+
+from flask import Blueprint, Response, request, url_for
 
 from blueprints.console.guard import login_required
 from blueprints.console.responses import redirect, render
 from blueprints.console.user import current_user
+from restante.auth.login.passkeys import MAX_NAME_LENGTH, list_passkeys
 from restante.auth.login.sessions import (
     list_sessions,
     revoke_session,
     revoke_sessions_except_current,
 )
-from restante.permissions.roles import Permission
+from restante.context import SessionTimeouts
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("account", __name__)
 
@@ -22,15 +26,8 @@ blueprint = Blueprint("account", __name__)
 @blueprint.get("/account")
 @login_required()
 def index(session: Session) -> Response:
-    """List the operator's sessions, the current one first."""
-    sessions = list_sessions(session, current_user.operator.id)
-    return render(
-        "login/account.html",
-        # The sort is stable, so the other sessions keep their order.
-        sessions=sorted(sessions, key=lambda login: login.session_id != current_user.session_id),
-        now=database_now(session),
-        may_approve=current_user.can(Permission.DEVICES_APPROVE),
-    )
+    """List the operator's passkeys and sessions. `?rename=` opens the form for one passkey."""
+    return render_account(session, renaming=request.args.get("rename"))
 
 
 @blueprint.post("/account/sessions/<session_id>/revoke")
@@ -47,3 +44,37 @@ def revoke_other_sessions(session: Session) -> Response:
     """End all of the operator's sessions except the current one."""
     revoke_sessions_except_current(session, current_user, audit=current_user.origin)
     return redirect(url_for("console.account.index"))
+
+
+def render_account(
+    session: Session, *, status: int = 200, renaming: str | None = None, error: str | None = None
+) -> Response:
+    """Render the account page. `renaming` is the id of the passkey that `error` is about."""
+    sessions, party = list_sessions(session, current_user.operator.id), app_state().relying_party
+    return render(
+        "login/account.html",
+        status,
+        passkeys=list_passkeys(session, current_user.operator),
+        rp_id=party and party.id,
+        renaming=renaming,
+        max_name_length=MAX_NAME_LENGTH,
+        error=error,
+        # The sort is stable, so the other sessions keep their order.
+        sessions=sorted(sessions, key=lambda login: login.session_id != current_user.session_id),
+        now=database_now(session),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class SignInSettings:
+    """The part of the server's `Settings` that pages about sign-in show."""
+
+    timeouts: SessionTimeouts
+    passkey_obstacle: str | None
+    localhost_url: str | None
+
+
+def get_sign_in_settings() -> SignInSettings:
+    """Return the sign-in settings. Templates call this as `sign_in_settings()`."""
+    settings = app_state().settings
+    return SignInSettings(settings.timeouts, settings.passkey_obstacle, settings.localhost_url)

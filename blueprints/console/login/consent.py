@@ -32,7 +32,7 @@ from blueprints.console.responses import (
     sign_in_url,
     url_with_next,
 )
-from blueprints.console.user import current_user
+from blueprints.console.user import current_user, is_local_demo
 from blueprints.oauth.authorization_code import (
     PATH,
     InvalidAuthorizationRequest,
@@ -117,7 +117,9 @@ def _find_sign_in_url(session: Session) -> str | None:
     login = None if token is None else resume_session(session, token, extend=False)
     if login is None:
         return sign_in_url(resume_url)
-    if role_allows(login.operator.role, Permission.DEVICES_APPROVE) and not login.in_sudo_mode:
+    if role_allows(login.operator.role, Permission.DEVICES_APPROVE) and not (
+        login.in_sudo_mode or is_local_demo()
+    ):
         return url_with_next("console.sudo.new", resume_url)
     return None
 

@@ -1,4 +1,4 @@
-"""Sign-in with a one-time link, sign-out, and the choice between tenants."""
+"""Sign-in with a passkey or a one-time link, sign-out, and the choice between tenants."""
 
 from __future__ import annotations
 
@@ -15,9 +15,17 @@ from blueprints.console.cookies import (
     set_cookie,
 )
 from blueprints.console.guard import check_public_request, login_required
+from blueprints.console.login.passkey_forms import (
+    FAILURE_MESSAGES,
+    read_response,
+    require_relying_party,
+    url_after_link,
+)
+from blueprints.console.login.sudo import parse_draft_url
 from blueprints.console.responses import (
     NEXT_COOKIE_LIFETIME,
     NEXT_FIELD,
+    json_response,
     redirect,
     render,
     safe_next_url,
@@ -28,11 +36,13 @@ from restante.auth.login.links import (
     LinkRejected,
     LinkRejectionReason,
     inspect_link,
+    is_recovery_link,
     sign_in_by_link,
     sign_in_rate_limit_keys,
 )
 from restante.auth.login.oidc_users import list_other_operators, switch_to_operator
-from restante.auth.login.sessions import end_session
+from restante.auth.login.relying_party import PasskeyFailure
+from restante.auth.login.sessions import end_session, resume_session
 from restante.auth.rate_limits import check_failure_limit
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state, run_in_db_session
@@ -43,24 +53,70 @@ _GONE = {LinkRejectionReason.SPENT, LinkRejectionReason.EXPIRED}
 
 
 @blueprint.get("/sign-in")
-@requires(public("explains how to get a sign-in link"))
+@requires(public("offers the ways to sign in"))
 def index() -> Response:
     """Show the ways to sign in, and remember the `next` parameter in a cookie."""
     check_public_request(None)
-    next_url = safe_next_url(request.args.get(NEXT_FIELD))
-    flow, visitor = app_state().oidc_flow, None
-    if flow is not None:
+    return _render_options()
+
+
+@blueprint.post("/sign-in/passkey/options")
+@requires(public("a challenge names no operator and is not stored"))
+def start_passkey() -> Response:
+    """Return the options with which the browser asks for any of its passkeys for this server."""
+    visitor = read_cookie(request, VISITOR_COOKIE)
+    check_public_request(visitor)
+    party = require_relying_party()
+    options = run_in_db_session(lambda s: party.start_authentication(s, None, visitor or ""))
+    return json_response(options)
+
+
+@blueprint.post("/sign-in")
+@requires(public("the passkey is the credential"))
+def create_with_passkey() -> Response:
+    """Verify a passkey and start a session for its operator."""
+    check_public_request(read_cookie(request, VISITOR_COOKIE))
+    party, response = require_relying_party(), read_response(VISITOR_COOKIE)
+    origin, old_token = anonymous_origin(), read_cookie(request, SESSION_COOKIE)
+    user_agent = request.headers.get("User-Agent")
+    result = run_in_db_session(
+        lambda s: party.sign_in(
+            s, response, audit=origin, user_agent=user_agent, replaces=old_token
+        )
+    )
+    if isinstance(result, PasskeyFailure):
+        return _render_options(status=403, error=FAILURE_MESSAGES[result])
+    # The form outlasts the cookie that holds the next URL.
+    return _enter(result, safe_next_url(request.form.get(NEXT_FIELD)) or url_after_sign_in())
+
+
+def _render_options(*, status: int = 200, error: str | None = None) -> Response:
+    state, visitor = app_state(), None
+    flow, next_url = state.oidc_flow, safe_next_url(request.values.get(NEXT_FIELD))
+    if flow is not None or state.relying_party is not None:
         visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
     response = render(
         "login/sign_in.html",
+        status,
         visitor=visitor,
         provider=flow and flow.name,
-        next_url=next_url and next_url.partition("?")[0],
+        next_url=next_url,
+        resumes_form=next_url is not None and parse_draft_url(next_url) is not None,
+        error=error,
     )
     if visitor is not None:
         set_cookie(response, VISITOR_COOKIE, visitor)
     if next_url is not None:
         set_cookie(response, NEXT_COOKIE, next_url, max_age=NEXT_COOKIE_LIFETIME)
+    return response
+
+
+def _enter(token: str, next_url: str) -> Response:
+    """Redirect with the new session's cookie, and delete the cookies of the sign-in."""
+    response = redirect(next_url)
+    set_cookie(response, SESSION_COOKIE, token)
+    delete_cookie(response, VISITOR_COOKIE)
+    delete_cookie(response, NEXT_COOKIE)
     return response
 
 
@@ -76,7 +132,12 @@ def confirm(secret: str) -> Response:
         if isinstance(operator, LinkRejected):
             return _render_invalid_link(operator)
         visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
-        response = render("login/link_confirm.html", operator=operator, visitor=visitor)
+        response = render(
+            "login/link_confirm.html",
+            operator=operator,
+            is_recovery=is_recovery_link(session, secret),
+            visitor=visitor,
+        )
         set_cookie(response, VISITOR_COOKIE, visitor)
         return response
 
@@ -91,17 +152,19 @@ def create(secret: str) -> Response:
     check_public_request(read_cookie(request, VISITOR_COOKIE))
     origin, old_token = anonymous_origin(), read_cookie(request, SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
-    token = run_in_db_session(
-        lambda s: sign_in_by_link(
-            s, secret, audit=origin, user_agent=user_agent, replaces=old_token
+
+    def use_link(session: Session) -> Response:
+        token = sign_in_by_link(
+            session, secret, audit=origin, user_agent=user_agent, replaces=old_token
         )
-    )
-    if isinstance(token, LinkRejected):
-        return _render_invalid_link(token)
-    response = redirect(url_after_sign_in())
-    set_cookie(response, SESSION_COOKIE, token)
-    delete_cookie(response, VISITOR_COOKIE)
-    delete_cookie(response, NEXT_COOKIE)
+        if isinstance(token, LinkRejected):
+            return _render_invalid_link(token)
+        login, next_url = resume_session(session, token, extend=False), url_after_sign_in()
+        return _enter(
+            token, url_after_link(session, login.operator, next_url) if login else next_url
+        )
+
+    response: Response = run_in_db_session(use_link)
     return response
 
 

@@ -8,9 +8,17 @@ from blueprints.api.auth import requires, signed_in
 from blueprints.console.cookies import SESSION_COOKIE, VISITOR_COOKIE, read_cookie, set_cookie
 from blueprints.console.guard import check_public_request, find_sudo_form, login_required
 from blueprints.console.login.oidc import redirect_to_provider
+from blueprints.console.login.passkey_forms import (
+    FAILURE_MESSAGES,
+    needs_passkey,
+    read_response,
+    require_relying_party,
+    url_after_link,
+)
 from blueprints.console.responses import (
     NEXT_FIELD,
     home_url,
+    json_response,
     redirect,
     referring_page,
     render,
@@ -21,6 +29,7 @@ from blueprints.console.responses import (
 from blueprints.console.user import current_user
 from restante.auth.login.drafts import read_draft
 from restante.auth.login.links import LinkRejected, reauthenticate_by_link
+from restante.auth.login.relying_party import PasskeyFailure
 from restante.auth.login.sessions import LoginMethod
 from restante.errors import NotFound
 from restante.storage.transaction import Session
@@ -28,6 +37,10 @@ from restante_server.extensions import app_state
 
 blueprint = Blueprint("sudo", __name__)
 
+LINK_REJECTED = (
+    "That link is invalid, expired, already used or for another account. Create a new link and try "
+    "again. If you have a recovery link, open it instead of pasting it."
+)
 EDITABLE_FIELDS = {
     "why": "Reason (saved in the audit log)",
     "name": "Name",
@@ -40,8 +53,11 @@ EDITABLE_FIELDS = {
 @blueprint.get("/sign-in/again")
 @login_required()
 def new(session: Session) -> Response:
-    """Ask the operator to re-authenticate, with the identity provider or a new sign-in link."""
-    return _render_form(session)
+    """Ask the operator to re-authenticate, with a passkey, the identity provider or a link."""
+    method = _choose_method(session)
+    if method is LoginMethod.PASSKEY and current_user.in_sudo_mode and NEXT_FIELD in request.args:
+        return redirect(_next_url())  # For example, the operator has just signed in on this page.
+    return _render_form(session, method)
 
 
 @blueprint.post("/sign-in/again")
@@ -51,10 +67,28 @@ def create(session: Session) -> Response:
     secret = request.form.get("link", "").strip().rpartition("/")[2]
     token = reauthenticate_by_link(session, current_user, secret, audit=current_user.origin)
     if isinstance(token, LinkRejected):
-        return _render_form(session, link_rejected=True)
-    response = redirect(_next_url())
-    set_cookie(response, SESSION_COOKIE, token)
-    return response
+        return _render_form(session, LoginMethod.LINK, error=LINK_REJECTED)
+    return _continue(token, url_after_link(session, current_user.operator, _next_url()))
+
+
+@blueprint.post("/sign-in/again/passkey/options")
+@login_required(changes=())
+def start_passkey(session: Session) -> Response:
+    """Return the options with which the browser asks for one of the operator's passkeys."""
+    party, cookie = require_relying_party(), read_cookie(request, SESSION_COOKIE) or ""
+    return json_response(party.start_authentication(session, current_user.operator, cookie))
+
+
+@blueprint.post("/sign-in/again/passkey")
+@login_required()
+def create_with_passkey(session: Session) -> Response:
+    """Enter sudo mode with one of the operator's own passkeys, and rotate the session cookie."""
+    result = require_relying_party().reauthenticate(
+        session, current_user, read_response(SESSION_COOKIE), audit=current_user.origin
+    )
+    if isinstance(result, PasskeyFailure):
+        return _render_form(session, _choose_method(session), error=FAILURE_MESSAGES[result])
+    return _continue(result, _next_url())
 
 
 @blueprint.post("/sign-in/again/oidc")
@@ -98,24 +132,54 @@ def sudo_url(draft_id: str | None = None) -> str:
     return url_with_next("console.sudo.new", next_url)
 
 
-def _render_form(session: Session, *, link_rejected: bool = False) -> Response:
+def parse_draft_url(url: str) -> str | None:
+    """Return the id of the saved form that a URL shows, or None if it is another page."""
+    draft_id = url.rpartition("/")[2]
+    return draft_id if url == url_for("console.sudo.show_draft", draft_id=draft_id) else None
+
+
+def _choose_method(session: Session) -> LoginMethod:
+    state = app_state()
+    if request.args.get("with") == LoginMethod.LINK:
+        return LoginMethod.LINK
+    if state.oidc_flow is not None and current_user.method is LoginMethod.OIDC:
+        return LoginMethod.OIDC
+    if state.relying_party is None or needs_passkey(session, current_user.operator):
+        return LoginMethod.LINK
+    return LoginMethod.PASSKEY
+
+
+def _render_form(session: Session, method: LoginMethod, *, error: str | None = None) -> Response:
     flow, next_url = app_state().oidc_flow, _next_url()
-    draft_id = next_url.rpartition("/")[2]
-    has_draft = next_url == url_for("console.sudo.show_draft", draft_id=draft_id)
-    draft = read_draft(session, current_user, draft_id) if has_draft else None
+    draft_id = parse_draft_url(next_url)
+    draft = None if draft_id is None else read_draft(session, current_user, draft_id)
     form = None if draft is None else find_sudo_form(draft.action)
-    wants_link = link_rejected or request.args.get("with") == LoginMethod.LINK
     return render(
         "login/sudo.html",
-        403 if link_rejected else 200,
-        provider=flow.name
-        if flow is not None and current_user.method is LoginMethod.OIDC and not wants_link
-        else None,
+        200 if error is None else 403,
+        method=method,
+        provider=flow and flow.name,
+        needs_passkey=needs_passkey(session, current_user.operator),
         next_url=next_url,
-        has_draft=has_draft,
+        cancel_url=(draft and draft.return_path) or _find_cancel_url(next_url),
+        has_draft=draft is not None,
         action_label=None if form is None else form.label,
-        link_rejected=link_rejected,
+        error=error,
     )
+
+
+def _find_cancel_url(next_url: str) -> str:
+    """Return the page that led here. Without one, return the next page, unless it is a saved form."""
+    previous = referring_page()
+    if previous is not None and not previous.startswith(url_for("console.sudo.new")):
+        return previous
+    return next_url if parse_draft_url(next_url) is None else home_url()
+
+
+def _continue(token: str, next_url: str) -> Response:
+    response = redirect(next_url)
+    set_cookie(response, SESSION_COOKIE, token)
+    return response
 
 
 def _next_url() -> str:

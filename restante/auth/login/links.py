@@ -1,7 +1,8 @@
 """Sign operators in with one-time links, which need no identity provider.
 
 A link's secret is 256 random bits, stored as a SHA-256 hash. It works once and expires. Viewing a
-link does not consume it, because email scanners open every URL that they see.
+link does not consume it, because email scanners open every URL that they see. Using a recovery link
+also removes the operator's passkeys and ends their sessions.
 """
 
 from __future__ import annotations
@@ -12,23 +13,27 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from sqlalchemy import delete, insert, update
+from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import (
     Operator,
     OperatorStatus,
+    lock_operator,
+    mark_signed_in,
     operator_from_row,
     select_operators,
 )
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry, AuditOutcome
+from restante.auth.login.passkeys import remove_all_passkeys
 from restante.auth.login.sessions import (
     LoginMethod,
     SignedIn,
     begin_session,
     end_session,
     enter_sudo_mode,
+    revoke_all_sessions,
 )
 from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
 from restante.errors import RestanteError
@@ -43,9 +48,14 @@ class LinkPurpose(StrEnum):
 
     INVITE = "invite"
     SIGN_IN = "sign_in"
+    RECOVERY = "recovery"
 
 
-LINK_LIFETIMES = {LinkPurpose.INVITE: timedelta(days=3), LinkPurpose.SIGN_IN: timedelta(minutes=15)}
+LINK_LIFETIMES = {
+    LinkPurpose.INVITE: timedelta(days=3),
+    LinkPurpose.SIGN_IN: timedelta(minutes=15),
+    LinkPurpose.RECOVERY: timedelta(hours=1),
+}
 
 
 class LinkRejectionReason(StrEnum):
@@ -102,6 +112,12 @@ def delete_unused_links(session: Session, user: Operator) -> None:
     )
 
 
+def is_recovery_link(session: Session, secret: str) -> bool:
+    """Return whether the secret belongs to a recovery link, in any state."""
+    query = select(sign_in_link.c.purpose).where(sign_in_link.c.link_hash == _hash_secret(secret))
+    return bool(session.connection().execute(query).scalar() == LinkPurpose.RECOVERY)
+
+
 def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
     """Return the operator that a link would sign in, without consuming the link."""
     row = (
@@ -125,24 +141,17 @@ def consume_link(session: Session, secret: str) -> Operator | LinkRejected:
     result = inspect_link(session, secret)
     if isinstance(result, LinkRejected):
         return result
-    connection = session.connection()
-    consumed = connection.execute(
+    lock_operator(session, result.id)
+    consumed = session.connection().execute(
         update(sign_in_link)
         .where(sign_in_link.c.link_hash == _hash_secret(secret), sign_in_link.c.used_at.is_(None))
         .values(used_at=database_now(session))
     )
     if not consumed.rowcount:
         return LinkRejected(LinkRejectionReason.SPENT, result)
-    now = database_now(session)
-    activated = connection.execute(
-        update(operator)
-        .where(
-            operator.c.operator_id == result.id,
-            operator.c.status != OperatorStatus.DISABLED.value,
-        )
-        .values(status=OperatorStatus.ACTIVE.value, signed_in_at=now)
-    )
-    return result if activated.rowcount else LinkRejected(LinkRejectionReason.DISABLED, result)
+    if not mark_signed_in(session, result):
+        return LinkRejected(LinkRejectionReason.DISABLED, result)
+    return result
 
 
 def _find_rejection_reason(
@@ -193,6 +202,10 @@ def sign_in_by_link(
     if replaces is not None:
         end_session(session, replaces, audit=audit)
     operator_audit = replace(audit, actor=user.actor)
+    if is_recovery_link(session, secret):
+        delete_unused_links(session, user)
+        remove_all_passkeys(session, user, audit=operator_audit)
+        revoke_all_sessions(session, user, audit=operator_audit)
     return begin_session(
         session, user, method=LoginMethod.LINK, user_agent=user_agent, audit=operator_audit
     )
@@ -203,15 +216,14 @@ def reauthenticate_by_link(
 ) -> str | LinkRejected:
     """Enter sudo mode with one of the operator's own links, and return the new cookie value.
 
-    Another operator's link is rejected without being consumed.
+    Another operator's link or a recovery link is rejected without being consumed.
     """
     check_failure_limit(session, sign_in_rate_limit_keys(audit.address))
     result = inspect_link(session, secret)
     if isinstance(result, Operator):
-        wrong_owner = LinkRejected(LinkRejectionReason.UNKNOWN, result)
-        result = (
-            consume_link(session, secret) if result.id == signed_in.operator.id else wrong_owner
-        )
+        fits = result.id == signed_in.operator.id and not is_recovery_link(session, secret)
+        unknown = LinkRejected(LinkRejectionReason.UNKNOWN, result)
+        result = consume_link(session, secret) if fits else unknown
     if isinstance(result, LinkRejected):
         count_failure(session, sign_in_rate_limit_keys(audit.address))
         _record_rejection(session, result, audit)

@@ -38,6 +38,7 @@ from restante.accounts.operators import (
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry, AuditOutcome
 from restante.auth.login.links import LinkPurpose, create_link, delete_unused_links
+from restante.auth.login.passkeys import Passkey, list_passkeys, remove_all_passkeys
 from restante.auth.login.sessions import (
     SessionSummary,
     list_sessions,
@@ -135,6 +136,12 @@ def list_member_sessions(
     return list_sessions(session, member.operator.id)
 
 
+def list_member_passkeys(session: Session, admin: Administrator, member: Member) -> list[Passkey]:
+    """Return a member's passkeys, oldest first."""
+    admin.require(Permission.OPERATORS_READ)
+    return list_passkeys(session, member.operator)
+
+
 def logins_approved_by(
     session: Session, admin: Administrator, member: Member, *, limit: int
 ) -> list[ApprovedLogin]:
@@ -173,13 +180,42 @@ def invite_member(
 def reinvite_member(session: Session, admin: Administrator, public_id: str) -> tuple[Operator, str]:
     """Replace the invitation link of a member who has never signed in.
 
-    Other members raise NotFound, because the administrator could use the link to sign in as them.
+    Other members raise NotFound. They need a recovery link, whose use they cannot overlook.
     """
     target = _lock_for_change(session, admin, public_id).operator
     if target.status is not OperatorStatus.INVITED:
         raise NotFound(f"{target.email} has no pending invitation.")
     delete_unused_links(session, target)
     return target, create_link(session, target, LinkPurpose.INVITE, audit=admin.audit)
+
+
+def create_recovery_link(
+    session: Session, admin: Administrator, public_id: str
+) -> tuple[Operator, str]:
+    """Replace a member's unused links with a recovery link. Return the member and the secret.
+
+    The member's passkeys and sessions keep working until the link is used.
+
+    Raises:
+        OperatorDisabled: The member is disabled.
+    """
+    target = _lock_for_change(session, admin, public_id).operator
+    if target.status is not OperatorStatus.DISABLED:
+        delete_unused_links(session, target)
+    return target, create_link(session, target, LinkPurpose.RECOVERY, audit=admin.audit)
+
+
+def revoke_member_passkeys(session: Session, admin: Administrator, public_id: str) -> None:
+    """Remove all of a member's passkeys, and end the member's sessions.
+
+    Raises:
+        SudoRequired: The passkeys are the caller's own, and the caller has not authenticated recently.
+    """
+    target = _lock_for_revocation(session, admin, public_id).operator
+    if target.actor == admin.audit.actor:
+        admin.require(Permission.OPERATORS_WRITE)
+    remove_all_passkeys(session, target, audit=admin.audit)
+    revoke_all_sessions(session, target, audit=admin.audit)
 
 
 def set_member_role(session: Session, admin: Administrator, public_id: str, role: str) -> Operator:

@@ -42,8 +42,9 @@ from restante.auth.login.oidc_users import (
     reject_login,
     sign_in_identity,
 )
-from restante.auth.login.sessions import SUDO_DURATION, resume_session
+from restante.auth.login.sessions import resume_session
 from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
+from restante.context import context
 from restante.crypto import Encryptor
 from restante.storage.transaction import Database
 
@@ -270,12 +271,13 @@ class OidcFlow:
                 session_token=visit.session_token,
                 audit=visit.audit,
             )
+        sudo_seconds = context(session).session_timeouts.sudo.total_seconds()
         return sign_in_identity(
             session,
             identity,
             groups=config.groups,
             # Otherwise signing in again with the provider's old session would replace re-authentication.
-            sudo=auth_time is None or login_state.now - auth_time < SUDO_DURATION.total_seconds(),
+            sudo=auth_time is None or login_state.now - auth_time < sudo_seconds,
             return_path=login_state.return_path,
             audit=visit.audit,
             user_agent=visit.user_agent,

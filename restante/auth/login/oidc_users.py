@@ -28,6 +28,7 @@ from restante.accounts.operators import (
     OperatorStatus,
     change_role,
     invite_operator,
+    mark_signed_in,
     operator_from_row,
     select_operators,
 )
@@ -50,7 +51,6 @@ from restante.auth.login.sessions import (
 from restante.auth.rate_limits import count_failure
 from restante.errors import NotFound
 from restante.permissions.roles import Role
-from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, operator_session, sign_in_link
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
 from restante.storage.transaction import RetryTransaction
@@ -360,7 +360,7 @@ def sign_in_identity(
         audit=replace(audit, actor=user.actor),
     )
     for candidate in operators:
-        _mark_signed_in(session, candidate)
+        mark_signed_in(session, candidate)
     return LoginSucceeded(token, return_path, has_multiple_operators=len(operators) > 1)
 
 
@@ -477,17 +477,6 @@ def reject_login(
         ),
     )
     return LoginFailed(failure, None if identity is None else identity.email, description)
-
-
-def _mark_signed_in(session: Session, user: Operator) -> None:
-    """Mark the operator as active and signed in, unless they have been disabled meanwhile."""
-    session.connection().execute(
-        update(operator)
-        .where(
-            operator.c.operator_id == user.id, operator.c.status != OperatorStatus.DISABLED.value
-        )
-        .values(status=OperatorStatus.ACTIVE.value, signed_in_at=database_now(session))
-    )
 
 
 def _with_claimed_actor(audit: AuditContext, identity: OidcIdentity) -> AuditContext:

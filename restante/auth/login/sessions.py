@@ -4,7 +4,7 @@ Sessions are database rows, so signing out or revoking one takes effect on every
 cookie holds 256 random bits, stored as a SHA-256 hash. It gets a new value whenever the session's
 privileges change, which prevents session fixation.
 
-A session expires after 30 idle minutes, or 12 hours after it began, by the database's clock.
+Sessions expire by the database's clock, as `restante.context.SessionTimeouts` specifies.
 """
 
 from __future__ import annotations
@@ -29,16 +29,13 @@ from restante.accounts.operators import (
 )
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry, AuditOutcome
+from restante.context import context
 from restante.errors import NotFound
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import operator, operator_session
 from restante.storage.tenant_status import not_suspended
 
-IDLE_TIMEOUT = timedelta(minutes=30)
-MAX_SESSION_AGE = timedelta(hours=12)
-SUDO_DURATION = timedelta(minutes=10)
-"""How long sudo mode lasts after the operator has authenticated."""
 TOUCH_INTERVAL = timedelta(minutes=1)
 """The minimum time between updates of a session's `seen_at`."""
 
@@ -60,6 +57,7 @@ class LoginMethod(StrEnum):
 
     LINK = "link"
     OIDC = "oidc"
+    PASSKEY = "passkey"
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +66,7 @@ class SignedIn:
 
     Attributes:
         sudo_at: When the operator last authenticated.
-        in_sudo_mode: Whether that was within `SUDO_DURATION`.
+        in_sudo_mode: Whether that was recent enough for sensitive actions.
     """
 
     session_id: bytes
@@ -116,7 +114,7 @@ def begin_session(
             method=method.value,
             created_at=now,
             seen_at=now,
-            expires_at=now + min(IDLE_TIMEOUT, MAX_SESSION_AGE),
+            expires_at=_compute_expiry(session, created_at=now, seen_at=now),
             sudo_at=now if sudo else None,
             address=audit.address,
             user_agent=user_agent and user_agent[:_MAX_USER_AGENT_LENGTH],
@@ -145,10 +143,11 @@ def resume_session(session: Session, token: str, *, extend: bool = True) -> Sign
             update(operator_session)
             .where(operator_session.c.session_id == row.session_id)
             .values(
-                seen_at=now, expires_at=min(now + IDLE_TIMEOUT, row.created_at + MAX_SESSION_AGE)
+                seen_at=now,
+                expires_at=_compute_expiry(session, created_at=row.created_at, seen_at=now),
             )
         )
-    return _build_signed_in(row, now)
+    return _build_signed_in(row, sudo_after=now - context(session).session_timeouts.sudo)
 
 
 def find_timed_out_operator(session: Session, token: str) -> Operator | None:
@@ -308,14 +307,19 @@ def _matches_token(token: str) -> Any:
     return operator_session.c.token_hash == hash_session_token(token)
 
 
-def _build_signed_in(row: OperatorSessionRow, now: datetime) -> SignedIn:
+def _compute_expiry(session: Session, *, created_at: datetime, seen_at: datetime) -> datetime:
+    timeouts = context(session).session_timeouts
+    return min(seen_at + timeouts.idle, created_at + timeouts.lifetime)
+
+
+def _build_signed_in(row: OperatorSessionRow, *, sudo_after: datetime) -> SignedIn:
     return SignedIn(
         session_id=row.session_id,
         operator=operator_from_row(row),
         method=LoginMethod(row.method),
         created_at=row.created_at,
         sudo_at=row.sudo_at,
-        in_sudo_mode=row.sudo_at is not None and row.sudo_at > now - SUDO_DURATION,
+        in_sudo_mode=row.sudo_at is not None and row.sudo_at > sudo_after,
     )
 
 

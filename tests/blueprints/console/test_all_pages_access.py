@@ -20,6 +20,7 @@ SESSION_TABLES = frozenset({"restante_operator_session"})
 """Tables that any request may write: a session's last-seen time is updated once a minute."""
 ABSENT = {
     "session_id": unknown_id("ses"),
+    "passkey_id": unknown_id("psk"),
     "job_id": unknown_id("job"),
     "signature": "0" * 64,
     "event_id": unknown_id("evt"),

@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from restante.auth.login.sessions import IDLE_TIMEOUT
+from restante.context import SessionTimeouts
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import STATIC, check_markup, check_style_size
@@ -144,7 +144,7 @@ def test_root_redirects_signed_in_user_to_overview(world: World) -> None:
 
 def test_wu_016_polling_does_not_extend_the_session(world: World) -> None:
     browser: Browser = signed_in(world)
-    world.pass_time(IDLE_TIMEOUT.total_seconds() - 60)
+    world.pass_time(SessionTimeouts().idle.total_seconds() - 60)
     assert browser.get("/quarantine/jobs/x/progress").status_code == 404
     world.pass_time(90)
     assert browser.get("/quarantine").status_code == 303

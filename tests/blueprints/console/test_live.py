@@ -8,7 +8,8 @@ from collections.abc import Iterator
 import pytest
 from sqlalchemy import func, select, update
 
-from restante.auth.login.sessions import IDLE_TIMEOUT, Watcher
+from restante.auth.login.sessions import Watcher
+from restante.context import SessionTimeouts
 from restante.notifications.console_feed import Topic
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
 from restante.permissions.roles import Role
@@ -93,7 +94,7 @@ def test_no_notification_is_written_without_active_sessions(
     signed_in(world)
     alice.publish(bob)
     before = count_notifications(world)
-    world.pass_time(IDLE_TIMEOUT.total_seconds() + 1)
+    world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     assert watching.run_once()["notified"] == 0
     assert count_notifications(world) == before
 
@@ -110,7 +111,7 @@ def test_stream_ends_at_next_heartbeat_after_session_ends(
         browser.get("/account")
         browser.send("/sign-out")
     elif what == "idle":
-        world.pass_time(IDLE_TIMEOUT.total_seconds() - 120)
+        world.pass_time(SessionTimeouts().idle.total_seconds() - 120)
         other.get("/account")
         world.pass_time(240)
     else:
@@ -158,7 +159,7 @@ def test_stream_requires_a_session_and_is_not_cached(world: World) -> None:
 
 def test_wu_016_live_refresh_does_not_extend_the_session(world: World) -> None:
     browser = signed_in(world)
-    world.pass_time(IDLE_TIMEOUT.total_seconds() - 60)
+    world.pass_time(SessionTimeouts().idle.total_seconds() - 60)
     assert browser.get("/quarantine", headers={"Restante-Live": "1"}).status_code == 200
     open_live_stream(world, browser)
     world.pass_time(90)

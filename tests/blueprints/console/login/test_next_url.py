@@ -7,7 +7,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from restante.accounts.operators import Operator
-from restante.auth.login.sessions import IDLE_TIMEOUT
+from restante.context import SessionTimeouts
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
@@ -43,7 +43,7 @@ def referer(world: World, page: str) -> dict[str, str]:
 @pytest.mark.parametrize("path", PAGE_BY_POST_URL)
 def test_sign_in_returns_to_the_page_of_the_form(browser: Browser, world: World, path: str) -> None:
     form = {"csrf": browser.token(), "secret": "hush"}
-    world.pass_time(IDLE_TIMEOUT.total_seconds() + 1)
+    world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     for headers, wanted in ((referer(world, FORM_PAGE), FORM_PAGE), ({}, PAGE_BY_POST_URL[path])):
         browser.post(path, form, headers=headers)
         location = parse_qs(urlsplit(browser.answer.headers["Location"]).query)
@@ -56,7 +56,7 @@ def test_form_is_restored_after_session_timeout(
     browser: Browser, world: World, who: Operator
 ) -> None:
     browser.get("/members/invite")
-    world.pass_time(IDLE_TIMEOUT.total_seconds() + 1)
+    world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     browser.send("/members/invite", email="new@example.com", role="operator")
     location = browser.answer.headers["Location"]
     assert location.startswith("/sign-in?next=/sign-in/again/kept/")
@@ -100,7 +100,7 @@ def test_theme_change_by_script_returns_204(browser: Browser, world: World) -> N
     form, headers = browser.page.form("/theme"), {"Restante-Live": "1", "HX-Request": "true"}
     assert browser.post("/theme", {**form, "theme": "dark"}, headers=headers).status_code == 204
     assert browser.cookie("restante-theme") == "dark"
-    world.pass_time(IDLE_TIMEOUT.total_seconds() + 1)
+    world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     assert browser.post("/theme", {**form, "theme": "dark"}, headers=headers).status_code == 401
 
 

@@ -74,7 +74,7 @@ class TestOnHttps:
         given = browser.answer.headers.getlist("Set-Cookie")
         assert (
             browser.signs_in(make_operator(world, role=Role.TENANT_ADMIN)).headers["Location"]
-            == "/device"
+            == "/account/passkeys/new?next=/device"
         )
         given += browser.answer.headers.getlist("Set-Cookie")
         assert len(given) == 4

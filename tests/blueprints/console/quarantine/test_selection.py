@@ -7,7 +7,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from restante.accounts.operators import Operator
-from restante.auth.login.sessions import IDLE_TIMEOUT
+from restante.context import SessionTimeouts
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.quarantine.test_amend import PATCH, preview_patch
 from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
@@ -112,7 +112,7 @@ def test_selection_and_input_survive_session_timeout(
 ) -> None:
     browser.get(action, query_string={"event": ids[:picked]})
     sent = {**browser.page.form(action), "why": "as agreed", "patch": PATCH, "typed": str(picked)}
-    world.pass_time(IDLE_TIMEOUT.total_seconds() + 1)
+    world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     browser.post(action, {**sent, "event": ids[:picked]})  # type: ignore[dict-item]  # repeated field
     wanted = parse_qs(urlsplit(browser.answer.headers["Location"]).query)["next"][0]
     sign_in_again(browser, who)
@@ -128,7 +128,7 @@ def test_long_url_survives_session_timeout(
     browser: Browser, world: World, who: Operator, ids: list[str], alice: Caller, bob: Caller
 ) -> None:
     given = {"event": [*ids, *quarantine_events(alice, bob, "u", "v")]}
-    world.pass_time(IDLE_TIMEOUT.total_seconds() + 1)
+    world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     browser.get(REDRIVE, query_string=given)
     sign_in_again(browser, who)
     assert selected_ids(browser, REDRIVE) == given["event"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Any
+from urllib.parse import urlsplit
 
 from flask.testing import FlaskClient
 from sqlalchemy import select
@@ -46,6 +47,10 @@ class Browser:
     def heading(self) -> str:
         return self.page.one("h1").text
 
+    @property
+    def host(self) -> str:
+        return urlsplit(self.world.state.settings.public_url).hostname or ""
+
     def ask(self, method: str, path: str, **kwargs: Any) -> TestResponse:
         """Send a request and make its response the current page. Redirects are not followed."""
         kwargs.setdefault("base_url", self.world.state.settings.public_url)
@@ -73,7 +78,7 @@ class Browser:
         return parse(self.get("/account").text).form("/sign-out")["csrf"]
 
     def cookie(self, name: str = SESSION) -> str | None:
-        found = self.client.get_cookie(name, domain="127.0.0.1")
+        found = self.client.get_cookie(name, domain=self.host)
         return None if found is None else found.value
 
     def signs_in(self, who: Operator, purpose: LinkPurpose = LinkPurpose.SIGN_IN) -> TestResponse:

@@ -11,6 +11,7 @@ from restante.storage.tables.accounts import operator_session
 from tests.blueprints.console.support.browser import make_operator, signed_in
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.operators import make_template
+from tests.blueprints.console.support.passkeys import make_passkey
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.world import World
 
@@ -29,6 +30,7 @@ def seed_resources(
     raw = world.state.database.run(lambda s: s.connection().execute(session).scalar_one())
     return home, {
         "session_id": encode_id(Prefix.SESSION, raw),
+        "passkey_id": make_passkey(world, who),
         "job_id": home.ids.job_id,
         "signature": event["failure_signature"],
         "event_id": home.ids.event_id,

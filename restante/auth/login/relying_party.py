@@ -1,0 +1,333 @@
+"""Register passkeys, and sign operators in with them (WebAuthn Level 3, section 7).
+
+Passkeys are discoverable and must verify the user, for example with a fingerprint or a PIN. The user
+handle is the operator's id. Attestation is not requested, so any authenticator is accepted.
+
+A rejected response is returned, not raised, so that the caller commits its audit entry.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Any
+from urllib.parse import urlsplit
+
+import webauthn
+from sqlalchemy.orm import Session
+from webauthn import helpers
+from webauthn.helpers import structs
+
+from restante.accounts.operators import Operator, get_operator, lock_operator, mark_signed_in
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
+from restante.auth.login import passkeys
+from restante.auth.login.links import sign_in_rate_limit_keys
+from restante.auth.login.passkey_challenges import (
+    CHALLENGE_LIFETIME,
+    Ceremony,
+    Challenges,
+    mark_used,
+)
+from restante.auth.login.passkeys import MAX_PASSKEYS, Credential, Passkey
+from restante.auth.login.sessions import (
+    LoginMethod,
+    SignedIn,
+    begin_session,
+    end_session,
+    enter_sudo_mode,
+    resume_session,
+)
+from restante.auth.rate_limits import check_failure_limit, count_failure
+from restante.errors import NotFound
+from restante.permissions.roles import SudoRequired
+
+MAX_CREDENTIAL_ID_BYTES = 1_023
+MAX_PUBLIC_KEY_BYTES = 2_048
+_TIMEOUT_MILLISECONDS = int(CHALLENGE_LIFETIME.total_seconds() * 1000)
+
+
+class PasskeyFailure(StrEnum):
+    """The reason why a browser's response was rejected. The value is written to the audit log."""
+
+    INVALID = "the passkey's response could not be verified"
+    CHALLENGE = "the passkey challenge has expired, was already used or is for another request"
+    UNKNOWN = "unknown passkey"
+    OTHER_OPERATOR = "the passkey belongs to another operator"
+    COUNTER = "the passkey's signature counter did not increase, so it may have been cloned"
+    LOCKED_OUT = "the operator is disabled, or the tenant is suspended"
+    DUPLICATE = "the passkey is already registered"
+    TOO_MANY = "the operator has too many passkeys"
+
+
+@dataclass(frozen=True, slots=True)
+class PasskeyResponse:
+    """A browser's answer to a challenge.
+
+    Attributes:
+        credential: A `PublicKeyCredential` as JSON text.
+        cookie: The cookie for which the challenge was issued. This is the visitor cookie for a
+            sign-in, and the session cookie otherwise.
+    """
+
+    credential: str
+    cookie: str
+
+
+class _Rejected(Exception):
+    """A failed check. `owner` is the operator that the audit entry names, if known."""
+
+    def __init__(self, failure: PasskeyFailure, owner: Operator | None = None) -> None:
+        super().__init__(failure)
+        self.failure = failure
+        self.owner = owner
+
+
+class RelyingParty:
+    """The server's side of WebAuthn. Its origin and id come from the public URL only.
+
+    The methods that take a response raise RateLimited after 20 failures from one IP address within
+    a minute.
+    """
+
+    def __init__(self, public_url: str, secret_keys: Sequence[str]) -> None:
+        self.origin = public_url
+        self.id = urlsplit(public_url).hostname or ""
+        self._challenges = Challenges(secret_keys)
+
+    def list_usable(self, session: Session, owner: Operator) -> list[Passkey]:
+        """Return the operator's passkeys that were created for the current host name."""
+        stored = passkeys.list_passkeys(session, owner)
+        return [passkey for passkey in stored if passkey.credential.rp_id == self.id]
+
+    def start_registration(self, session: Session, owner: Operator, cookie: str) -> dict[str, Any]:
+        """Return the options for `navigator.credentials.create()`, with bytes in base64url."""
+        # Browsers list passkeys by this name, which is how a person chooses between tenants.
+        label = f"{owner.email} ({owner.tenant_name or 'platform'})"
+        options = webauthn.generate_registration_options(
+            rp_id=self.id,
+            rp_name="Restante",
+            user_id=owner.id,
+            user_name=label,
+            challenge=self._challenges.issue(session, Ceremony.REGISTER, cookie),
+            timeout=_TIMEOUT_MILLISECONDS,
+            authenticator_selection=structs.AuthenticatorSelectionCriteria(
+                resident_key=structs.ResidentKeyRequirement.REQUIRED,
+                user_verification=structs.UserVerificationRequirement.REQUIRED,
+            ),
+            exclude_credentials=self._describe_passkeys(session, owner),
+        )
+        return helpers.options_to_json_dict(options)
+
+    def start_authentication(
+        self, session: Session, owner: Operator | None, cookie: str
+    ) -> dict[str, Any]:
+        """Return the options for `navigator.credentials.get()`, with bytes in base64url.
+
+        `owner` is the operator who re-authenticates, or None for a sign-in.
+        """
+        ceremony = Ceremony.SIGN_IN if owner is None else Ceremony.REAUTHENTICATE
+        options = webauthn.generate_authentication_options(
+            rp_id=self.id,
+            challenge=self._challenges.issue(session, ceremony, cookie),
+            timeout=_TIMEOUT_MILLISECONDS,
+            allow_credentials=None if owner is None else self._describe_passkeys(session, owner),
+            user_verification=structs.UserVerificationRequirement.REQUIRED,
+        )
+        return helpers.options_to_json_dict(options)
+
+    def register(
+        self,
+        session: Session,
+        signed_in: SignedIn,
+        response: PasskeyResponse,
+        *,
+        name: str,
+        audit: AuditContext,
+    ) -> PasskeyFailure | None:
+        """Add a passkey to the signed-in operator. Return None on success.
+
+        Raises:
+            SudoRequired: The operator has not authenticated recently.
+            ValidationFailed: The name is invalid.
+            NotFound: The session has just been ended.
+        """
+        if not signed_in.in_sudo_mode:
+            raise SudoRequired
+        name = passkeys.check_passkey_name(name)
+        check_failure_limit(session, sign_in_rate_limit_keys(audit.address))
+        # A recovery holds this lock too, so a session that it ends cannot leave a passkey behind.
+        owner = lock_operator(session, signed_in.operator.id)
+        if resume_session(session, response.cookie, extend=False) is None:
+            raise NotFound
+        try:
+            credential = self._verify_registration(session, owner, response)
+        except _Rejected as rejected:
+            return _record_rejection(session, Action.PASSKEY_CREATE, rejected.failure, owner, audit)
+        passkeys.add_passkey(session, owner, credential, name=name, audit=audit)
+        return None
+
+    def sign_in(
+        self,
+        session: Session,
+        response: PasskeyResponse,
+        *,
+        audit: AuditContext,
+        user_agent: str | None = None,
+        replaces: str | None = None,
+    ) -> str | PasskeyFailure:
+        """Create a session for the passkey's operator, and return its new cookie value.
+
+        The session whose cookie value is `replaces` is ended.
+        """
+        check_failure_limit(session, sign_in_rate_limit_keys(audit.address))
+        try:
+            owner = self._authenticate(session, response, None)
+        except _Rejected as rejected:
+            return _record_rejection(
+                session, Action.SIGNIN_REFUSE, rejected.failure, rejected.owner, audit
+            )
+        mark_signed_in(session, owner)
+        if replaces is not None:
+            end_session(session, replaces, audit=audit)
+        return begin_session(
+            session,
+            owner,
+            method=LoginMethod.PASSKEY,
+            user_agent=user_agent,
+            audit=replace(audit, actor=owner.actor),
+        )
+
+    def reauthenticate(
+        self,
+        session: Session,
+        signed_in: SignedIn,
+        response: PasskeyResponse,
+        *,
+        audit: AuditContext,
+    ) -> str | PasskeyFailure:
+        """Enter sudo mode with one of the operator's own passkeys. Return the new cookie value."""
+        check_failure_limit(session, sign_in_rate_limit_keys(audit.address))
+        try:
+            self._authenticate(session, response, signed_in.operator)
+        except _Rejected as rejected:
+            return _record_rejection(
+                session, Action.SIGNIN_REFUSE, rejected.failure, signed_in.operator, audit
+            )
+        return enter_sudo_mode(session, signed_in, audit=audit)
+
+    def _verify_registration(
+        self, session: Session, owner: Operator, response: PasskeyResponse
+    ) -> Credential:
+        try:
+            parsed = helpers.parse_registration_credential_json(response.credential)
+            challenge = _read_challenge(parsed.response.client_data_json)
+            verified = webauthn.verify_registration_response(
+                credential=parsed,
+                expected_challenge=challenge,
+                expected_rp_id=self.id,
+                expected_origin=self.origin,
+                require_user_verification=True,
+            )
+            public_key = verified.credential_public_key
+            helpers.decoded_public_key_to_cryptography(
+                helpers.decode_credential_public_key(public_key)
+            )
+        except Exception:  # noqa: BLE001 - The library's parsers raise many types for bad input.
+            raise _Rejected(PasskeyFailure.INVALID) from None
+        if not self._challenges.is_open(session, challenge, Ceremony.REGISTER, response.cookie):
+            raise _Rejected(PasskeyFailure.CHALLENGE)
+        if (
+            len(verified.credential_id) > MAX_CREDENTIAL_ID_BYTES
+            or len(public_key) > MAX_PUBLIC_KEY_BYTES
+        ):
+            raise _Rejected(PasskeyFailure.INVALID)
+        if passkeys.find_passkey(session, verified.credential_id) is not None:
+            raise _Rejected(PasskeyFailure.DUPLICATE)
+        if len(passkeys.list_passkeys(session, owner)) >= MAX_PASSKEYS:
+            raise _Rejected(PasskeyFailure.TOO_MANY)
+        mark_used(session, challenge)
+        return Credential(self.id, verified.credential_id, public_key, verified.sign_count)
+
+    def _authenticate(
+        self, session: Session, response: PasskeyResponse, expected: Operator | None
+    ) -> Operator:
+        """Verify an assertion and return its operator, locked. `expected` is None for a sign-in."""
+        try:
+            parsed = helpers.parse_authentication_credential_json(response.credential)
+            challenge = _read_challenge(parsed.response.client_data_json)
+        except Exception:  # noqa: BLE001 - The library's parsers raise many types for bad input.
+            raise _Rejected(PasskeyFailure.INVALID) from None
+        ceremony = Ceremony.SIGN_IN if expected is None else Ceremony.REAUTHENTICATE
+        if not self._challenges.is_open(session, challenge, ceremony, response.cookie):
+            raise _Rejected(PasskeyFailure.CHALLENGE)
+        passkey = passkeys.find_passkey(session, parsed.raw_id)
+        if passkey is None or passkey.credential.rp_id != self.id:
+            raise _Rejected(PasskeyFailure.UNKNOWN)
+        if expected is not None and passkey.operator_id != expected.id:
+            raise _Rejected(PasskeyFailure.OTHER_OPERATOR)
+        # An authenticator may omit the user handle only if the request listed the credentials.
+        handle = parsed.response.user_handle or (expected and expected.id)
+        sign_count = self._verify_signature(parsed, challenge, passkey.credential)
+        if sign_count is None or handle != passkey.operator_id:
+            raise _Rejected(PasskeyFailure.INVALID, get_operator(session, passkey.operator_id))
+        owner = lock_operator(session, passkey.operator_id)
+        if passkey.credential.sign_count and sign_count <= passkey.credential.sign_count:
+            raise _Rejected(PasskeyFailure.COUNTER, owner)
+        if owner.is_locked_out:
+            raise _Rejected(PasskeyFailure.LOCKED_OUT, owner)
+        mark_used(session, challenge)
+        passkeys.record_use(session, passkey, sign_count)
+        return owner
+
+    def _verify_signature(
+        self, parsed: structs.AuthenticationCredential, challenge: bytes, credential: Credential
+    ) -> int | None:
+        """Return the assertion's signature counter, or None if the assertion is invalid."""
+        try:
+            return webauthn.verify_authentication_response(
+                credential=parsed,
+                expected_challenge=challenge,
+                expected_rp_id=self.id,
+                expected_origin=self.origin,
+                credential_public_key=credential.public_key,
+                # The library would compare counters before the signature, so a forged response
+                # could report a cloned passkey. The caller compares them afterwards.
+                credential_current_sign_count=0,
+                require_user_verification=True,
+            ).new_sign_count
+        except Exception:  # noqa: BLE001 - The library's parsers raise many types for bad input.
+            return None
+
+    def _describe_passkeys(
+        self, session: Session, owner: Operator
+    ) -> list[structs.PublicKeyCredentialDescriptor]:
+        return [
+            structs.PublicKeyCredentialDescriptor(id=passkey.credential.id)
+            for passkey in self.list_usable(session, owner)
+        ]
+
+
+def _read_challenge(client_data_json: bytes) -> bytes:
+    """Return the signed challenge. Raise ValueError if another site had the page in a frame."""
+    client_data = json.loads(client_data_json)
+    if client_data.get("crossOrigin"):
+        raise ValueError("The response comes from a cross-origin frame.")
+    return helpers.base64url_to_bytes(client_data["challenge"])
+
+
+def _record_rejection(
+    session: Session,
+    action: Action,
+    failure: PasskeyFailure,
+    owner: Operator | None,
+    audit: AuditContext,
+) -> PasskeyFailure:
+    count_failure(session, sign_in_rate_limit_keys(audit.address))
+    tenant_id, target = (None, None) if owner is None else (owner.tenant_id, owner.public_id)
+    record(
+        session, AuditEntry(tenant_id, audit, action, target, AuditOutcome.REFUSED, failure.value)
+    )
+    return failure
