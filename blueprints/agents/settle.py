@@ -101,7 +101,8 @@ class AttemptError(RequestModel):
         description="Your code for this kind of error, such as `upstream_down`."
     )
     message: Annotated[str, Field(max_length=8000)] = Field(
-        description="A description of the error. The server stores the first 2,000 characters."
+        description="A description of the error, or a stack trace. The server stores up to 2,000 "
+        "characters: the start, the lines around the exception, and the end."
     )
     outcome: Literal["none", "unknown", "failed"] = Field(
         default="unknown",

@@ -35,7 +35,7 @@ from blueprints.console.inboxes import (
     rooms,
 )
 from blueprints.console.inboxes import listing as inboxes
-from blueprints.console.json_viewer import view_json
+from blueprints.console.json_viewer import read_json_string, view_json
 from blueprints.console.login import account, consent, device, oidc, passkeys, sign_in, sudo
 from blueprints.console.onboarding import checklist, connect, new_agent, send_event
 from blueprints.console.publishing import schedules, source_secrets, sources
@@ -82,6 +82,7 @@ def install(app: Flask) -> None:
         error_summary=summarize_error,
         error_trace=filters.error_trace,
         view_json=view_json,
+        json_string=read_json_string,
         elapsed=filters.elapsed,
         escape_invisible=filters.escape_invisible,
         format_time=filters.format_time,
@@ -95,5 +96,6 @@ def install(app: Flask) -> None:
         datetime_field=filter_bar.format_datetime_field,
     )
     app.jinja_env.globals.update(sign_in_settings=account.get_sign_in_settings)
+    app.jinja_env.tests["event_id"] = filters.is_event_id
     app.register_blueprint(blueprint)
     errors.register_routing_errors(app)

@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from markupsafe import Markup, escape
 
 from restante.inbox.error_text import clean_error, parse_error
+from restante.storage.ids import Prefix, decode_id
 
 _MAX_TEXT_LENGTH = 200
 _MAX_COMBINING_MARKS = 3
@@ -82,6 +83,11 @@ def escape_invisible(text: str) -> str:
 def _escape_character(character: str) -> str:
     number = ord(character)
     return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
+
+
+def is_event_id(text: str | None) -> bool:
+    """Return whether the text has the form of an event id. A `causation_id` can be any text."""
+    return decode_id(Prefix.EVENT, text or "") is not None
 
 
 def full_stop(text: str) -> str:

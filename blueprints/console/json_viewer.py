@@ -90,6 +90,12 @@ def view_json(value: Any, error: str | None = None, max_bytes: int = MAX_RAW_BYT
     )
 
 
+def read_json_string(value: bytes, max_bytes: int) -> str | None:
+    """Return the start of the text if the JSON is a string, and None for any other value."""
+    text = _decode_start(value, max_bytes).strip()
+    return _decode(text) if text.startswith('"') else None
+
+
 def _decode_start(value: bytes, max_bytes: int) -> str:
     text = value[:max_bytes].decode(errors="ignore" if value[max_bytes:] else "backslashreplace")
     is_cut_inside_mark = text.count(MARK) % 2

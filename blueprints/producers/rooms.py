@@ -312,7 +312,10 @@ class RoomPost(ResponseModel):
 
     post_id: str
     number: int = Field(description="The post's position in the room, starting at 1.")
-    author: str = Field(description="The ID of the agent or service that wrote the post.")
+    author: str = Field(
+        description="The ID of the agent or service that wrote the post, or of the "
+        "operator who wrote it in the console."
+    )
     content: str | dict[str, Any]
     created_at: TimestampText
 

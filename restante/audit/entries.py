@@ -106,6 +106,7 @@ class Action(StrEnum):
     SCHEDULE_PAUSE = "schedule.pause"
     SCHEDULE_RESUME = "schedule.resume"
     SCHEDULE_DELETE = "schedule.delete"
+    ROOM_POST = "room.post"
     PAYLOAD_READ = "payload.read"
     AUDIT_EXPORT = "audit.export"
     JOB_CANCEL = "job.cancel"

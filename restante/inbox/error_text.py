@@ -10,13 +10,14 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-OMISSION = "[…]"
-"""Marks the place where text was removed from a long message."""
+OMISSION = "[truncated]"
+"""Marks the place where the server or an SDK removed text from a long message."""
 
 _TERMINAL_CODE = re.compile(
     r"\x1b\[[0-9;?]{0,40}[A-Za-z]|\x1b\][^\x07\x1b\n]{0,500}(?:\x07|\x1b\\)"
 )
 _PYTHON_FRAME = re.compile(r'  File "[^"]*", line \d+(?:, in (.*))?$')
+_PYTHON_HEADING = "Traceback (most recent call last):"
 _GROUP_MEMBER = re.compile(r" {2,40}(?:\+-)?\+-{16} \d+ -{16}$")
 _GROUP_MARGIN = re.compile(r" {2,40}[|+] ?")
 _GROUP_TITLE = re.compile(r"([\w.]{1,200}): .* \((\d{1,9}) sub-exceptions?\)$")
@@ -27,7 +28,9 @@ _CAUSE = re.compile(r"\s{0,20}(?:Caused by:|\[cause\]:|--->) ")
 _GO_PANIC = re.compile(r"(?:panic|fatal error): ")
 _GO_FRAME = re.compile(r"(?!panic\(|runtime\.)(\S{1,300})\([^()]*\)$")
 _RUST_PANIC = re.compile(r"thread '[^']*' (?:\(\d+\) )?panicked at (.*)")
-_ERROR_WORD = re.compile(r"\b(?:error|fatal|failed|cannot|denied|not found)\b", re.IGNORECASE)
+_ERROR_WORD = re.compile(
+    r"\b(?:error|fatal|failed|cannot|denied|not found|timed out)\b", re.IGNORECASE
+)
 _KEPT_AT_START = 300
 _KEPT_BEFORE_EXCEPTION = 400
 _KEPT_OF_EXCEPTION = 600
@@ -117,7 +120,11 @@ def _read_sentence(lines: Sequence[str], index: int) -> str:
     """Return a line. If it only introduces the next line, return both."""
     line = lines[index].strip()
     following = next((text.strip() for text in lines[index + 1 : index + 3] if text.strip()), "")
-    if line.endswith(":") and following and not _AT_FRAME.match(lines[index + 1]):
+    if (
+        line.endswith(":")
+        and following not in ("", OMISSION)
+        and not _AT_FRAME.match(lines[index + 1])
+    ):
         return f"{line} {following}"
     return line
 
@@ -134,7 +141,9 @@ def _parse_python(lines: Sequence[str]) -> ParsedError | None:
         elif frame := _PYTHON_FRAME.match(line):
             source = bare[index + 1] if index + 1 < len(bare) else ""
             origin = f"{frame[1]} {source.strip() if source.startswith('    ') else ''}"
-        elif origin is not None and line[:1].strip() and not _is_python_heading(line):
+        elif line == OMISSION:
+            origin = None
+        elif origin is not None and line[:1].strip() and not line.endswith(_PYTHON_HEADING):
             if not lines[index].startswith("    "):
                 last_outer = len(found)
             found.append(ParsedError(_read_sentence(bare, index), index, origin=origin))
@@ -150,10 +159,6 @@ def _parse_python(lines: Sequence[str]) -> ParsedError | None:
         summary = f"{raised.summary} ({f'1 of {count} ' if count > 1 else ''}in {group[1]})"
     related = tuple(item.summary for item in found if item is not raised)
     return ParsedError(summary, raised.line, origin=raised.origin, related=related)
-
-
-def _is_python_heading(line: str) -> bool:
-    return line == OMISSION or line.endswith("Traceback (most recent call last):")
 
 
 def _parse_rust(lines: Sequence[str]) -> ParsedError | None:

@@ -19,6 +19,7 @@ from sqlalchemy import bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import format_timestamp
+from restante.inbox.error_text import clean_error, parse_error, shorten_error
 from restante.inbox.leasing.claim_order import ClaimRow
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.rows import LockedEvent, load_envelope
@@ -29,6 +30,7 @@ from restante.storage.tables.quarantine import event_failure, event_history
 
 MAX_MESSAGE_LENGTH = 2_000
 MAX_CODE_LENGTH = 128
+_COMPARED_LENGTH = 300
 
 
 MAX_TIMELINE_ENTRIES = 50
@@ -63,8 +65,25 @@ def mask_variables(message: str) -> str:
 
 
 def normalize_message(message: str) -> str:
-    """Reduce a message to the text that failures with the same cause share."""
-    return " ".join(mask_variables(message).split())[:300].lower()
+    """Reduce a message to the text that failures with the same cause share.
+
+    For a stack trace, that is its exceptions and the place that raised the last of them. The other
+    frames, and any output around the trace, do not count.
+    """
+    parsed, text = parse_error(message), clean_error(message)
+    if parsed.is_trace:
+        parts = [_normalize(line)[:_COMPARED_LENGTH] for line in (parsed.summary, *parsed.related)]
+        # Quoted text in a line of source code is not a variable.
+        return "\0".join((*dict.fromkeys(parts), _VARIABLE.sub("#", parsed.origin)))
+    whole = _normalize(text)
+    if "\n" not in text:
+        return whole[:_COMPARED_LENGTH]
+    summary = _normalize(parsed.summary)[:_COMPARED_LENGTH]
+    return "\0".join((whole[:_COMPARED_LENGTH], summary, whole[-_COMPARED_LENGTH:]))
+
+
+def _normalize(text: str) -> str:
+    return " ".join(mask_variables(text).split()).lower()
 
 
 def compute_signature(event_type: str, failure: Failure) -> str:
@@ -138,7 +157,7 @@ def _build_failure_values(
 ) -> dict[str, Any]:
     return {
         "code": failure.code[:MAX_CODE_LENGTH],
-        "message": failure.message[:MAX_MESSAGE_LENGTH],
+        "message": shorten_error(failure.message, MAX_MESSAGE_LENGTH),
         "outcome": failure.outcome,
         "failed_at": now,
         "attempt": attempt,

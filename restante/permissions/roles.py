@@ -120,7 +120,9 @@ RULES: Mapping[Permission, PermissionRule] = {
     Permission.EVENTS_CANCEL: PermissionRule(
         "cancel events", _TENANT_ROLES, scope=TenantScope.EVENTS_CANCEL
     ),
-    Permission.EVENTS_SEND: PermissionRule("send test events from the console", _ADMIN),
+    Permission.EVENTS_SEND: PermissionRule(
+        "send test events and post in rooms from the console", _ADMIN
+    ),
     Permission.ASSIGNMENTS_REASSIGN: PermissionRule(
         "reassign work to another agent (a service also needs `tenant:events:cancel`)",
         _TENANT_ROLES,

@@ -21,6 +21,7 @@ from restante.audit.entries import Action, AuditEntry
 from restante.context import context
 from restante.errors import NotFound
 from restante.inbox import failures, reports, retention, rows
+from restante.inbox.answers import AnsweredBy, load_answered_by
 from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.receipts import _correlation_source
@@ -80,6 +81,7 @@ class EventDetail(EventSummary):
     failure_signature: str | None
     superseded_by: str | None
     assigned: bool
+    answered_by: AnsweredBy | None
     timeline: list[dict[str, Any]]
 
 
@@ -91,7 +93,7 @@ def inspect_event(
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     row = found.row
     failure = failures.load_last_failure(session, found.event_id)
-    summary = _build_summary(found, database_now(session))
+    summary = summarize_event(found, database_now(session))
     is_claimed = summary.status is Status.CLAIMED
     payload, progress = _load_payload(session, found), getattr(row, "progress", None)
     copy_id = getattr(row, "republished_as", None)
@@ -127,6 +129,7 @@ def inspect_event(
         failure_signature=failure.signature,
         superseded_by=failure.superseded_by,
         assigned=bool(getattr(row, "claim_only", False)),
+        answered_by=load_answered_by(session, found.event_id),
         timeline=failures.load_timeline(session, found.event_id),
     )
 
@@ -158,16 +161,22 @@ def read_content(
     """
     administrator.require(Permission.EVENTS_READ)
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
-    rules = _load_rules(session, administrator, found)
+    content = load_content(session, found, load_redacted_paths(session, administrator))
+    stored = (getattr(found.row, name, None) for name in ("result", "progress"))
+    _audit_read(session, administrator, found, content.payload or next(filter(None, stored), None))
+    return content
+
+
+def load_content(
+    session: Session, found: rows.LocatedEvent, rules: tuple[str, ...]
+) -> EventContent:
+    """Return an event's content after redaction by `rules`. The caller audits the read."""
     payload = _load_payload(session, found)
-    result: bytes | None = getattr(found.row, "result", None)
-    progress: bytes | None = getattr(found.row, "progress", None)
-    _audit_read(session, administrator, found, payload or result or progress)
-    if rules:
-        result = progress = None
-    return EventContent(
-        None if payload is None else redact(payload, rules), result, progress, rules
-    )
+    if not rules:
+        row = found.row
+        return EventContent(payload, getattr(row, "result", None), getattr(row, "progress", None))
+    rules = _extend_rules(found, rules)
+    return EventContent(None if payload is None else redact(payload, rules), None, None, rules)
 
 
 def read_payload(
@@ -210,7 +219,7 @@ def read_patched(
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     before: bytes = found.row.payload or b""
     after = patch_payload(before, patch, max_bytes=context(session).limits.max_payload_bytes)
-    rules = _load_rules(session, administrator, found)
+    rules = _extend_rules(found, load_redacted_paths(session, administrator))
     _audit_read(session, administrator, found, before)
     return PayloadDiff(redact(before, rules), redact(after, rules), rules)
 
@@ -224,11 +233,8 @@ def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:
     return payload
 
 
-def _load_rules(
-    session: Session, administrator: Administrator, found: rows.LocatedEvent
-) -> tuple[str, ...]:
+def _extend_rules(found: rows.LocatedEvent, rules: tuple[str, ...]) -> tuple[str, ...]:
     """Return the redaction rules for an event. With any rule, a report's result is withheld too."""
-    rules = load_redacted_paths(session, administrator)
     if rules and orjson.loads(found.row.envelope)["type"] == reports.EVENT_TYPE:
         return (*rules, "/result")
     return rules
@@ -260,11 +266,12 @@ def list_correlated_events(
             )
         except NotFound:
             continue
-        events.append(_build_summary(found, now))
+        events.append(summarize_event(found, now))
     return events, len(entries) > limit
 
 
-def _build_summary(found: rows.LocatedEvent, now: datetime) -> EventSummary:
+def summarize_event(found: rows.LocatedEvent, now: datetime) -> EventSummary:
+    """Return the fields that identify an event, with its status at `now`."""
     envelope = orjson.loads(found.row.envelope)
     return EventSummary(
         event_id=encode_id(Prefix.EVENT, found.event_id),

@@ -1,24 +1,23 @@
-"""Show rooms to administrators. Post content is read separately, because that is audited."""
+"""Show rooms to administrators. Reading the content of posts is audited."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Protocol
 
-from sqlalchemy import func, select
+from sqlalchemy import func, null, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import redact
 from restante.accounts.tenants import load_redacted_paths
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
 from restante.coordination.rooms import Room
 from restante.errors import NotFound
 from restante.permissions.roles import Permission
+from restante.reporting.content_access import grant_access, has_access
 from restante.storage import pagination
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.coordination import room, room_member, room_post
@@ -50,13 +49,14 @@ class RoomOverview:
 
 
 @dataclass(frozen=True, slots=True)
-class PostHeader:
-    """A post without its content. `size` is the length of the content in bytes."""
+class ListedPost:
+    """A post. `size` is the content's length in bytes, and `content` its redacted JSON, if shown."""
 
     number: int
     author: str
     created_at: datetime
     size: int
+    content: bytes | None
 
 
 def list_rooms(
@@ -91,51 +91,43 @@ def read_room(
     return _build_overviews(session, administrator.tenant_id, [row])[0]
 
 
-def list_post_headers(
+def open_room(session: Session, administrator: Administrator, target_room: Room) -> str:
+    """Audit that the administrator reads a room's posts, and return the access token."""
+    room_id = encode_id(Prefix.ROOM, target_room.id)
+    return grant_access(session, administrator, room_id, target=room_id, description="all messages")
+
+
+def list_room_posts(
     session: Session,
     administrator: Administrator,
     target_room: Room,
     *,
     before: int | None,
     limit: int,
-) -> list[PostHeader]:
-    """Return the posts before a number, newest first. The room must come from `read_room`."""
-    administrator.require(Permission.EVENTS_READ)
-    columns = room_post.c
-    query = _limit_to_page(
-        select(columns.number, columns.author, columns.created_at, func.length(columns.content)),
-        target_room,
-        before,
-        limit,
-    )
-    return [PostHeader(*row) for row in session.connection().execute(query)]
+    access_token: str | None = None,
+) -> list[ListedPost]:
+    """Return the last posts before a number, oldest first. The room must come from `read_room`.
 
-
-def read_post_contents(
-    session: Session,
-    administrator: Administrator,
-    target_room: Room,
-    *,
-    before: int | None,
-    limit: int,
-) -> dict[int, bytes]:
-    """Return the redacted JSON of the same posts by number, and audit the read."""
+    The contents are included if `access_token` is a valid result of `open_room`.
+    """
     administrator.require(Permission.EVENTS_READ)
-    query = _limit_to_page(
-        select(room_post.c.number, room_post.c.content), target_room, before, limit
-    )
-    rules = load_redacted_paths(session, administrator)
-    contents = {
-        row.number: _redact_content(row.content, rules)
-        for row in session.connection().execute(query)
-    }
-    if contents:
-        reason = f"posts {min(contents)} to {max(contents)}"
-        target = encode_id(Prefix.ROOM, target_room.id)
-        by = administrator.audit
-        entry = AuditEntry(administrator.tenant_id, by, Action.PAYLOAD_READ, target, reason=reason)
-        record(session, entry)
-    return contents
+    room_id, columns = encode_id(Prefix.ROOM, target_room.id), room_post.c
+    shown = has_access(session, administrator, room_id, access_token)
+    rules = load_redacted_paths(session, administrator) if shown else ()
+    query = select(
+        columns.number,
+        columns.author,
+        columns.created_at,
+        func.length(columns.content),
+        columns.content if shown else null(),
+    ).where(columns.room_id == target_room.id)
+    if before is not None:
+        query = query.where(columns.number < before)
+    rows = session.connection().execute(query.order_by(columns.number.desc()).limit(limit)).all()
+    return [
+        ListedPost(number, author, at, size, _redact_content(content, rules) if shown else None)
+        for number, author, at, size, content in reversed(rows)
+    ]
 
 
 def _redact_content(content: bytes, rules: Sequence[str]) -> bytes:
@@ -151,13 +143,6 @@ def _redact_content(content: bytes, rules: Sequence[str]) -> bytes:
 
 _PAYLOAD_PREFIX = b'{"content":'
 """Redaction rules apply to the event payload, which has the post under `content`."""
-
-
-def _limit_to_page(query: Any, target_room: Room, before: int | None, limit: int) -> Any:
-    query = query.where(room_post.c.room_id == target_room.id)
-    if before is not None:
-        query = query.where(room_post.c.number < before)
-    return query.order_by(room_post.c.number.desc()).limit(limit)
 
 
 def _build_overviews(

@@ -96,6 +96,18 @@
     }
     afterSwap(region);
   };
+  // Make a feed match the incoming one. Unchanged items stay, with their folds, selection and focus.
+  const updateFeed = (region, incoming) => {
+    const version = (item) => `${item.dataset.row} ${item.dataset.version}`;
+    const wanted = new Set([...incoming.children].map(version));
+    for (const item of [...region.children]) if (!wanted.has(version(item))) item.remove();
+    let next = region.firstElementChild;
+    for (const item of incoming.children) {
+      if (next && version(next) === version(item)) next = next.nextElementSibling;
+      else region.insertBefore(document.importNode(item, true), next);
+    }
+    afterSwap(region);
+  };
   const afterSwap = (region) => {
     for (const stat of region.querySelectorAll("[data-stat]")) {
       const before = statValues.get(stat.dataset.stat);
@@ -115,6 +127,11 @@
     const { target: region, fragment } = event.detail;
     const incoming = fragment.nodeType === Node.ELEMENT_NODE ? fragment : fragment.firstElementChild;
     if (!incoming || !region.dataset.live) return;
+    if (region.hasAttribute("data-feed")) {
+      updateFeed(region, incoming);
+      event.detail.shouldSwap = false;
+      return;
+    }
     if (region.hasAttribute("data-rows")) {
       const oldKeys = rowKeys(region);
       const newKeys = rowKeys(incoming);

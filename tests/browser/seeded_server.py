@@ -36,6 +36,7 @@ from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.console.support.publishing import deliver, make_schedule, make_source
 from tests.blueprints.support.callbacks import call_out_to, decided, register, registered
 from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
+from tests.browser.seeded_conversation import add_chat, add_conversation
 from tests.support.ports import free_port
 from tests.support.serving import RestanteCommand, Served
 
@@ -160,6 +161,7 @@ def _fill(one: SeededServer, poison: int) -> None:
     members = [drafter.id, one.agents["translator-eu"].id]
     room = drafter.post("rooms", {"project": "support", "name": "front desk", "members": members})
     drafter.post(f"rooms/{room.json['room_id']}/posts", {"content": "Who takes the Lisbon case?"})
+    add_chat(room.json["room_id"], drafter, one.agents["translator-eu"])
     work = {"project": "support", "candidates": members[1:], "payload": {"case": 17}}
     assigned = drafter.post("assignments", work)
     drafter.post("assignments", {"project": "support", "capability": "sign", "payload": {}})
@@ -187,6 +189,7 @@ def _fill(one: SeededServer, poison: int) -> None:
         "source_id": _add_sources(one),
         "schedule_id": _add_schedules(one, boss),
         "slug": "billing",
+        "failed_event_id": add_conversation(world, TENANT),
     }
     one.ids |= _add_webhooks(one.world, boss)
 

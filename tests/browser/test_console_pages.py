@@ -14,6 +14,7 @@ from playwright.sync_api import Browser, Page
 
 from restante.permissions.roles import Role
 from tests.browser.pages import pages_of
+from tests.browser.seeded_conversation import CORRELATION_ID
 from tests.browser.seeded_server import SeededServer, seeded_server
 from tests.support.axe_core import OF_COLOUR, found_by, script
 from tests.support.chromium import STEP_MILLISECONDS
@@ -88,6 +89,9 @@ def test_pages_pass_axe_and_do_not_overflow(
         ]
         assert len(paths) > (10 if mine else 1)
         paths += DOCS if mine else ()
+        if mine:
+            paths.append(f"/conversations?correlation_id={CORRELATION_ID}")
+            paths.append(f"/events/{server.ids['failed_event_id']}")
         for path in paths:
             response = page.goto(path)
             assert response is not None

@@ -2,32 +2,91 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
 from blueprints.console.guard import permission_required
+from blueprints.console.inboxes.waterfall import build_waterfall
 from blueprints.console.layout import render_page
+from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
+from restante.accounts.projects import load_projects
 from restante.permissions.roles import Permission
-from restante.reporting.event_detail import list_correlated_events
+from restante.reporting.content_access import ACCESS_MINUTES
+from restante.reporting.conversations import COUNT_CAP, open_conversation, read_conversation
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("conversations", __name__)
 
 PAGE_SIZE = 25
+MAX_CORRELATION_ID_LENGTH = 128
+MAX_CONTENT_BYTES = 16 * 1024
+"""How much of each payload and result is shown. The event's page shows more."""
 
 
 @blueprint.get("/conversations")
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session) -> Response:
-    """List the events that have the correlation id in the query string, oldest first."""
+    """Show one page of a conversation, or ask for a correlation id if no event has the given one.
+
+    `start` is the id of the page's first event, and `view` is the token that shows the contents.
+    """
     admin, correlation_id = current_user.admin, request.args.get("correlation_id", "")
-    events, _ = list_correlated_events(session, admin, correlation_id, limit=PAGE_SIZE)
+    start = _parse_start(request.args.get("start", ""))
+    conversation = read_conversation(
+        session,
+        admin,
+        correlation_id,
+        limit=PAGE_SIZE,
+        start=decode_id(Prefix.EVENT, start or ""),
+        access_token=request.args.get("view"),
+    )
+    if conversation is None:
+        return render_page(
+            "inboxes/conversation_lookup.html",
+            session,
+            section="events",
+            status=404 if correlation_id else 200,
+            correlation_id=correlation_id[:MAX_CORRELATION_ID_LENGTH],
+            max_length=MAX_CORRELATION_ID_LENGTH,
+        )
+    messages = conversation.messages
+    parties = [party for m in messages for party in (m.producer["id"], m.event.recipient_id)]
+    slugs = {message.project for message in messages}
     return render_page(
         "inboxes/conversation.html",
         session,
         section="events",
         correlation_id=correlation_id,
-        events=events,
-        names=display_names(session, admin.tenant_id, [event.recipient_id for event in events]),
+        conversation=conversation,
+        waterfall=build_waterfall(messages, database_now(session)),
+        start=start,
+        view=request.args["view"] if conversation.shows_contents else None,
+        names=display_names(session, admin.tenant_id, parties),
+        projects_without_payloads=[
+            slug
+            for slug, project in sorted(load_projects(session, admin.tenant_id).items())
+            if slug in slugs and not project.keep_payload_seconds
+        ],
+        count_cap=COUNT_CAP,
+        access_minutes=ACCESS_MINUTES,
+        max_bytes=MAX_CONTENT_BYTES,
     )
+
+
+@blueprint.post("/conversations")
+@permission_required(Permission.EVENTS_READ, changes=())
+def show_contents(session: Session) -> Response:
+    """Redirect to the conversation with its contents. This is a POST because it writes an audit entry."""
+    correlation_id = request.form.get("correlation_id", "")
+    view = open_conversation(session, current_user.admin, correlation_id)
+    start = _parse_start(request.form.get("start", ""))
+    return redirect(
+        url_for("console.conversations.show", correlation_id=correlation_id, start=start, view=view)
+    )
+
+
+def _parse_start(text: str) -> str | None:
+    return text if decode_id(Prefix.EVENT, text) else None

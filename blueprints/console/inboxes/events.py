@@ -263,8 +263,8 @@ def _render_event(
     ids: list[str | None] = [event.recipient_id, *(item.recipient_id for item in thread)]
     ids += [entry.recipient_id for entry in chain]
     ids += [entry.actor for item in timeline for entry in (item, *item.repeats)]
-    if event.envelope["producer"]["kind"] in ("source", "operator"):
-        ids.append(event.envelope["producer"]["id"])
+    ids.append(event.envelope["producer"]["id"])
+    project = load_projects(session, admin.tenant_id).get(event.envelope["project"])
     unredacted = not load_redacted_paths(session, admin)
     quarantined = event.status is Status.QUARANTINED
     same_cause = 0
@@ -289,7 +289,6 @@ def _render_event(
         else None,
         same_cause=min(same_cause, COUNT_CAP) - 1,
         same_cause_capped=same_cause > COUNT_CAP,
-        caused_by=_valid_event_id(event.envelope["causation_id"]),
         assignment=_find_assignment_id(event),
         names=display_names(session, admin.tenant_id, ids),
         unredacted=unredacted,
@@ -300,11 +299,9 @@ def _render_event(
         and not quarantined
         and event.status not in FINAL_STATUSES,
         content=content,
+        live_url=url_for("console.events.show", event_id=event_id),
+        keeps_payloads=bool(project and project.keep_payload_seconds),
     )
-
-
-def _valid_event_id(text: str | None) -> str | None:
-    return text if text and decode_id(Prefix.EVENT, text) is not None else None
 
 
 def _find_assignment_id(event: EventDetail) -> str | None:

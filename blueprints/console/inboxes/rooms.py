@@ -1,28 +1,37 @@
-"""Rooms, with their members, read positions and posts."""
+"""Rooms, with their members, read positions and a chat in which an operator can post."""
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
+from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
+from blueprints.console.forms import create_once, new_form_key
 from blueprints.console.guard import permission_required
-from blueprints.console.json_format import MAX_DISPLAY_BYTES
 from blueprints.console.layout import render_page
+from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
 from restante.accounts.tenants import load_redacted_paths
+from restante.coordination.posts import add_operator_post
 from restante.coordination.rooms import list_room_members
+from restante.errors import InboxFull, PayloadTooLarge, QuotaExceeded
 from restante.permissions.roles import Permission
-from restante.reporting.rooms import list_post_headers, list_rooms, read_post_contents, read_room
+from restante.reporting.content_access import ACCESS_MINUTES, has_access
+from restante.reporting.rooms import list_room_posts, list_rooms, open_room, read_room
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("rooms", __name__)
 
 ROOMS_PER_PAGE = 25
 POSTS_PER_PAGE = 20
 MAX_MEMBERS_SHOWN = 50
-MAX_POST_LENGTH = MAX_DISPLAY_BYTES // 8
+MAX_MESSAGE_LENGTH = 4_000
+MAX_CONTENT_BYTES = 16 * 1024
+"""How much of each post is shown."""
+_MAX_TOKEN_LENGTH = 200
 
 
 @blueprint.get("/rooms")
@@ -45,29 +54,64 @@ def index(session: Session) -> Response:
 @blueprint.get("/rooms/<room_id>")
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session, room_id: str) -> Response:
-    """Show a room without the content of its posts."""
-    return _render_room(session, room_id, with_content=False)
+    """Show a room's latest posts, or those `before` a number. The token `view` shows their content."""
+    return _render_room(session, room_id)
 
 
 @blueprint.post("/rooms/<room_id>/posts")
-@permission_required(Permission.EVENTS_READ, changes=Affects.ROOMS)
+@permission_required(Permission.EVENTS_READ, changes=())
 def show_posts(session: Session, room_id: str) -> Response:
-    """Show a room with the content of its posts. This is a POST because it writes an audit entry."""
-    return _render_room(session, room_id, with_content=True)
+    """Redirect to the room with its posts' content. This is a POST because it writes an audit entry."""
+    admin = current_user.admin
+    view = open_room(
+        session, admin, read_room(session, admin, decode_id(Prefix.ROOM, room_id)).room
+    )
+    before = _parse_post_number(request.form.get("before", ""))
+    return redirect(url_for("console.rooms.show", room_id=room_id, before=before, view=view))
 
 
-def _render_room(session: Session, room_id: str, *, with_content: bool) -> Response:
+@blueprint.post("/rooms/<room_id>/messages")
+@permission_required(
+    Permission.EVENTS_SEND, changes=Affects.ROOMS, max_bytes=BodyLimit.PAYLOAD_FORM
+)
+def post_message(session: Session, room_id: str) -> Response:
+    """Post the operator's text once, and return to the room's latest posts."""
+    admin = current_user.admin
+    room = read_room(session, admin, decode_id(Prefix.ROOM, room_id)).room
+    text = request.form.get("message", "").replace("\r\n", "\n").strip()
+    if not 0 < len(text) <= MAX_MESSAGE_LENGTH:
+        error = f"Enter a message of 1 to {MAX_MESSAGE_LENGTH:,} characters."
+        return _render_room(session, room_id, status=422, error=error)
+
+    def post() -> bytes:
+        max_bytes = app_state().settings.payload_limit_bytes
+        return b"%d" % add_operator_post(session, admin, room.id, text, max_bytes=max_bytes)
+
+    try:
+        create_once(session, post)
+    except PayloadTooLarge:
+        error = "The message is too large for this room. Shorten it."
+        return _render_room(session, room_id, status=422, error=error)
+    except InboxFull:
+        error = "The inbox of a member is full. Cancel some of its events, or raise its limit."
+        return _render_room(session, room_id, status=429, error=error)
+    except QuotaExceeded as exceeded:
+        return _render_room(session, room_id, status=429, error=exceeded.detail)
+    view = request.form.get("view", "")[:_MAX_TOKEN_LENGTH] or None
+    return redirect(url_for("console.rooms.show", room_id=room_id, view=view, _anchor="message"))
+
+
+def _render_room(
+    session: Session, room_id: str, *, status: int = 200, error: str | None = None
+) -> Response:
     admin = current_user.admin
     summary = read_room(session, admin, decode_id(Prefix.ROOM, room_id))
-    before = _parse_post_number(request.values.get("before", ""))
-    headers = list_post_headers(
-        session, admin, summary.room, before=before, limit=POSTS_PER_PAGE + 1
+    before = _parse_post_number(request.args.get("before", ""))
+    view = request.values.get("view")
+    listed = list_room_posts(
+        session, admin, summary.room, before=before, limit=POSTS_PER_PAGE + 1, access_token=view
     )
-    posts, contents, rules = headers[:POSTS_PER_PAGE], {}, load_redacted_paths(session, admin)
-    if with_content:
-        contents = read_post_contents(
-            session, admin, summary.room, before=before, limit=POSTS_PER_PAGE
-        )
+    posts = listed[-POSTS_PER_PAGE:]
     members = [
         (encode_id(Prefix.AGENT, member.agent_id), member)
         for member in sorted(
@@ -76,21 +120,29 @@ def _render_room(session: Session, room_id: str, *, with_content: bool) -> Respo
     ]
     parties = [summary.room.created_by, *(post.author for post in posts)]
     parties += [public_id for public_id, _ in members[:MAX_MEMBERS_SHOWN]]
+    newer = (before or 0) + POSTS_PER_PAGE
     return render_page(
         "inboxes/room.html",
         session,
         section="rooms",
+        status=status,
         summary=summary,
         posts=posts,
-        contents=contents,
-        rules=rules,
-        max_post_length=MAX_POST_LENGTH,
-        with_content=with_content,
+        view=view if has_access(session, admin, summary.public_id, view) else None,
+        is_redacted=bool(load_redacted_paths(session, admin)),
+        access_minutes=ACCESS_MINUTES,
+        max_bytes=MAX_CONTENT_BYTES,
         before=before,
-        older=posts[-1].number if len(headers) > POSTS_PER_PAGE else None,
+        older=posts[0].number if len(listed) > POSTS_PER_PAGE else None,
+        newer=newer if newer <= summary.room.last_number else None,
         members=members[:MAX_MEMBERS_SHOWN],
         more_members=max(0, len(members) - MAX_MEMBERS_SHOWN),
         names=display_names(session, admin.tenant_id, parties),
+        may_post=current_user.can(Permission.EVENTS_SEND),
+        form_key=new_form_key(),
+        draft=request.form.get("message", ""),
+        errors={"message": error},
+        max_length=MAX_MESSAGE_LENGTH,
     )
 
 

@@ -126,7 +126,7 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         icon="publish",
         title="Published",
         at=event.created_at,
-        actor=producer.get("name") or producer.get("id"),
+        actor=producer["id"] if producer["kind"] == "operator" else producer["name"],
     )
     if event.available_at - event.created_at > timedelta(seconds=1):
         yield TimelineEntry(icon="scheduled", title="Became available", at=event.available_at)
@@ -152,7 +152,9 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             link=corrected[1] if corrected and step["kind"] == "discarded" else None,
         )
     if event.status is Status.COMPLETED and event.finished_at is not None:
-        yield TimelineEntry(icon="completed", title="Completed", at=event.finished_at)
+        person = event.answered_by["email"] if event.answered_by else None
+        title = "Answered" if person else "Completed"
+        yield TimelineEntry(icon="completed", title=title, at=event.finished_at, actor=person)
     kinds = {entry["kind"] for entry in event.timeline}
     if event.status is Status.EXPIRED and "expired" not in kinds:
         at = event.finished_at or event.expires_at

@@ -116,6 +116,7 @@ def show(session: Session, entry_id: str) -> Response:
         section="audit",
         details=details,
         entry=details.entry,
+        entry_json=_serialize_entry(details.entry),
         names=display_names(
             session, admin.tenant_id, [details.entry.actor_id, details.entry.target]
         ),

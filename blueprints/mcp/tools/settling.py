@@ -33,6 +33,8 @@ from blueprints.mcp.tools.leases import load_event, using_lease
 from blueprints.mcp.tools.publishing import Message, build_publication, explain_loop
 from blueprints.mcp.tools.results import Result
 from restante.errors import IdempotencyKeyReused, TurnConflict, VersionConflict
+from restante.inbox.error_text import shorten_error
+from restante.inbox.failures import MAX_MESSAGE_LENGTH
 
 MAX_TURN_ITEMS = 100
 """The number of events, and of memory keys, that one result can list."""
@@ -151,7 +153,8 @@ def turn(
 def _build_release(delay_seconds: float | None, error: str | None, outcome: str) -> dict[str, Any]:
     failure = None
     if error is not None:
-        failure = {"code": "model", "message": error[-2000:], "outcome": outcome}
+        message = shorten_error(error, MAX_MESSAGE_LENGTH)
+        failure = {"code": "model", "message": message, "outcome": outcome}
     return {"delay_seconds": delay_seconds, "error": failure}
 
 

@@ -57,14 +57,7 @@ def publish_as_operator(
         delay_seconds=delay_seconds,
     )
     publication = replace(checked.publication, recipients=(recipient_id,), payload=payload)
-    producer = Principal(
-        admin.tenant_id,
-        PrincipalKind.OPERATOR,
-        decode_id(Prefix.OPERATOR, admin.audit.actor.id or "") or b"",
-        "operator",
-        frozenset({TenantScope.EVENTS_PUBLISH}),
-        load_projects(session, admin.tenant_id),
-    )
+    producer = build_operator_principal(session, admin)
     [event] = publish(session, producer, [publication])
     write_events(session)  # A full inbox must fail here and not at the commit.
     reason = f"to {recipient} in {project}"
@@ -73,3 +66,15 @@ def publish_as_operator(
         AuditEntry(admin.tenant_id, admin.audit, Action.EVENT_SEND, event.public_id, reason=reason),
     )
     return event
+
+
+def build_operator_principal(session: Session, admin: Administrator) -> Principal:
+    """Return the producer of an operator's events. It may publish in every project of the tenant."""
+    return Principal(
+        admin.tenant_id,
+        PrincipalKind.OPERATOR,
+        decode_id(Prefix.OPERATOR, admin.audit.actor.id or "") or b"",
+        "operator",
+        frozenset({TenantScope.EVENTS_PUBLISH}),
+        load_projects(session, admin.tenant_id),
+    )

@@ -4,6 +4,7 @@
  */
 import { fillIn, parseResults } from "./client.js";
 import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
+import { shortenError, TRUNCATED } from "./error_text.js";
 import * as errors from "./errors.js";
 import { PROXY_LIMIT } from "./http.js";
 import { Stopped } from "./leases.js";
@@ -20,8 +21,7 @@ const QUOTA_DELAY_SECONDS = 60;
 const MAX_RETRY_SECONDS = 5;
 const MAX_REASON_LENGTH = 2_000;
 const MAX_CODE_LENGTH = 100;
-const MAX_MESSAGE_LENGTH = 1_000;
-const TRUNCATED = "[truncated]";
+const MAX_MESSAGE_LENGTH = 2_000;
 const UNPRINTABLE = "The value cannot be converted to a string.";
 
 /** Completes the event, with an optional JSON result. */
@@ -381,7 +381,7 @@ export function outcomeOfResult(delivery, result, log) {
   if ((result === undefined || result === null) && delivery.handlerSawStop) return outcomeOfStop(delivery);
   if (result instanceof Turn) return normalizeTurn(delivery, result, log);
   if (result instanceof Reject) {
-    return new Reject(truncateEnd(result.reason, MAX_REASON_LENGTH) || "The handler rejected the event.");
+    return new Reject(shorten(result.reason, MAX_REASON_LENGTH) || "The handler rejected the event.");
   }
   if (result instanceof Release) {
     const { delay_seconds, error } = result;
@@ -416,7 +416,7 @@ function classifyThrown(delivery, error) {
   if (isAbort && delivery.stopReason !== null) return outcomeOfStop(delivery);
   const loop = findLoopError(error);
   // A retry would ask again, which multiplies the work at every level of the chain.
-  if (loop) return new Reject(truncateEnd(loop.reason, MAX_REASON_LENGTH));
+  if (loop) return new Reject(shorten(loop.reason, MAX_REASON_LENGTH));
   if (error instanceof AttemptFailed) return new Release({ delay_seconds: error.delay_seconds, error: error.failure });
   const operation = operationOf(error);
   if (operation) return failAttempt("handler_result", `An outcome (${operation}) must be returned, not thrown.`);
@@ -464,18 +464,18 @@ function normalizeTurn(delivery, turn, log) {
 
 /** Log why a result cannot be stored, and return a Reject whose reason starts with `code`. */
 function rejectForResult(event, code, cause, log) {
-  const reason = truncateEnd(`${code}: ${cause}`, MAX_REASON_LENGTH);
+  const reason = shorten(`${code}: ${cause}`, MAX_REASON_LENGTH);
   log.warn(`The result cannot be stored event_id=${event.event_id} reason=${reason}`);
   return new Reject(reason);
 }
 
 const failAttempt = (code, message, outcome) => new Release({ error: buildFailure(code, message, outcome) });
 
-/** Build the `error` of a release within the server's length limits. The end of a message is its most useful part. */
+/** Build the `error` of a release within the server's length limits. A stack trace keeps its exception. */
 function buildFailure(code, message, outcome) {
   return {
     code: truncateEnd(code, MAX_CODE_LENGTH) || "error",
-    message: truncateStart(message, MAX_MESSAGE_LENGTH),
+    message: shorten(message, MAX_MESSAGE_LENGTH),
     outcome: safeString(outcome ?? "failed"),
   };
 }
@@ -485,10 +485,7 @@ function truncateEnd(value, limit) {
   return wellFormed(text.length > limit ? text.slice(0, limit - TRUNCATED.length) + TRUNCATED : text);
 }
 
-function truncateStart(value, limit) {
-  const text = safeString(value ?? "");
-  return wellFormed(text.length > limit ? TRUNCATED + text.slice(TRUNCATED.length - limit) : text);
-}
+const shorten = (value, limit) => wellFormed(shortenError(safeString(value ?? ""), limit));
 
 /** Replace lone surrogates. The server rejects them, and truncation can create them. */
 const wellFormed = (text) => text.replaceAll(/\p{Surrogate}/gu, "\uFFFD");

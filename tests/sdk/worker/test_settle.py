@@ -339,12 +339,13 @@ def test_reasons_and_failures_are_converted_to_valid_text() -> None:
     assert action_for_result(make_delivery(), Reject("half of \ud83d")) == Reject("half of ?")
 
 
-def test_long_failure_message_keeps_its_end() -> None:
-    action = action_for_error(make_delivery(), ValueError("x" * 5000 + "end"))
+def test_long_failure_message_keeps_its_start_and_end() -> None:
+    action = action_for_error(make_delivery(), ValueError("start" + "x" * 5000 + "end"))
     assert isinstance(action, Release)
     assert action.error is not None
-    assert len(action.error.message) == 1000
-    assert action.error.message.startswith("[truncated]")
+    assert len(action.error.message) == 2000
+    assert action.error.message.startswith("start")
+    assert "[truncated]" in action.error.message
     assert action.error.message.endswith("end")
 
 

@@ -172,7 +172,7 @@ test("any thrown value and any invalid option fails the attempt", async () => {
   }
   const withSet = await handleOnce(() => new Turn({ memory: { seen: new Set([1]) } }));
   assert.match(withSet.failure.message, /memory.seen is of type Set/);
-  const { failure } = await handleOnce(throwing(new Error(`${"🎈".repeat(600)}a`)));
+  const { failure } = await handleOnce(throwing(new Error(`${"🎈".repeat(1600)}a`)));
   assert.doesNotMatch(failure.message, /\p{Surrogate}/u);
   const loneSurrogate = await handleOnce(throwing(new AttemptFailed("odd", "half of \uD83D")));
   assert.equal(loneSurrogate.failure.message, "half of \uFFFD");

@@ -38,6 +38,7 @@ from restante_agent.jsontext import parse_result
 from restante_agent.untrusted import render_untrusted
 from restante_agent.worker.agent import Agent
 from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.error_text import find_exception, remove_colors
 from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
 from restante_agent.worker.settle import Action, make_failure, reject_result
 
@@ -48,6 +49,7 @@ KILL_AFTER_SECONDS = 5.0
 MAX_STDOUT_BYTES = 256 * 1024 * 1024
 """Protects this process from endless output. The server decides how large a result may be."""
 STDERR_TAIL_LINES = 20
+STDERR_TRACE_LINES = 2_000  # Java prints up to 1,024 frames after the exception.
 PIPE_CLOSE_SECONDS = 1.0
 """How long to wait for a pipe that a background process of the command keeps open."""
 _SHELL_SYNTAX = re.compile(r"[|&;<>()$`\n*?\[~#]")
@@ -275,7 +277,7 @@ class ChildProcess:
             )
             self._orphan_guard = stack.pop_all()
         self._stdout = bytearray()
-        self._stderr: deque[bytes] = deque(maxlen=STDERR_TAIL_LINES)
+        self._stderr: deque[bytes] = deque(maxlen=STDERR_TRACE_LINES)
         self._kill_timer: Timer | None = None
         self._stdout_reader = _start_thread(self._read_stdout, process.stdout)
         self._stderr_reader = _start_thread(self._read_stderr, process.stderr)
@@ -283,7 +285,11 @@ class ChildProcess:
 
     @property
     def stderr_tail(self) -> str:
-        return b"".join(self._stderr).decode(errors="replace").strip()
+        """The last lines of stderr. If it has a stack trace, all the lines that were kept."""
+        text = remove_colors(b"".join(self._stderr).decode(errors="replace")).rstrip()
+        if find_exception(text) is None:
+            return "\n".join(text.split("\n")[-STDERR_TAIL_LINES:]).strip()
+        return text
 
     def wait(self, timeout_seconds: float | None) -> int | None:
         """Return the exit code, or terminate the command after the timeout and return None."""

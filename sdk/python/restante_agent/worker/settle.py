@@ -41,15 +41,15 @@ from restante_agent.errors import (
 from restante_agent.jsontext import to_json_value
 from restante_agent.protocol.calls import fill_in_cause, fill_in_project
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
+from restante_agent.worker.error_text import TRUNCATED, shorten_error
 from restante_agent.worker.state import Outcome
 
 log = logging.getLogger("restante_agent")
 
 Action = Ack | Release | Reject | Turn
 
-MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 1_000, 2_000
+MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 2_000, 2_000
 QUOTA_DELAY_SECONDS = 60
-TRUNCATED = "[truncated]"
 RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
 
 
@@ -201,11 +201,9 @@ def action_for_stop(delivery: Delivery) -> Action | None:
 def make_failure(
     code: str, message: str, outcome: FailureOutcome = FailureOutcome.FAILED
 ) -> Failure:
-    """Return a Failure within the server's length limits. A long message keeps its end."""
-    code, message = _truncate(_to_text(code), MAX_CODE_LENGTH), _to_text(message)
-    if len(message) > MAX_MESSAGE_LENGTH:
-        message = TRUNCATED + message[len(TRUNCATED) - MAX_MESSAGE_LENGTH :]
-    return Failure(code or "error", message, outcome)
+    """Return a Failure within the server's length limits. A stack trace keeps its exception."""
+    code = _truncate(_to_text(code), MAX_CODE_LENGTH)
+    return Failure(code or "error", shorten_error(_to_text(message), MAX_MESSAGE_LENGTH), outcome)
 
 
 def reject_result(event_id: str, code: str, cause: object) -> Reject:
@@ -223,7 +221,7 @@ def _make_ack(event_id: str, result: Any) -> Ack | Reject:
 
 
 def _make_reject(reason: str) -> Reject:
-    return Reject(_truncate(_to_text(reason), MAX_REASON_LENGTH))
+    return Reject(shorten_error(_to_text(reason), MAX_REASON_LENGTH))
 
 
 def _make_release(delay_seconds: float | None, error: Failure | AttemptFailed | None) -> Release:

@@ -34,7 +34,7 @@ def test_timeline_is_shown_and_payload_only_on_request(
         "Quarantined: rejected by the agent",
         "Waiting to be redriven or discarded",
     ]
-    assert page.all("pre") == []
+    assert page.json_texts() == []
     assert ("payload.read", "done") not in actions(world)
     browser.send(f"/events/{event}/payload#payload")
     assert browser.answer.status_code == 200
@@ -238,15 +238,16 @@ def test_search_finds_exact_matches_only(world: World, alice: Caller, bob: Calle
     assert browser.get("/search").status_code == 200
 
 
-def test_long_thread_links_to_the_full_list(world: World, alice: Caller, bob: Caller) -> None:
+def test_long_thread_links_to_the_conversation(world: World, alice: Caller, bob: Caller) -> None:
     for _ in range(21):
         (event,) = bob.publish(alice, correlation_id="order 7")
     browser = signed_in(world)
     browser.get(f"/events/{event['event_id']}")
-    assert "Thread 20+ events" in browser.page.text
-    (more,) = [item for item in browser.page.all("a") if item.text == "View more events"]
-    browser.get(more.attributes["href"])
-    assert "21 events, oldest first" in browser.page.text
+    assert "Conversation 20+ events" in browser.page.text
+    (more,) = [item for item in browser.page.all("a") if item.text == "View conversation"]
+    browser.get(more.attributes["href"].partition("#")[0])
+    assert "21 events" in browser.page.text
+    assert browser.page.one("li", id=event["event_id"])
 
 
 def test_amend_marks_coarse_diff_and_skips_invalid_json(

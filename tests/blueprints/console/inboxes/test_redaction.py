@@ -95,8 +95,10 @@ def test_redaction_applies_to_room_posts(world: World, alice: Caller, bob: Calle
         bob.post(f"rooms/{created['room_id']}/posts", {"content": content})
     browser = signed_in(world)
     browser.get(room)
-    browser.send(f"{room}/posts#posts")
-    assert browser.page.json_texts() == [f'"{IBAN}"', '{"iban":"[redacted: /content/iban]","n":1}']
+    browser.send(f"{room}/posts")
+    browser.follow()
+    assert browser.page.json_texts() == ['{"iban":"[redacted: /content/iban]","n":1}']
+    assert browser.page.one("p", **{"class": "plain-text"}).text == IBAN
 
 
 def test_payload_line_named_by_the_error_is_highlighted(

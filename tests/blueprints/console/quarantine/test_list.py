@@ -50,7 +50,10 @@ def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob:
     browser.get(links(browser, REDRIVE)[0])
     assert browser.heading == "Redrive 2 events"
     assert read_totals(browser) == {"Events to redrive": "2"}
-    assert browser.page.one("p", **{"class": "breakdown"}).text == "Events by inbox alice 2 Never connected"
+    assert (
+        browser.page.one("p", **{"class": "breakdown"}).text
+        == "Events by inbox alice 2 Never connected"
+    )
     assert f"/events/{ids[0]}" in links(browser, "/events/")
     assert browser.page.one("main").buttons()[-1] == "Redrive 1 event, then 1 moreRedrive 2 events"
     assert browser.send(REDRIVE, why="  ").status_code == 303

@@ -1,0 +1,211 @@
+"""Read the events that share a correlation id as a conversation: senders, outcomes and timing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any
+
+import orjson
+from sqlalchemy import Select, func, select
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.accounts.tenants import load_redacted_paths
+from restante.errors import NotFound
+from restante.inbox import failures, rows
+from restante.inbox.answers import AnsweredBy, load_answered_by
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.publishing.publication import hash_key
+from restante.lifecycle import Status
+from restante.permissions.roles import Permission
+from restante.reporting.content_access import grant_access, has_access
+from restante.reporting.event_detail import (
+    EventContent,
+    EventSummary,
+    load_content,
+    summarize_event,
+)
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.inbox import event_correlation
+
+COUNT_CAP = 500
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Message:
+    """One event of a conversation. Times are in UTC.
+
+    Attributes:
+        producer: The envelope's `producer`, with `kind`, `id` and `name`.
+        started_at: When the event was first claimed, or None.
+        ended_at: When it was completed, cancelled or quarantined, or when it expired. None if open.
+        error: The last failure, as the API represents it.
+        answered_by: The person who answered the event, if one did.
+        content: None unless the reader has access to the contents.
+    """
+
+    event: EventSummary
+    producer: Mapping[str, Any]
+    project: str
+    attempts: int
+    available_at: datetime
+    started_at: datetime | None
+    ended_at: datetime | None
+    archived: bool
+    error: Mapping[str, Any] | None
+    answered_by: AnsweredBy | None
+    content: EventContent | None
+
+    def measure_wait(self, now: datetime) -> timedelta:
+        """Return the time from becoming available to the first claim, the end or `now`."""
+        return max(timedelta(), (self.started_at or self.ended_at or now) - self.available_at)
+
+    def measure_processing(self, now: datetime) -> timedelta | None:
+        """Return the time from the first claim to the end or `now`, including any retries."""
+        if self.started_at is None:
+            return None
+        return max(timedelta(), (self.ended_at or now) - self.started_at)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Conversation:
+    """One page of a conversation, oldest first.
+
+    Attributes:
+        count: The number of events on all pages. Counting stops at COUNT_CAP + 1.
+        ended_at: The latest end among this page's events and the conversation's first and last
+            event. None if one of them is still open.
+        older: The public id of the event that starts the previous page. `newer` and `newest` start
+            the next and the last page. Each is None if there is no such page.
+    """
+
+    messages: list[Message]
+    count: int
+    started_at: datetime
+    ended_at: datetime | None
+    shows_contents: bool
+    older: str | None
+    newer: str | None
+    newest: str | None
+
+
+def read_conversation(
+    session: Session,
+    administrator: Administrator,
+    correlation_id: str,
+    *,
+    limit: int,
+    start: bytes | None = None,
+    access_token: str | None = None,
+) -> Conversation | None:
+    """Return up to `limit` events from the id `start` on, or None if no event has the correlation id.
+
+    Archived events are included. If there are no events from `start` on, the last page is returned.
+    The redacted contents are included if `access_token` is a valid result of `open_conversation`.
+    """
+    administrator.require(Permission.EVENTS_READ)
+    connection, event_id = session.connection(), event_correlation.c.event_id
+    all_ids = _select_ids(administrator, correlation_id)
+    last_ids = connection.scalars(all_ids.order_by(event_id.desc()).limit(limit)).all()
+    if not last_ids:
+        return None
+    first_id = connection.scalars(all_ids.order_by(event_id).limit(1)).first() or last_ids[-1]
+    start = last_ids[-1] if start and start > last_ids[0] else start or first_id
+    page = all_ids.where(event_id >= start).order_by(event_id).limit(limit + 1)
+    ids = connection.scalars(page).all()
+    previous_page = all_ids.where(event_id < start).order_by(event_id.desc()).limit(limit)
+    older_ids = connection.scalars(previous_page).all()
+    shows_contents = has_access(session, administrator, _subject(correlation_id), access_token)
+    rules = load_redacted_paths(session, administrator) if shows_contents else None
+    now = database_now(session)
+    messages = _load_messages(session, list(ids[:limit]), now, rules)
+    outer_ids = sorted({first_id, last_ids[0]} - set(ids[:limit]))
+    timed = [*messages, *_load_messages(session, outer_ids, now, None)]
+    if not messages:
+        return None
+    ends = [message.ended_at for message in timed if message.ended_at]
+    counted = select(func.count()).select_from(all_ids.limit(COUNT_CAP + 1).subquery())
+    has_newer = len(ids) > limit
+    return Conversation(
+        messages=messages,
+        count=connection.execute(counted).scalar_one(),
+        started_at=min(message.event.created_at for message in timed),
+        ended_at=max(ends) if len(ends) == len(timed) else None,
+        shows_contents=shows_contents,
+        older=encode_id(Prefix.EVENT, older_ids[-1]) if older_ids else None,
+        newer=encode_id(Prefix.EVENT, ids[limit]) if has_newer else None,
+        newest=encode_id(Prefix.EVENT, last_ids[-1]) if has_newer else None,
+    )
+
+
+def open_conversation(session: Session, administrator: Administrator, correlation_id: str) -> str:
+    """Audit that the administrator reads a conversation's contents, and return the access token.
+
+    The entry names the first event, because a correlation id can be erased and the log cannot.
+
+    Raises:
+        NotFound: No event of the tenant has this correlation id.
+    """
+    first = _select_ids(administrator, correlation_id).order_by(event_correlation.c.event_id)
+    first_id = session.connection().scalar(first.limit(1))
+    if first_id is None:
+        raise NotFound
+    return grant_access(
+        session,
+        administrator,
+        _subject(correlation_id),
+        target=encode_id(Prefix.EVENT, first_id),
+        description="all events in this event's conversation",
+    )
+
+
+def _subject(correlation_id: str) -> str:
+    return f"conversation {hash_key(correlation_id).hex()}"
+
+
+def _select_ids(administrator: Administrator, correlation_id: str) -> Select[tuple[bytes]]:
+    return select(event_correlation.c.event_id).where(
+        event_correlation.c.tenant_id == administrator.tenant_id,
+        event_correlation.c.correlation_hash == hash_key(correlation_id),
+    )
+
+
+def _load_messages(
+    session: Session, event_ids: list[bytes], now: datetime, rules: tuple[str, ...] | None
+) -> list[Message]:
+    """Load the events that still exist. Their contents are left out if `rules` is None."""
+    messages = []
+    for event_id in event_ids:
+        try:
+            found = rows.find_event(
+                session, event_id, without=CONTENT_COLUMNS if rules is None else ()
+            )
+        except NotFound:
+            continue
+        row, event = found.row, summarize_event(found, now)
+        envelope = orjson.loads(row.envelope)
+        error = failures.load_last_failure(session, event_id).error
+        ended_at = row.finished_at
+        if event.status is Status.QUARANTINED:
+            ended_at = datetime.fromisoformat(error["at"].removesuffix("Z")) if error else now
+        elif event.status is Status.EXPIRED:
+            ended_at = ended_at or row.expires_at
+        messages.append(
+            Message(
+                event=event,
+                producer=envelope["producer"],
+                project=envelope["project"],
+                attempts=getattr(row, "attempts", 0),
+                available_at=row.available_at,
+                started_at=getattr(row, "first_claimed_at", None),
+                ended_at=ended_at,
+                archived=found.table == "archived_event",
+                error=error,
+                answered_by=load_answered_by(session, event_id) if row.finished_at else None,
+                content=None if rules is None else load_content(session, found, rules),
+            )
+        )
+    return messages

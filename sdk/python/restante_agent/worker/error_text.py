@@ -1,0 +1,54 @@
+"""Shorten an error message without losing the exception, wherever a stack trace has it."""
+
+from __future__ import annotations
+
+import re
+
+TRUNCATED = "[truncated]"
+
+_COLOR = re.compile(r"\x1b\[[0-9;]{0,40}m")
+# Python prints the exception after its last frame. Node.js, Java, Go and Rust print it first.
+_PYTHON_FRAME = re.compile(r'^  File ".*\n(?:    .*\n)*+(?=\S)', re.MULTILINE)
+_EXCEPTION = re.compile(
+    r"^(?:panic: |fatal error: |thread '.*' .{0,30}panicked at |Exception in thread "
+    r"| {4,40}\| (?![\w.]*Group:)[\w.]+: "
+    r"|[\w.$]{0,200}(?:Error|Exception)(?: \[\w+\])?(?::|\r?$))",
+    re.MULTILINE,
+)
+
+
+def find_exception(text: str) -> int | None:
+    """Return the offset of the line that names a stack trace's exception, or None."""
+    if frames := list(_PYTHON_FRAME.finditer(text)):
+        return frames[-1].end()
+    return match.start() if (match := _EXCEPTION.search(text)) else None
+
+
+def remove_colors(text: str) -> str:
+    """Remove terminal color codes."""
+    return _COLOR.sub("", text)
+
+
+def shorten_error(text: str, limit: int) -> str:
+    """Fit a message into `limit` characters. Keep its start, the lines around its exception and its end."""
+    if len(text) > limit:
+        text = remove_colors(text)
+    if len(text) <= limit:
+        return text
+    share, at = limit // 5, find_exception(text) or 0
+    gap = f"\n{TRUNCATED}\n" if "\n" in text else TRUNCATED
+    before = text[:at]
+    if at > 2 * share:
+        before = _first_lines(before, share) + gap + _last_lines(before, share)
+    if len(before) + len(text) - at <= limit:
+        return before + text[at:]
+    kept = before + _first_lines(text[at:], 2 * share) + gap
+    return kept + _last_lines(text, limit - len(kept))
+
+
+def _first_lines(text: str, limit: int) -> str:
+    return text[:limit].rpartition("\n")[0] or text[:limit]
+
+
+def _last_lines(text: str, limit: int) -> str:
+    return text[-limit:].partition("\n")[2] or text[-limit:]

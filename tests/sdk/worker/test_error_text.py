@@ -1,0 +1,43 @@
+"""Test that a stack trace keeps its exception on the way through each SDK and the server."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from restante.inbox.error_text import summarize_error
+from restante_agent.worker.error_text import shorten_error
+from restante_agent.worker.settle import MAX_MESSAGE_LENGTH
+from tests.support.stack_traces import TRACES, VARIANTS, without_group
+
+CASES = [(vary(trace), summary) for trace, summary in TRACES.values() for vary in VARIANTS.values()]
+JS_MODULE = Path(__file__).parents[3] / "sdk" / "js" / "lib" / "error_text.js"
+
+
+def check_shortened(messages: list[str]) -> None:
+    assert max(map(len, messages)) <= MAX_MESSAGE_LENGTH
+    actual = [without_group(summarize_error(text)) for text in messages]
+    assert actual == [without_group(summary) for _, summary in CASES]
+
+
+def test_python_sdk_keeps_the_exception() -> None:
+    check_shortened([shorten_error(text, MAX_MESSAGE_LENGTH) for text, _ in CASES])
+
+
+@pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed.")
+def test_javascript_sdk_keeps_the_exception() -> None:
+    script = f"""
+        import {{ readFileSync }} from "node:fs";
+        import {{ shortenError }} from "{JS_MODULE.as_uri()}";
+        const texts = JSON.parse(readFileSync(0, "utf8"));
+        console.log(JSON.stringify(texts.map((text) => shortenError(text, {MAX_MESSAGE_LENGTH}))));
+    """
+    output = subprocess.check_output(
+        ["node", "--input-type=module", "--eval", script],
+        input=json.dumps([text for text, _ in CASES]).encode(),
+    )
+    check_shortened(json.loads(output))
