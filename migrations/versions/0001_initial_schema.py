@@ -28,6 +28,7 @@ def upgrade() -> None:
     create_account_tables()
     create_authentication_tables()
     create_inbox_tables()
+    create_search_tables()
     create_quarantine_tables()
     create_coordination_tables()
     create_schedule_tables()
@@ -533,6 +534,7 @@ def create_inbox_tables() -> None:
         sa.Index(None, "due_at"),
         sa.Index(None, "finished_at"),
         sa.Index(None, "recipient_id", "due_at", "event_id"),
+        sa.Index(None, "project_id", "due_at", "event_id"),
     )
     create_table(
         "restante_archived_event",
@@ -667,6 +669,48 @@ def create_inbox_tables() -> None:
         sa.Column("escalation_event_id", ID),
         sa.Index(None, "created_at"),
         sa.Index(None, "tenant_id", "event_id"),
+    )
+
+
+def create_search_tables() -> None:
+    create_table(
+        "restante_search_entry",
+        sa.Column("event_id", ID, primary_key=True),
+        sa.Column("tenant_id", ID, nullable=False),
+        sa.Column("recipient_id", ID, nullable=False),
+        sa.Column("sequence_number", sa.BigInteger, nullable=False),
+        sa.Column("project_id", ID, nullable=False),
+        sa.Column("available_at", INSTANT, nullable=False),
+        sa.Column("state", sa.SmallInteger, nullable=False),
+        sa.Column("type_hash", sa.BINARY(8), nullable=False),
+        sa.Column("sender_hash", sa.BINARY(8), nullable=False),
+        sa.Column("correlation_id", sa.VARBINARY(128)),
+        sa.Column("ordering_key", sa.VARBINARY(128)),
+        *(
+            sa.Index(f"ix_restante_search_entry_by_{name}", *columns, "available_at", "event_id")
+            for name, columns in (
+                ("time", ["tenant_id"]),
+                ("inbox", ["recipient_id"]),
+                ("project", ["project_id"]),
+                ("state", ["state", "tenant_id"]),
+                ("type", ["type_hash"]),
+                ("sender", ["sender_hash"]),
+                ("correlation_id", ["tenant_id", "correlation_id"]),
+                ("ordering_key", ["tenant_id", "ordering_key"]),
+            )
+        ),
+    )
+    create_table(
+        "restante_search_term",
+        sa.Column("tenant_id", ID, primary_key=True),
+        sa.Column("kind", ascii_text(8), primary_key=True),
+        sa.Column("term_hash", sa.BINARY(8), primary_key=True),
+        sa.Column("value", sa.String(320), nullable=False),
+    )
+    create_table(
+        "restante_search_mark",
+        sa.Column("recipient_id", ID, primary_key=True),
+        sa.Column("sequence_number", sa.BigInteger, nullable=False),
     )
 
 

@@ -108,6 +108,7 @@ class Action(StrEnum):
     SCHEDULE_DELETE = "schedule.delete"
     ROOM_POST = "room.post"
     PAYLOAD_READ = "payload.read"
+    PAYLOAD_SEARCH = "payload.search"
     AUDIT_EXPORT = "audit.export"
     JOB_CANCEL = "job.cancel"
     JOB_CONTINUE = "job.continue"

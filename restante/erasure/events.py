@@ -25,7 +25,7 @@ from restante.coordination.assignments import AssignmentState
 from restante.coordination.reassign import OPEN_STATES
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
-from restante.inbox import failures, ordering, reports, rows
+from restante.inbox import failures, ordering, reports, rows, search_index
 from restante.inbox.archive import retire_keys
 from restante.inbox.cancel import cancel_at_once
 from restante.inbox.failures import Failure, TimelineKind
@@ -202,6 +202,8 @@ def _erase_content(
             )
         )
     connection.execute(statement.values(values))
+    if event.table == "agent_inbox":
+        search_index.erase_keys(session, event.recipient_id, event_id)
     connection.execute(delete(kept_payload).filter_by(event_id=event_id))
     connection.execute(delete(callback_response).filter_by(event_id=event_id))
     if (correlation_id := orjson.loads(event.row.envelope)["correlation_id"]) is not None:

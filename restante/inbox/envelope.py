@@ -14,6 +14,7 @@ from functools import lru_cache
 from typing import Protocol
 
 import orjson
+from sqlalchemy import ColumnElement, func
 
 from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_BY_STATE, State
 from restante.storage.ids import Prefix
@@ -105,6 +106,15 @@ _DEFAULT_OPTIONS = EventOptions()
 def reset_hops(envelope: bytes) -> bytes:
     """Return a stored envelope with `hops` set to 0."""
     return orjson.dumps(orjson.loads(envelope) | {"hops": 0})
+
+
+def has_field(envelope: ColumnElement[bytes], name: str, value: str) -> ColumnElement[bool]:
+    """Return the SQL condition that a stored envelope has a field with exactly this value.
+
+    The field may be nested, like the producer's `name`. Quotes inside values are escaped, so no
+    value can imitate a field.
+    """
+    return func.instr(envelope, orjson.dumps({name: value})[1:-1]) > 0
 
 
 def serialize_event(

@@ -16,7 +16,7 @@ from sqlalchemy import bindparam, delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.inbox import indexes, ordering, reports, transitions
+from restante.inbox import indexes, ordering, reports, search_index, transitions
 from restante.inbox.page_size import (
     CONTENT_COLUMNS,
     fit_page,
@@ -310,6 +310,7 @@ def _move_to_archive(
     idle = [key for row, key in with_key if key and key.ordering_sequence == row.ordering_sequence]
     ordering.mark_idle(session, idle, now)
     indexes.delete_entries(session, rows)
+    search_index.delete_entries(session, recipient_id, [row.event_id for row in rows])
     for table in (event_content, agent_inbox):
         connection.execute(
             delete(table).where(

@@ -49,6 +49,7 @@ from restante_server.jobs.schedule import (
     TIMERS_JOB,
     TRIAGE_JOB,
 )
+from restante_server.jobs.search_index import SearchIndexJob
 from restante_server.jobs.stats import MetricsJob, SamplerJob
 from restante_server.jobs.streams import (
     AgentHeartbeatJob,
@@ -85,6 +86,7 @@ def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> lis
         OccurrenceJob(database),
         THROTTLES_JOB.bind(database),
         ESCALATIONS_JOB.bind(database),
+        SearchIndexJob(database),
     ]
     if relay is not None:
         jobs.append(WebhookJob(relay))

@@ -173,6 +173,8 @@ scheduled_event = Table(
     CheckConstraint("(state = 7) = (finished_at IS NOT NULL)", name="finished_has_time"),
     # Lists and counts the scheduled events of one inbox.
     Index(None, "recipient_id", "due_at", "event_id"),
+    # Lists the scheduled events of a tenant, one project at a time.
+    Index(None, "project_id", "due_at", "event_id"),
     # Finds due events across all inboxes.
     Index(None, "due_at"),
     # Finds cancelled events to archive.

@@ -1,0 +1,265 @@
+"""Maintain the index behind the console's event search (decision record 0021).
+
+Publishing does not write the index. A background job copies each inbox's new events to it, and
+records in `search_mark` how far it got. Sequence numbers follow commit order, so the job misses no
+event. Searches read the events above that mark from the inbox itself.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+import orjson
+from sqlalchemy import Insert, Select, Table, delete, func, insert, select, update
+from sqlalchemy.orm import Session
+
+from restante.cooperation import cooperative
+from restante.inbox import indexes
+from restante.inbox.rows import join_content, select_by_pk
+from restante.lifecycle import PENDING_STATES, State
+from restante.storage.ids import not_self_test
+from restante.storage.mysql.statements import BulkInsert
+from restante.storage.tables.inbox import agent_inbox, event_content, inbox
+from restante.storage.tables.search import KEY_BYTES, search_entry, search_mark, search_term
+from restante.storage.tenant_status import not_suspended
+
+OPEN_STATES = (State.CLAIMABLE, State.CLAIMED, State.QUARANTINED)
+"""The indexed states that an event can still leave."""
+
+
+class TermKind(StrEnum):
+    """An envelope field whose distinct values are kept for suggestions."""
+
+    TYPE = "type"
+    SENDER = "sender"
+
+
+class UnindexedRange(NamedTuple):
+    """The events of an inbox that are not indexed yet: above `mark`, up to and including `head`."""
+
+    recipient_id: bytes
+    tenant_id: bytes
+    mark: int
+    head: int
+
+
+class RefreshCursor(NamedTuple):
+    """The last entry that `refresh_states` has checked."""
+
+    state: int
+    tenant_id: bytes
+    available_at: datetime
+    event_id: bytes
+
+
+def hash_term(tenant_id: bytes, kind: TermKind, value: str) -> bytes:
+    """Return the 8 bytes that stand for one of a tenant's event types or senders."""
+    return hashlib.sha256(tenant_id + f"{kind}:{value}".encode()).digest()[:8]
+
+
+def fold_key(value: str) -> bytes:
+    """Return a correlation ID or ordering key as the index stores it."""
+    return value.casefold().encode()[:KEY_BYTES]
+
+
+def read_sender(envelope: Mapping[str, Any]) -> str:
+    """Return the name of an event's sender."""
+    producer = envelope["producer"]
+    return str(producer.get("name") or producer.get("id") or producer["kind"])
+
+
+def use_index(name: str) -> str:
+    """Return the MySQL hint for one of the indexes of `search_entry`, such as `time`."""
+    return f"FORCE INDEX (ix_restante_search_entry_by_{name})"
+
+
+_MARK = func.coalesce(search_mark.c.sequence_number, 0)
+
+
+def select_ranges() -> Select[Any]:
+    """Select an `UnindexedRange` for each inbox. The range is empty if the inbox is indexed."""
+    return select(inbox.c.recipient_id, inbox.c.tenant_id, _MARK, inbox.c.head).outerjoin(
+        search_mark, search_mark.c.recipient_id == inbox.c.recipient_id
+    )
+
+
+def list_unindexed(session: Session, *, limit: int) -> list[UnindexedRange]:
+    """Return up to `limit` inboxes that have events to index, least recently changed first.
+
+    Index them in this order. A search relies on it to find them without reading every inbox.
+    """
+    rows = session.connection().execute(
+        select_ranges()
+        .where(inbox.c.head > _MARK, not_self_test(inbox.c.recipient_id), not_suspended(inbox))
+        .order_by(inbox.c.changed_at)
+        .limit(limit)
+    )
+    return [UnindexedRange(*row) for row in rows]
+
+
+def index_events(session: Session, unindexed: UnindexedRange, *, limit: int) -> tuple[int, bool]:
+    """Index up to `limit` events of a range. Any number of jobs may do this at the same time.
+
+    Returns:
+        The number of events that were indexed, and whether the range is now complete.
+    """
+    connection, recipient_id = session.connection(), unindexed.recipient_id
+    mark, event = _lock_mark(session, recipient_id), agent_inbox.c
+    if mark >= unindexed.head:
+        return 0, True
+    columns = (event.sequence_number, event.event_id, event.project_id, event.available_at)
+    rows = connection.execute(
+        join_content(select_by_pk(*columns, event.state, event_content.c.envelope))
+        .where(
+            event.recipient_id == recipient_id,
+            event.sequence_number.between(mark + 1, unindexed.head),
+        )
+        .order_by(event.sequence_number)
+        .limit(limit)
+    ).all()
+    tenant_id = unindexed.tenant_id
+    terms: dict[tuple[TermKind, str], bytes] = {}
+    fields: dict[bytes, tuple[bytes | None, ...]] = {}  # The events of a batch share an envelope.
+    entries = []
+    for number, event_id, project_id, at, state, envelope in cooperative(rows):
+        if envelope not in fields:
+            fields[envelope] = _extract_fields(tenant_id, orjson.loads(envelope), terms)
+        place = (event_id, tenant_id, recipient_id, number, project_id, at)
+        entries.append((*place, _indexed_state(state), *fields[envelope]))
+    _INSERT_ENTRIES.defer(session, entries)
+    _add_terms(session, tenant_id, terms)
+    # Retention and restores leave gaps, so a short batch also completes the range.
+    mark = rows[-1].sequence_number if len(rows) == limit else unindexed.head
+    session.connection().execute(
+        update(search_mark).filter_by(recipient_id=recipient_id).values(sequence_number=mark)
+    )
+    return len(rows), mark == unindexed.head
+
+
+def refresh_states(
+    session: Session, after: RefreshCursor | None, *, limit: int
+) -> tuple[int, RefreshCursor | None]:
+    """Compare up to `limit` entries in `OPEN_STATES` with their events, and update their states.
+
+    Returns:
+        The number of updated entries, and the cursor of the next call, or None after the last entry.
+    """
+    connection, entry = session.connection(), search_entry.c
+    states = [state.value for state in OPEN_STATES if after is None or state > after.state]
+    ranges = [entry.state.in_(states)] if states else []
+    if after is not None:  # Separate ranges are index seeks in every database.
+        in_state, at = entry.state == after.state, after.available_at
+        later = (entry.available_at >= at) & (
+            (entry.available_at > at) | (entry.event_id > after.event_id)
+        )
+        in_tenant = in_state & (entry.tenant_id == after.tenant_id) & later
+        ranges = [in_tenant, in_state & (entry.tenant_id > after.tenant_id), *ranges]
+    key = [entry[name] for name in RefreshCursor._fields]
+    query = (
+        indexes.select_events(search_entry, *key, agent_inbox.c.state.label("current"))
+        .with_hint(search_entry, use_index("state"), "mysql")
+        .order_by(*key)
+    )
+    rows: list[Any] = []
+    for condition in ranges:
+        if len(rows) < limit:
+            rows += connection.execute(query.where(condition).limit(limit - len(rows)))
+    changed: dict[int, list[bytes]] = {}
+    for row in rows:
+        if (state := _indexed_state(row.current)) != row.state:
+            changed.setdefault(state, []).append(row.event_id)
+    for state, event_ids in changed.items():
+        connection.execute(
+            update(search_entry)
+            .with_hint(_BY_PK, dialect_name="mysql")
+            # Another job may have stored a final state meanwhile.
+            .where(entry.event_id.in_(sorted(event_ids)), entry.state < State.COMPLETED.value)
+            .values(state=state)
+        )
+    cursor = RefreshCursor(*rows[-1][:-1]) if len(rows) == limit else None
+    return sum(map(len, changed.values())), cursor
+
+
+def erase_keys(session: Session, recipient_id: bytes, event_id: bytes) -> None:
+    """Remove an event's correlation ID and ordering key. Call this when its envelope is erased."""
+    _lock_mark(session, recipient_id)  # Waits for a job that has read the old envelope.
+    session.connection().execute(
+        update(search_entry)
+        .filter_by(event_id=event_id)
+        .values(correlation_id=None, ordering_key=None)
+    )
+
+
+def delete_entries(session: Session, recipient_id: bytes, event_ids: Collection[bytes]) -> None:
+    """Delete the entries of events that leave an inbox, and the terms that only they used."""
+    _lock_mark(session, recipient_id)  # Waits for a job that has read these events.
+    connection, entry = session.connection(), search_entry.c
+    listed = entry.event_id.in_(sorted(event_ids))
+    used = connection.execute(
+        select(entry.tenant_id, entry.type_hash, entry.sender_hash)
+        .with_hint(search_entry, _BY_PK, "mysql")
+        .where(listed)
+        .distinct()
+    ).all()
+    if not used:
+        return
+    connection.execute(delete(search_entry).where(listed))
+    for kind in TermKind:
+        column = entry[f"{kind}_hash"]
+        for term_hash in sorted({getattr(row, column.name) for row in used}):
+            if connection.scalar(select(column).where(column == term_hash).limit(1)) is None:
+                key = {"tenant_id": used[0].tenant_id, "kind": kind.value, "term_hash": term_hash}
+                connection.execute(delete(search_term).filter_by(**key))
+
+
+def _lock_mark(session: Session, recipient_id: bytes) -> int:
+    """Lock an inbox's mark, which is created if necessary, and return its sequence number."""
+    connection = session.connection()
+    query = select(search_mark.c.sequence_number).filter_by(recipient_id=recipient_id)
+    if connection.scalar(query) is None:
+        row = {"recipient_id": recipient_id, "sequence_number": 0}
+        connection.execute(_insert_if_missing(search_mark), row)
+    return int(connection.execute(query.with_for_update()).scalar_one())
+
+
+def _extract_fields(
+    tenant_id: bytes, envelope: Mapping[str, Any], terms: dict[tuple[TermKind, str], bytes]
+) -> tuple[bytes | None, ...]:
+    """Return the last four columns of an entry, and add the event's terms to `terms`."""
+    used = (TermKind.TYPE, envelope["type"]), (TermKind.SENDER, read_sender(envelope))
+    for term in used:
+        if term not in terms:
+            terms[term] = hash_term(tenant_id, *term)
+    keys = (envelope["correlation_id"], envelope["ordering_key"])
+    return *(terms[term] for term in used), *(fold_key(key) if key else None for key in keys)
+
+
+def _add_terms(
+    session: Session, tenant_id: bytes, terms: Mapping[tuple[TermKind, str], bytes]
+) -> None:
+    rows: Sequence[dict[str, Any]] = [
+        {"tenant_id": tenant_id, "kind": kind.value, "term_hash": term_hash, "value": value}
+        for (kind, value), term_hash in sorted(terms.items())
+    ]
+    if rows:
+        session.connection().execute(_insert_if_missing(search_term), rows)
+
+
+def _insert_if_missing(table: Table) -> Insert:
+    return (
+        insert(table)
+        .prefix_with("IGNORE", dialect="mysql")
+        .prefix_with("OR IGNORE", dialect="sqlite")
+    )
+
+
+def _indexed_state(state: int) -> int:
+    return State.CLAIMABLE.value if state in PENDING_STATES else state
+
+
+_BY_PK = "FORCE INDEX (PRIMARY)"
+_INSERT_ENTRIES = BulkInsert(search_entry, *search_entry.c.keys())

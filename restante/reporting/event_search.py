@@ -1,0 +1,408 @@
+"""Search a tenant's events with filters (decision record 0021).
+
+A search walks the most selective index of `search_entry`, newest first, and checks each event
+against all filters. It adds the events that are not indexed yet, and those whose indexed state may
+be out of date. Archived events are not searched.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from itertools import islice
+from typing import Any
+
+import orjson
+from sqlalchemy import ColumnElement, Select, and_, case, func, select, true, union_all
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.cooperation import cooperative
+from restante.inbox import indexes
+from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
+from restante.inbox.read import effective_row_state
+from restante.inbox.rows import join_content, select_by_event_id, select_by_pk
+from restante.inbox.search_index import (
+    OPEN_STATES,
+    TermKind,
+    fold_key,
+    hash_term,
+    read_sender,
+    use_index,
+)
+from restante.lifecycle import STATUS_BY_STATE, State, Status
+from restante.permissions.roles import Permission
+from restante.quarantine.causes import select_latest_failures
+from restante.quarantine.selection import FailureFilter
+from restante.reporting.event_filter import EventFilter, EventKey
+from restante.reporting.unindexed_events import find_unindexed
+from restante.storage import pagination
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.accounts import project
+from restante.storage.tables.inbox import agent_inbox, event_content, lease_entry, scheduled_event
+from restante.storage.tables.search import search_entry
+
+SCAN_LIMIT = 5_000
+"""The number of index entries that one page may examine. Only combined filters need that many."""
+CHUNK_SIZE = 500
+COUNT_CAP = 2_000
+"""The number of entries that are counted to compare the indexes of combined filters."""
+RECENT_CHANGES = 200
+"""The number of events in each open state that a status filter checks for a recent change."""
+
+_Candidate = tuple[EventKey, bool]
+"""An examined event, and whether it matches."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListedEvent:
+    """An event in the tenant-wide list. A scheduled event has no sequence number."""
+
+    key: EventKey
+    event_id: str
+    recipient_id: str
+    sequence_number: int | None
+    status: Status
+    type: str
+    project: str
+    sender: str
+    correlation_id: str | None
+    ordering_key: str | None
+    attempts: int
+    max_attempts: int
+    available_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class Matches:
+    """The result of one step of a search.
+
+    Attributes:
+        resume_after: Where the next step starts, or None if there are no more events.
+        reached_limit: The step ended because it had examined SCAN_LIMIT entries.
+        omits_recent: The index is so far behind that some recent events were not searched.
+    """
+
+    keys: list[EventKey]
+    resume_after: EventKey | None = None
+    reached_limit: bool = False
+    omits_recent: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class EventPage:
+    """A page of events.
+
+    Attributes:
+        searched_to: The time that the search reached, if a limit ended the page early.
+        omits_recent: The index is so far behind that some recent events were not searched.
+    """
+
+    events: list[ListedEvent]
+    next_page_token: str | None = None
+    searched_to: datetime | None = None
+    omits_recent: bool = False
+
+
+def list_tenant_events(
+    session: Session,
+    administrator: Administrator,
+    filters: EventFilter,
+    *,
+    limit: int,
+    token: str | None = None,
+) -> EventPage:
+    """Return a page of the matching events, newest first, or soonest first if they are scheduled.
+
+    Raises:
+        PageTokenInvalid: The token does not belong to this list.
+    """
+    after = decode_position(session, administrator, filters, token)
+    found = find_matches(session, administrator, filters, limit=limit, after=after)
+    return EventPage(
+        load_events(session, filters, found.keys),
+        encode_position(session, administrator, filters, found.resume_after),
+        found.resume_after.available_at if found.resume_after and found.reached_limit else None,
+        found.omits_recent,
+    )
+
+
+def iter_event_ids(
+    session: Session, administrator: Administrator, filters: EventFilter
+) -> Iterator[bytes]:
+    """Yield the ids of all events that the list shows for a filter, in the same order.
+
+    The work is not bounded, so the caller must stop at its own limit.
+    """
+    after = None
+    while True:
+        found = find_matches(session, administrator, filters, limit=SCAN_LIMIT, after=after)
+        yield from (key.event_id for key in found.keys)
+        if (after := found.resume_after) is None:
+            return
+
+
+def find_matches(
+    session: Session,
+    administrator: Administrator,
+    filters: EventFilter,
+    *,
+    limit: int,
+    after: EventKey | None,
+) -> Matches:
+    """Return the keys of up to `limit` matching events that follow `after`."""
+    administrator.require(Permission.EVENTS_READ)
+    search = _Search(session, administrator, filters, limit, after, database_now(session))
+    return search.find_scheduled() if filters.status is Status.SCHEDULED else search.find()
+
+
+def encode_position(
+    session: Session, administrator: Administrator, filters: EventFilter, key: EventKey | None
+) -> str | None:
+    """Return the token of the page that follows `key`, or None if `key` is None."""
+    if key is None:
+        return None
+    position = [key.available_at.isoformat(), key.event_id.hex()]
+    return pagination.encode(session, _list_key(administrator, filters), position)
+
+
+def decode_position(
+    session: Session, administrator: Administrator, filters: EventFilter, token: str | None
+) -> EventKey | None:
+    """Return the position in a page token, or raise PageTokenInvalid."""
+    position = pagination.decode(session, _list_key(administrator, filters), token)
+    return position and EventKey(datetime.fromisoformat(position[0]), bytes.fromhex(position[1]))
+
+
+def _list_key(administrator: Administrator, filters: EventFilter) -> tuple[str, ...]:
+    # A relative range such as "the last hour" moves between pages.
+    return "events", administrator.tenant_id.hex(), repr(replace(filters, since=None))
+
+
+def load_events(
+    session: Session, filters: EventFilter, keys: Sequence[EventKey]
+) -> list[ListedEvent]:
+    """Load the events that `find_matches` has found, leaving out those that have moved since."""
+    if not keys:
+        return []
+    table, query = agent_inbox, _EVENTS
+    if filters.status is Status.SCHEDULED:
+        table, query = scheduled_event, without_columns(select(scheduled_event), CONTENT_COLUMNS)
+    listed = table.c.event_id.in_([key.event_id for key in keys])
+    rows = {row.event_id: row for row in session.connection().execute(query.where(listed))}
+    now = database_now(session)
+    return [_build_event(key, row, now) for key in keys if (row := rows.get(key.event_id))]
+
+
+_EVENTS = join_content(select_by_event_id(agent_inbox, event_content.c.envelope))
+
+
+def _build_event(key: EventKey, row: Any, now: datetime) -> ListedEvent:
+    envelope = orjson.loads(row.envelope)
+    return ListedEvent(
+        key=key,
+        event_id=encode_id(Prefix.EVENT, row.event_id),
+        recipient_id=encode_id(Prefix.AGENT, row.recipient_id),
+        sequence_number=getattr(row, "sequence_number", None),
+        status=STATUS_BY_STATE[effective_row_state(row, State(row.state), now)],
+        type=envelope["type"],
+        project=envelope["project"],
+        sender=read_sender(envelope),
+        correlation_id=envelope["correlation_id"],
+        ordering_key=envelope["ordering_key"],
+        attempts=getattr(row, "attempts", 0),
+        max_attempts=row.max_attempts,
+        available_at=row.available_at,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class _Search:
+    """The queries of one step of a search. Each returns at most one key more than `limit`."""
+
+    session: Session
+    administrator: Administrator
+    filters: EventFilter
+    limit: int
+    after: EventKey | None
+    now: datetime
+
+    def find(self) -> Matches:
+        if self.filters.cause is not None:
+            failures = self._select_failures(COUNT_CAP)
+            if self._count(failures) < COUNT_CAP:
+                return self._build_matches(self._match_ids(failures), None)
+        tenant_id = self.administrator.tenant_id
+        unindexed = find_unindexed(self.session, tenant_id, self.filters.recipient_id)
+        keys: set[EventKey] = set()
+        for condition in unindexed.conditions():
+            keys.update(self._match(select_by_pk(*_KEY_COLUMNS).where(condition)))
+        name, condition = self._choose_index()
+        indexed, horizon = self._collect(self._walk(lambda a, n: self._scan(name, condition, a, n)))
+        keys.update(indexed)
+        if name == "state":
+            keys.update(self._match_ids(self._select_recent_changes()))
+        newest = sorted((key for key in keys if horizon is None or key >= horizon), reverse=True)
+        return replace(self._build_matches(newest, horizon), omits_recent=unindexed.is_partial)
+
+    def find_scheduled(self) -> Matches:
+        event, filters = scheduled_event.c, self.filters
+        project_ids = self.session.connection().scalars(self._select_projects()).all()
+        matches = case((and_(true(), *filters.conditions(scheduled_event, self.now)), 1), else_=0)
+        query = select(event.due_at, event.event_id, matches).where(event.due_at.is_not(None))
+
+        def walk(scope: ColumnElement[bool], index: str) -> Iterator[_Candidate]:
+            hint = f"FORCE INDEX (ix_restante_scheduled_event_{index}_due_at_event_id)"
+            return self._walk(
+                lambda after, size: (
+                    query.with_hint(scheduled_event, hint, "mysql")
+                    .where(scope, *filters.in_range(scheduled_event, after))
+                    .order_by(event.due_at, event.event_id)
+                    .limit(size)
+                )
+            )
+
+        if filters.recipient_id is not None:
+            in_inbox = event.recipient_id == filters.recipient_id
+            walks = [walk(in_inbox & event.project_id.in_(project_ids), "recipient_id")]
+        else:
+            wanted = (each for each in project_ids if filters.project_id in (None, each))
+            walks = [walk(event.project_id == each, "project_id") for each in wanted]
+        return self._build_matches(*self._collect(heapq.merge(*walks)))
+
+    def _build_matches(self, keys: list[EventKey], horizon: EventKey | None) -> Matches:
+        if len(keys) > self.limit:
+            return Matches(keys[: self.limit], keys[self.limit - 1])
+        return Matches(keys, horizon, reached_limit=horizon is not None)
+
+    def _walk(self, build: Callable[[EventKey | None, int], Select[Any]]) -> Iterator[_Candidate]:
+        """Yield the rows of the query that `build` returns for a position and a number of rows."""
+        after, size = self.after, min(self.limit + 1, CHUNK_SIZE)
+        while True:
+            rows = self.session.connection().execute(build(after, size)).all()
+            for at, event_id, matches in cooperative(rows):
+                after = EventKey(at, event_id)
+                yield after, bool(matches)
+            if len(rows) < size:
+                return
+            size = CHUNK_SIZE
+
+    def _collect(self, candidates: Iterable[_Candidate]) -> tuple[list[EventKey], EventKey | None]:
+        """Return the first matches, and the last key examined if SCAN_LIMIT ended the scan."""
+        keys, last, remaining = [], None, iter(candidates)
+        for last, matches in islice(remaining, SCAN_LIMIT):
+            if matches:
+                keys.append(last)
+            if len(keys) > self.limit:
+                return keys, None
+        return keys, None if next(remaining, None) is None else last
+
+    def _choose_index(self) -> tuple[str, ColumnElement[bool]]:
+        """Return the name and condition of the index that has the fewest entries for the filter."""
+        entry, filters, tenant_id = search_entry.c, self.filters, self.administrator.tenant_id
+        in_tenant = entry.tenant_id == tenant_id
+        # A tie goes to the first. The states come last, because they can be out of date.
+        choices: dict[str, ColumnElement[bool]] = {}
+        for name in ("correlation_id", "ordering_key"):
+            if key := getattr(filters, name):
+                choices[name] = in_tenant & (entry[name] == fold_key(key))
+        for kind in TermKind:
+            if value := getattr(filters, kind):
+                choices[kind] = entry[f"{kind}_hash"] == hash_term(tenant_id, kind, value)
+        if filters.recipient_id is not None:
+            choices["inbox"] = entry.recipient_id == filters.recipient_id
+        if filters.project_id is not None:
+            choices["project"] = entry.project_id == filters.project_id
+        if (state := self._indexed_state()) is not None:
+            choices["state"] = in_tenant & (entry.state == state.value)
+        if len(choices) < 2:
+            return next(iter(choices.items()), ("time", in_tenant))
+        return min(
+            choices.items(),
+            key=lambda choice: self._count(self._select_entries(*choice, self.after, COUNT_CAP)),
+        )
+
+    def _indexed_state(self) -> State | None:
+        status = self.filters.status if self.filters.cause is None else Status.QUARANTINED
+        return next((state for state, each in STATUS_BY_STATE.items() if each is status), None)
+
+    def _select_entries(
+        self, index: str, condition: ColumnElement[bool], after: EventKey | None, limit: int
+    ) -> Select[Any]:
+        entry = search_entry.c
+        return (
+            select(entry.event_id)
+            .with_hint(search_entry, use_index(index), "mysql")
+            .where(condition, *self.filters.in_range(search_entry, after))
+            .order_by(entry.available_at.desc(), entry.event_id.desc())
+            .limit(limit)
+        )
+
+    def _scan(
+        self, index: str, condition: ColumnElement[bool], after: EventKey | None, limit: int
+    ) -> Select[Any]:
+        entry = search_entry.c
+        is_match = select(agent_inbox.c.event_id).where(
+            indexes.is_event_of(search_entry),
+            entry.tenant_id == self.administrator.tenant_id,
+            *self.filters.conditions(agent_inbox, self.now),
+        )
+        matches = is_match.correlate(search_entry).scalar_subquery().is_not(None)
+        query = self._select_entries(index, condition, after, limit)
+        return query.with_only_columns(entry.available_at, entry.event_id, matches)
+
+    def _select_recent_changes(self) -> Select[Any]:
+        """Select the ids of events that may have entered the wanted state since the job saw them."""
+        entry, wanted = search_entry.c, self._indexed_state()
+        in_tenant = entry.tenant_id == self.administrator.tenant_id
+        parts = [
+            self._select_entries(
+                "state", in_tenant & (entry.state == state.value), self.after, RECENT_CHANGES
+            )
+            for state in OPEN_STATES
+            if state is not wanted
+        ]
+        if wanted is State.QUARANTINED:
+            parts = [self._select_failures(RECENT_CHANGES)]
+        elif wanted is State.CLAIMED:
+            leases = indexes.select_events(lease_entry, agent_inbox.c.event_id)
+            in_projects = lease_entry.c.project_id.in_(self._select_projects())
+            parts.append(leases.where(in_projects).limit(RECENT_CHANGES))
+        return select(union_all(*(select(p.subquery().c.event_id) for p in parts)).subquery())
+
+    def _select_failures(self, limit: int) -> Select[Any]:
+        by_cause = FailureFilter(failure_signature=self.filters.cause)
+        return select_latest_failures(self.administrator, by_cause, limit)
+
+    def _select_projects(self) -> Select[Any]:
+        tenant_id = self.administrator.tenant_id
+        return select(project.c.project_id).where(project.c.tenant_id == tenant_id)
+
+    def _count(self, query: Select[Any]) -> int:
+        count = select(func.count()).select_from(query.subquery())
+        return self.session.connection().execute(count).scalar_one()
+
+    def _match_ids(self, ids: Select[Any]) -> list[EventKey]:
+        listed = ids.subquery()
+        query = select_by_event_id(*_KEY_COLUMNS).prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        return self._match(
+            query.join_from(listed, agent_inbox, agent_inbox.c.event_id == listed.c.event_id)
+        )
+
+    def _match(self, query: Select[Any]) -> list[EventKey]:
+        rows = self.session.connection().execute(
+            query.where(
+                *self.filters.in_range(agent_inbox, self.after),
+                *self.filters.conditions(agent_inbox, self.now),
+            )
+            .distinct()
+            .order_by(*(column.desc() for column in _KEY_COLUMNS))
+            .limit(self.limit + 1)
+        )
+        return [EventKey(*row) for row in rows]
+
+
+_KEY_COLUMNS = (agent_inbox.c.available_at, agent_inbox.c.event_id)

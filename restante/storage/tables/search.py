@@ -1,0 +1,66 @@
+"""Tables for the console's event search. A background job fills them (decision record 0021)."""
+
+from __future__ import annotations
+
+from sqlalchemy import Column, Index, SmallInteger, String, Table
+from sqlalchemy.types import BINARY, VARBINARY
+
+from restante.storage.types import TABLE_OPTIONS, Id, Instant, Number, ascii_text, metadata
+
+KEY_BYTES = 128
+
+# One event of agent_inbox. The row only leads to the event: every search checks the event itself.
+search_entry = Table(
+    "restante_search_entry",
+    metadata,
+    Column("event_id", Id, primary_key=True),
+    Column("tenant_id", Id, nullable=False),
+    Column("recipient_id", Id, nullable=False),
+    Column("sequence_number", Number, nullable=False),
+    Column("project_id", Id, nullable=False),
+    Column("available_at", Instant, nullable=False),
+    # The state that the job last saw. All pending states are stored as claimable.
+    Column("state", SmallInteger, nullable=False),
+    # The keys of the event's rows in search_term.
+    Column("type_hash", BINARY(8), nullable=False),
+    Column("sender_hash", BINARY(8), nullable=False),
+    # The start of the value, case-folded, as UTF-8.
+    Column("correlation_id", VARBINARY(KEY_BYTES), nullable=True),
+    Column("ordering_key", VARBINARY(KEY_BYTES), nullable=True),
+    # Each index lists the events of one filter in time order.
+    *(
+        Index(f"ix_restante_search_entry_by_{name}", *columns, "available_at", "event_id")
+        for name, columns in (
+            ("time", ["tenant_id"]),
+            ("inbox", ["recipient_id"]),
+            ("project", ["project_id"]),
+            ("state", ["state", "tenant_id"]),
+            ("type", ["type_hash"]),
+            ("sender", ["sender_hash"]),
+            ("correlation_id", ["tenant_id", "correlation_id"]),
+            ("ordering_key", ["tenant_id", "ordering_key"]),
+        )
+    ),
+    **TABLE_OPTIONS,
+)
+
+# An event type or a sender's name that at least one row of search_entry has.
+search_term = Table(
+    "restante_search_term",
+    metadata,
+    Column("tenant_id", Id, primary_key=True),
+    # "type" or "sender".
+    Column("kind", ascii_text(8), primary_key=True),
+    Column("term_hash", BINARY(8), primary_key=True),
+    Column("value", String(320), nullable=False),
+    **TABLE_OPTIONS,
+)
+
+# How far one inbox has been indexed. Lock this row to add, erase or delete the inbox's entries.
+search_mark = Table(
+    "restante_search_mark",
+    metadata,
+    Column("recipient_id", Id, primary_key=True),
+    Column("sequence_number", Number, nullable=False),
+    **TABLE_OPTIONS,
+)
