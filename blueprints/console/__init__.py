@@ -30,6 +30,7 @@ from blueprints.console.inboxes import (
     conversations,
     credentials,
     erasure,
+    event_list,
     events,
     leases,
     rooms,
@@ -51,7 +52,7 @@ __all__ = ["install"]
 blueprint = Blueprint("console", __name__)
 errors.register_error_pages(blueprint)
 for _module in (
-    *(overview, search, live, layout),
+    *(overview, search, event_list, live, layout),
     *(sign_in, oidc, sudo, account, passkeys, device, consent),
     *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
     *(new_agent, connect, send_event, checklist),
@@ -78,6 +79,7 @@ def install(app: Flask) -> None:
         success_rate=callback_health.describe_success_rate,
         attempt_result=callback_health.describe_result,
         untrusted=filters.untrusted,
+        highlight=filters.highlight,
         untrusted_block=filters.untrusted_block,
         error_summary=summarize_error,
         error_trace=filters.error_trace,

@@ -8,6 +8,8 @@ from urllib.parse import urlencode
 
 from blueprints.console.forms import parse_datetime
 
+MAX_SUGGESTIONS = 100
+
 
 def with_query(path: str, *parameters: Mapping[str, object]) -> str:
     """Return `path` with a query string. Later parameters win, and empty values are left out."""

@@ -51,6 +51,15 @@ def untrusted(text: str | None, max_length: int = _MAX_TEXT_LENGTH) -> Markup:
     return Markup("<bdi>{}</bdi>").format(escape(escape_invisible(truncated)))
 
 
+def highlight(text: str, wanted: str) -> Markup:
+    """Escape text as `untrusted` does, in full, and mark the first match of `wanted` in any case."""
+    found = re.search(re.escape(wanted), text, re.IGNORECASE) if wanted else None
+    if found is None:
+        return untrusted(text, len(text))
+    parts = (text[: found.start()], found[0], text[found.end() :])
+    return Markup("<bdi>{}<mark>{}</mark>{}</bdi>").format(*map(escape_invisible, parts))
+
+
 def untrusted_block(text: str) -> Markup:
     """Escape multi-line text as `untrusted` does, keeping line breaks, tabs and its full length."""
     parts = re.split("([\n\t])", text.replace("\r\n", "\n"))

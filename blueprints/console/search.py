@@ -1,91 +1,172 @@
-"""Search by exact id, agent name or correlation id. It never scans events."""
+"""The search box: ids lead to their page, and other text to grouped results."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
 from flask import Blueprint, Response, request, url_for
 
+from blueprints.console.filter_bar import with_query
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
-from blueprints.console.responses import redirect
+from blueprints.console.responses import MAX_URL_LENGTH, redirect, render, safe_next_url
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names, find_agent_id_by_name
-from restante.errors import NotFound
 from restante.permissions.roles import Permission
-from restante.quarantine import jobs
-from restante.reporting.assignments import read_assignment
-from restante.reporting.event_detail import inspect_event, list_correlated_events
-from restante.reporting.rooms import read_room
-from restante.schedules.manage import get_schedule
-from restante.sources.manage import get_source
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.reporting.error_search import ErrorMatch, find_errors
+from restante.reporting.id_search import Location, complete_event_id, locate
+from restante.reporting.name_search import find_by_name
+from restante.reporting.search_terms import find_event_values
+from restante.storage.ids import Prefix
 from restante.storage.transaction import Session
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("search", __name__)
 
-MAX_RESULTS = 200
-MAX_QUERY_LENGTH = 200
+MAX_QUERY_LENGTH = 320
+MAX_RESULTS = 10
+"""The number of results in each group of the results page."""
+MAX_SUGGESTIONS = 3
+_PUBLIC_ID = re.compile(r"(?<![a-z0-9])([a-z]{2,4})_([0-9a-f]{32})(?![0-9a-f])")
+_SHORT_EVENT_ID = re.compile(r"(?:evt_)?([0-9a-f]{12,32})…?")
+
+
+@dataclass(frozen=True, slots=True)
+class _Page:
+    """The page of one kind of resource: its endpoint, its URL variable and who may open it."""
+
+    title: str
+    endpoint: str
+    variable: str | None
+    permission: Permission = Permission.EVENTS_READ
+
+
+_PAGES = {
+    Prefix.EVENT: _Page("Events", "events.show", "event_id"),
+    Prefix.AGENT: _Page("Agents", "inboxes.show", "agent_id"),
+    Prefix.SERVICE: _Page("Services", "services.show", "service_id", Permission.AGENTS_READ),
+    Prefix.PROJECT: _Page("Projects", "projects.show", "slug", Permission.AGENTS_READ),
+    Prefix.ROOM: _Page("Rooms", "rooms.show", "room_id"),
+    Prefix.SOURCE: _Page("Sources", "sources.show", "source_id", Permission.SOURCES_READ),
+    Prefix.SCHEDULE: _Page("Schedules", "schedules.show", "schedule_id", Permission.SCHEDULES_READ),
+    Prefix.OPERATOR: _Page("Members", "members.show", "operator_id", Permission.OPERATORS_READ),
+    Prefix.TEMPLATE: _Page(
+        "Scope templates", "scope_templates.show", "template_id", Permission.AGENTS_READ
+    ),
+    Prefix.CALLBACK: _Page("Webhooks", "callbacks.show", "callback_id", Permission.CALLBACKS_READ),
+    Prefix.ASSIGNMENT: _Page("Assignments", "assignments.show", "assignment_id"),
+    Prefix.JOB: _Page("Jobs", "jobs.show", "job_id", Permission.QUARANTINE_READ),
+    Prefix.AUDIT: _Page("Audit log", "audit.show", "entry_id", Permission.AUDIT_READ),
+    Prefix.TENANT: _Page("Tenant", "overview.index", None),
+}
+_NAMED = (
+    *(Prefix.AGENT, Prefix.SERVICE, Prefix.PROJECT, Prefix.ROOM),
+    *(Prefix.SOURCE, Prefix.SCHEDULE, Prefix.TEMPLATE, Prefix.OPERATOR),
+)
+_EVENT_VALUES = {
+    "type": ("Event types", "console.events.index"),
+    "correlation_id": ("Conversations", "console.conversations.show"),
+    "ordering_key": ("Ordering keys", "console.events.index"),
+    "sender": ("Events by sender", "console.events.index"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """A link to something that was found. An error has `error` in place of a `text`."""
+
+    url: str
+    text: str = ""
+    error: ErrorMatch | None = None
 
 
 @blueprint.get("/search")
 @permission_required(Permission.EVENTS_READ)
 def index(session: Session) -> Response:
-    """Redirect to an exact match, or list the events that have the query as their correlation id."""
-    query = request.args.get("q", "").strip()[:MAX_QUERY_LENGTH]
-    if path := _find_exact_match(session, query):
-        return redirect(path)
-    admin = current_user.admin
-    events, has_more = (
-        list_correlated_events(session, admin, query, limit=MAX_RESULTS) if query else ([], False)
-    )
+    """Redirect to the page of an id or of the only matching agent, or list the results by kind."""
+    query = _read_query()
+    if found := _find_id(session, request.args.get("q", "")[:MAX_URL_LENGTH]):
+        return redirect(found[1].url)
+    groups = _find_groups(session, query, MAX_RESULTS + 1)
+    texts = {result.text for results in groups.values() for result in results}
+    if texts == {query} and groups.keys() - {"Events by sender"} == {"Agents"}:
+        return redirect(groups["Agents"][0].url)
+    if list(groups) == ["Events"] and len(texts) == 1:
+        return redirect(groups["Events"][0].url)
     return render_page(
-        "search.html",
-        session,
-        section="search",
-        status=200 if events or not query else 404,
-        q=query,
-        events=events,
-        has_more=has_more,
-        names=display_names(session, admin.tenant_id, [event.recipient_id for event in events]),
+        "search.html", session, section="search", q=query, groups=groups, limit=MAX_RESULTS
     )
 
 
-def _find_exact_match(session: Session, query: str) -> str | None:
-    """Return the URL of the resource with this id, or of the agent with this name."""
-    try:
-        url = _find_by_id(session, query)
-    except NotFound:  # Another tenant's id gives the same result as an unknown id.
-        return None
-    tenant_id = current_user.admin.tenant_id
-    if (
-        url is None
-        and query
-        and (agent_id := find_agent_id_by_name(session, tenant_id, query)) is not None
-    ):
-        return url_for("console.inboxes.show", agent_id=encode_id(Prefix.AGENT, agent_id))
-    return url
+@blueprint.get("/search/suggestions")
+@permission_required(Permission.EVENTS_READ)
+def suggestions(session: Session) -> Response:
+    """Return the first results as the options of the search box's list."""
+    query = _read_query()
+    found = _find_id(session, query)
+    groups = {found[0]: [found[1]]} if found else _find_groups(session, query, MAX_SUGGESTIONS)
+    return render("_search_suggestions.html", q=query, groups=groups)
 
 
-def _find_by_id(session: Session, query: str) -> str | None:
-    admin = current_user.admin
-    if (raw_id := decode_id(Prefix.EVENT, query)) is not None:
-        return url_for(
-            "console.events.show", event_id=inspect_event(session, admin, raw_id).event_id
-        )
-    if (raw_id := decode_id(Prefix.JOB, query)) is not None:
-        return url_for("console.jobs.show", job_id=jobs.read_job(session, admin, raw_id).public_id)
-    if (raw_id := decode_id(Prefix.ASSIGNMENT, query)) is not None:
-        assignment = read_assignment(session, admin, raw_id).assignment
-        return url_for("console.assignments.show", assignment_id=assignment.assignment_id)
-    if (raw_id := decode_id(Prefix.ROOM, query)) is not None:
-        return url_for("console.rooms.show", room_id=read_room(session, admin, raw_id).public_id)
-    if decode_id(Prefix.SOURCE, query) is not None:
-        source = get_source(session, admin, query)
-        return url_for("console.sources.show", source_id=source.public_id)
-    if (raw_id := decode_id(Prefix.SCHEDULE, query)) is not None:
-        schedule = get_schedule(session, admin, raw_id)
-        return url_for("console.schedules.show", schedule_id=schedule.public_id)
-    if decode_id(Prefix.AGENT, query) is not None and display_names(
-        session, admin.tenant_id, [query]
-    ):
-        return url_for("console.inboxes.show", agent_id=query)
+def _read_query() -> str:
+    return request.args.get("q", "").strip()[:MAX_QUERY_LENGTH]
+
+
+def _find_id(session: Session, text: str) -> tuple[str, Result] | None:
+    """Return the group and the result for an id, alone or within other text, or a console URL."""
+    text, own_url = text.strip(), app_state().settings.public_url
+    ids = _PUBLIC_ID.findall(text.lower())[-3:] or _PUBLIC_ID.findall("".join(text.lower().split()))
+    if re.fullmatch("[0-9a-f]{32}", text):
+        ids = [(prefix, text) for prefix in Prefix]
+    for name, digits in reversed(ids[: len(Prefix)]):
+        with suppress(ValueError):  # The prefix is unknown.
+            location = locate(session, current_user.admin, Prefix(name), bytes.fromhex(digits))
+            if location is not None and current_user.can(_PAGES[location.prefix].permission):
+                url = _build_url(location)
+                if name == Prefix.KEY and location.prefix is Prefix.AGENT:
+                    url = url_for("console.credentials.index", agent_id=location.id)
+                return _PAGES[location.prefix].title, Result(url, f"{name}_{digits}")
+    if not ids and text.startswith(f"{own_url}/"):
+        path = safe_next_url(text.removeprefix(own_url), max_length=MAX_URL_LENGTH)
+        return None if path is None else ("Pages", Result(path, path))
     return None
+
+
+def _find_groups(session: Session, query: str, limit: int) -> dict[str, list[Result]]:
+    """Return up to `limit` results of each kind that has any, by the title of its group."""
+    groups = _iter_groups(session, query, limit) if query else ()
+    return {title: results for title, results in groups if results}
+
+
+def _iter_groups(session: Session, query: str, limit: int) -> Iterator[tuple[str, list[Result]]]:
+    admin = current_user.admin
+    if short_id := _SHORT_EVENT_ID.fullmatch(query.lower()):
+        ids = complete_event_id(session, admin, short_id[1], limit=limit)
+        yield "Events", [Result(_build_url(Location(Prefix.EVENT, each)), each) for each in ids]
+    for prefix in _NAMED:
+        if current_user.can(_PAGES[prefix].permission):
+            named = find_by_name(session, admin, prefix, query, limit=limit)
+            links = [Result(_build_url(Location(prefix, each.id)), each.name) for each in named]
+            yield _PAGES[prefix].title, links
+    values = find_event_values(session, admin, query, limit=limit)
+    for field, (title, endpoint) in _EVENT_VALUES.items():
+        path = url_for(endpoint)
+        yield title, [Result(with_query(path, {field: value}), value) for value in values[field]]
+    if current_user.can(Permission.QUARANTINE_READ):
+        errors = find_errors(session, admin, query, limit=limit)
+        yield "Errors", [Result(_build_error_url(error), error=error) for error in errors]
+
+
+def _build_url(location: Location) -> str:
+    page = _PAGES[location.prefix]
+    values: dict[str, Any] = {page.variable: location.id} if page.variable else {}
+    return url_for(f"console.{page.endpoint}", **values)
+
+
+def _build_error_url(error: ErrorMatch) -> str:
+    if error.is_quarantined:
+        return url_for("console.quarantine.show_cause", signature=error.failure_signature)
+    return url_for("console.events.show", event_id=error.event_id)

@@ -18,17 +18,20 @@ from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.inbox import indexes
+from restante.inbox.envelope import has_field
 from restante.lifecycle import State
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import (
     agent_inbox,
     blocked_event,
+    event_content,
     inbox,
     ordering_key,
     queue_entry,
 )
 from restante.storage.tables.quarantine import event_failure
+from restante.storage.text import contains_text
 
 MAX_JOB_EVENTS = 50_000
 """The maximum number of events in one job. A larger selection is marked as `capped`."""
@@ -42,6 +45,19 @@ _SUPERSEDED = (
 _IS_REMOVED = "belongs to an agent that was removed. Discard the event instead."
 _IS_ASSIGNED = (
     "belongs to an assignment and cannot be amended. Redrive the event or reassign the assignment."
+)
+_EVENT = agent_inbox.alias("failed_event")
+_ENVELOPE = (
+    select(event_content.c.envelope)
+    .join_from(
+        _EVENT,
+        event_content,
+        (event_content.c.recipient_id == _EVENT.c.recipient_id)
+        & (event_content.c.sequence_number == _EVENT.c.sequence_number),
+    )
+    .where(_EVENT.c.event_id == event_failure.c.event_id)
+    .correlate(event_failure)
+    .scalar_subquery()
 )
 _OrderingKeyId = tuple[bytes, bytes, bytes]
 
@@ -63,12 +79,21 @@ class SelectedEventRow(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailureFilter:
-    """Conditions that quarantined events must all match. `until` is exclusive. Times are UTC."""
+    """Conditions that quarantined events must all match. `until` is exclusive. Times are UTC.
+
+    Attributes:
+        code: The exact error code.
+        error_text: A part of the error code or message, in any case.
+        sender: The sender's name when it published the event.
+    """
 
     failure_signature: str | None = None
     recipient_id: bytes | None = None
     project_id: bytes | None = None
     code: str | None = None
+    error_text: str | None = None
+    type: str | None = None
+    sender: str | None = None
     quarantine_reason: str | None = None
     since: datetime | None = None
     until: datetime | None = None
@@ -76,7 +101,8 @@ class FailureFilter:
     @property
     def splits_causes(self) -> bool:
         """Whether the filter can select part of a cause by anything other than time."""
-        return any((self.recipient_id, self.project_id, self.code, self.quarantine_reason))
+        texts = (self.code, self.error_text, self.type, self.sender, self.quarantine_reason)
+        return any((self.recipient_id, self.project_id, *texts))
 
     def index_hint(self) -> str:
         """Return the hint for the index that has the matching events in time order."""
@@ -107,6 +133,10 @@ class FailureFilter:
             (column.quarantine_reason, self.quarantine_reason),
         )
         found = [name == value for name, value in equal if value is not None]
+        if text := self.error_text:
+            found.append(contains_text(column.code, text) | contains_text(column.message, text))
+        fields = (("type", self.type), ("name", self.sender))
+        found += [has_field(_ENVELOPE, name, value) for name, value in fields if value]
         if self.since is not None:
             found.append(column.quarantined_at >= self.since)
         if self.until is not None:

@@ -119,6 +119,8 @@ def _configure_sqlite(engine: Engine) -> Engine:
     def _on_connect(connection: sqlite3.Connection, record: Any) -> None:
         connection.isolation_level = None
         register_clock_functions(connection)
+        # The built-in function only knows ASCII, unlike that of MySQL.
+        connection.create_function("lower", 1, lambda text: text and text.lower())
         # secure_delete overwrites deleted content, which would otherwise stay in free pages.
         for pragma in (
             "journal_mode=WAL",

@@ -13,6 +13,12 @@
       if (!value || [...list?.options ?? []].some((option) => option.value === value)) form.requestSubmit();
     }
   });
+  document.addEventListener("submit", (event) => {
+    if (!inBar(event, "form")) return;
+    for (const input of event.target.querySelectorAll("input[type=search]")) {
+      if (input.value !== input.defaultValue) input.value = input.value.trim();
+    }
+  });
   document.addEventListener("formdata", (event) => {
     if (!inBar(event, "form")) return;
     for (const [name, value] of [...event.formData]) if (value === "") event.formData.delete(name);

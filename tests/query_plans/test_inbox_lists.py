@@ -20,7 +20,8 @@ from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
 from restante.reporting.alerts import list_nearly_full_inboxes, load_alerts
-from restante.reporting.events import EventFilter, list_tenant_events
+from restante.reporting.event_filter import EventFilter
+from restante.reporting.event_search import list_tenant_events
 from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids

@@ -2,29 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from datetime import datetime, timedelta
-from urllib.parse import urlencode
+from datetime import datetime
 
 from flask import Blueprint, Response, make_response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import INVALID_DATETIME, parse_datetime
 from blueprints.console.guard import deny, permission_required
+from blueprints.console.inboxes.event_list import render_event_list
 from blueprints.console.inboxes.timeline import build_timeline, find_replacement
 from blueprints.console.layout import render_page
-from blueprints.console.quarantine.filter import INVALID_CHOICE, TIME_RANGES, UNKNOWN_ID
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import add_security_headers, redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names, find_agent_id_by_name
+from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import load_redacted_paths
 from restante.errors import EventFinal, NotFound, RepublishRefused, RestanteError
 from restante.inbox.cancel import cancel_as_administrator
 from restante.inbox.provenance import WORK_ASSIGNMENT
 from restante.lifecycle import FINAL_STATUSES, Status
-from restante.permissions.principal import Project
 from restante.permissions.roles import Permission, PermissionDenied
 from restante.quarantine.listing import COUNT_CAP, count_by_cause
 from restante.quarantine.republish import republish
@@ -39,22 +35,13 @@ from restante.reporting.event_detail import (
     read_content,
     read_payload,
 )
-from restante.reporting.events import (
-    MAX_INBOXES,
-    SCAN_LIMIT,
-    EventFilter,
-    EventPage,
-    list_tenant_events,
-)
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("events", __name__)
 
 PAGE_SIZE = 25
-STATES = tuple(status for status in Status if status is not Status.SCHEDULED)
-FILTER_FIELDS = ("inbox", "type", "project", "state", "hours", "since")
 MAX_CHAIN_EVENTS = 20
 MAX_THREAD_EVENTS = 20
 
@@ -63,39 +50,7 @@ MAX_THREAD_EVENTS = 20
 @permission_required(Permission.EVENTS_READ)
 def index(session: Session) -> Response:
     """List one page of events, newest first, filtered by the query string."""
-    admin = current_user.admin
-    fields = {
-        name: text for name in FILTER_FIELDS if (text := request.args.get(name, "").strip()[:190])
-    }
-    projects = load_projects(session, admin.tenant_id)
-    event_filter, errors = (
-        _build_filter(session, admin.tenant_id, fields, projects),
-        _validate_filter(fields),
-    )
-    page = EventPage([], None, truncated=False, omits_inboxes=False)
-    if not errors:
-        token = request.args.get("page")
-        page = list_tenant_events(session, admin, event_filter, limit=PAGE_SIZE, token=token)
-    inbox_id = (
-        None if event_filter.recipient_id in (None, UNKNOWN_ID) else event_filter.recipient_id
-    )
-    return render_page(
-        "inboxes/events.html",
-        session,
-        section="events",
-        page=page,
-        filters=fields,
-        errors=errors,
-        query=urlencode(fields),
-        is_first_page="page" not in request.args,
-        inbox_id=inbox_id and encode_id(Prefix.AGENT, inbox_id),
-        names=display_names(session, admin.tenant_id, [row.recipient_id for row in page.events]),
-        projects=sorted(projects),
-        states=STATES,
-        hours=TIME_RANGES,
-        scan_limit=SCAN_LIMIT,
-        max_inboxes=MAX_INBOXES,
-    )
+    return render_event_list(session)
 
 
 @blueprint.get("/events/unread")
@@ -116,41 +71,6 @@ def unread(session: Session) -> Response:
             project.id: slug for slug, project in load_projects(session, admin.tenant_id).items()
         },
     )
-
-
-def _build_filter(
-    session: Session, tenant_id: bytes, fields: Mapping[str, str], projects: Mapping[str, Project]
-) -> EventFilter:
-    """Build the event filter. An unknown inbox or project matches no event."""
-    recipient_id = project_id = since = None
-    if "inbox" in fields:
-        recipient_id = find_agent_id_by_name(session, tenant_id, fields["inbox"]) or UNKNOWN_ID
-    if "project" in fields:
-        project = projects.get(fields["project"])
-        project_id = UNKNOWN_ID if project is None else project.id
-    if "since" in fields:
-        since = parse_datetime(fields["since"])
-    elif fields.get("hours") in TIME_RANGES:
-        since = database_now(session) - timedelta(hours=int(fields["hours"]))
-    return EventFilter(
-        recipient_id=recipient_id,
-        project_id=project_id,
-        type=fields.get("type"),
-        status=next((state for state in STATES if state == fields.get("state")), None),
-        since=since,
-    )
-
-
-def _validate_filter(fields: Mapping[str, str]) -> dict[str, str]:
-    """Return an error for each invalid filter field."""
-    errors = {}
-    if fields.get("state", STATES[0]) not in STATES:
-        errors["state"] = INVALID_CHOICE
-    if fields.get("hours", "1") not in TIME_RANGES:
-        errors["hours"] = INVALID_CHOICE
-    if "since" in fields and parse_datetime(fields["since"]) is None:
-        errors["since"] = INVALID_DATETIME
-    return errors
 
 
 @blueprint.get("/events/<event_id>")

@@ -39,7 +39,9 @@ _FILTER_LABELS = {
     "cause": "cause",
     "project": "project",
     "inbox": "inbox",
-    "code": "error code",
+    "code": "error",
+    "type": "type",
+    "sender": "sender",
     "reason": "reason",
     "hours": "time range",
     "since": "since",
@@ -177,7 +179,7 @@ def parse_filter(
     if cause is not None and not _CAUSE.fullmatch(cause):
         cause = "none"
     times = {
-        name: parse_datetime(fields[name])
+        name: parse_datetime(fields[name], timedelta(days=name == "until"))
         for name in ("since", "until", COUNTED_AT_FIELD)
         if name in fields
     }
@@ -189,13 +191,17 @@ def parse_filter(
     if fields.get(ALL_FIELD, "yes") != "yes":
         errors[ALL_FIELD] = INVALID_CHOICE
     since, counted_at = times.get("since"), times.get(COUNTED_AT_FIELD)
+    if "until" in fields:  # A custom range replaces a preset.
+        fields.pop("hours", None)
     if since is None and fields.get("hours") in TIME_RANGES:
         since = database_now(session) - timedelta(hours=int(fields["hours"]))
     filter_ = FailureFilter(
         failure_signature=cause,
         recipient_id=UNKNOWN_ID if errors else recipient_id,
         project_id=project_id,
-        code=fields.get("code"),
+        error_text=fields.get("code"),
+        type=fields.get("type"),
+        sender=fields.get("sender"),
         quarantine_reason=fields.get("reason"),
         since=since,
         until=min((at for at in (times.get("until"), counted_at) if at), default=None),

@@ -8,6 +8,7 @@ from typing import Any
 import orjson
 from flask import Blueprint, Response, request, url_for
 
+from blueprints.console.filter_bar import MAX_SUGGESTIONS
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
@@ -16,6 +17,7 @@ from blueprints.console.user import current_user
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.inbox.publishing.reachability import POLLING_WINDOW
+from restante.inbox.search_index import TermKind
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import (
     MAX_GROUPS,
@@ -33,6 +35,8 @@ from restante.reporting.cause_breakdown import load_breakdown
 from restante.reporting.event_detail import read_content
 from restante.reporting.inboxes import read_inbox
 from restante.storage.ids import Prefix, encode_id
+from restante.reporting.name_search import list_agent_names
+from restante.reporting.search_terms import list_terms
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("quarantine", __name__)
@@ -174,9 +178,13 @@ def _render_not_found(session: Session) -> Response:
 
 
 def _filter_choices(session: Session) -> dict[str, Any]:
-    tenant_id = current_user.operator.tenant_id
+    admin = current_user.admin
+    terms = {
+        kind.value: list_terms(session, admin, kind, limit=MAX_SUGGESTIONS) for kind in TermKind
+    }
     return {
-        "projects": sorted(load_projects(session, tenant_id)) if tenant_id else [],
+        "projects": sorted(load_projects(session, admin.tenant_id)),
+        "suggestions": {**terms, "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS)},
         "reasons": REASON_LABELS,
         "hours": TIME_RANGES,
         "may_redrive": current_user.can(Permission.EVENTS_REDRIVE),

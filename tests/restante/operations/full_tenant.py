@@ -19,6 +19,7 @@ from restante.storage.tables.accounts import tenant
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.policies import POLICIES, Owner
 from restante.storage.transaction import Database
+from restante_server.jobs.search_index import SearchIndexJob
 from tests.factories import Mailbox, make_tenant, pass_time
 
 SECRET = b"do-not-export"
@@ -32,7 +33,7 @@ _REAL_TABLES = {
         *("tenant", "project", "principal", "granted_scope", "inbox", "audit_chain", "audit_entry"),
         *("agent_inbox", "event_content", "scheduled_event", "archived_event", "event_failure"),
         *("queue_entry", "lease_entry", "timer_entry", "ordering_key", "blocked_event"),
-        *("event_correlation", "notification"),
+        *("event_correlation", "notification", "search_entry", "search_term", "search_mark"),
     )
 }
 # Every other table gets one generated row for each entry here, or else one.
@@ -155,8 +156,9 @@ def _add_events(full: FullTenant) -> None:
     leased = mail.publish(ordering_key=marker, **fields)
     mail.take_one()
     mail.publish(ordering_key=marker, payload=BIG_NUMBERS)
-    mail.publish(expires_in_seconds=3_600, **fields)
+    mail.publish(type="expiring", expires_in_seconds=3_600, **fields)
     scheduled = mail.publish(delay_seconds=3_600, **fields)
+    SearchIndexJob(full.database).run_once()
     for name, column, value in (
         ("tenant", "tenant_id", full.id),
         ("project", "project_id", mail.tenant.projects["p"].id),

@@ -15,7 +15,8 @@ from restante.quarantine import causes, listing
 from restante.quarantine.causes import load_trends
 from restante.quarantine.selection import FailureFilter
 from restante.reporting import assignments, rooms
-from restante.reporting.events import EventFilter, list_tenant_events
+from restante.reporting.event_filter import EventFilter
+from restante.reporting.event_search import list_tenant_events
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import poison
 

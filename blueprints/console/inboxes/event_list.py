@@ -1,0 +1,198 @@
+"""The tenant's event list, with its side panel, payload previews and payload search."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from flask import Blueprint, Response, request, url_for
+
+from blueprints.console.filter_bar import MAX_SUGGESTIONS, with_query
+from blueprints.console.guard import permission_required
+from blueprints.console.inboxes.event_filter import (
+    FILTER_FIELDS,
+    ParsedFilter,
+    parse_event_filter,
+)
+from blueprints.console.json_format import with_redaction_labels
+from blueprints.console.layout import render_page
+from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
+from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from restante.accounts.names import display_names
+from restante.accounts.projects import load_projects
+from restante.errors import NotFound
+from restante.inbox.search_index import TermKind
+from restante.lifecycle import Status
+from restante.permissions.roles import Permission
+from restante.reporting.event_detail import inspect_event, read_content
+from restante.reporting.event_search import (
+    SCAN_LIMIT,
+    EventPage,
+    find_matches,
+    list_tenant_events,
+)
+from restante.reporting.name_search import list_agent_names
+from restante.reporting.payload_query import PayloadQuery, decode_escapes
+from restante.reporting.payload_search import PayloadResults, read_payloads, search_payloads
+from restante.reporting.search_terms import list_terms
+from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.transaction import Session
+
+blueprint = Blueprint("event_list", __name__)
+
+PAGE_SIZE = 25
+MAX_TEXT_LENGTH = 200
+PREVIEW_LENGTH = 240
+_BEFORE_MATCH = 60
+
+
+def render_event_list(session: Session) -> Response:
+    """Render the page of events that the query string selects, without payloads."""
+    parsed = _parse_filter(session)
+    return _render(session, parsed, _list_events(session, parsed))
+
+
+@blueprint.post("/events/payloads")
+@permission_required(Permission.EVENTS_READ, changes=())
+def show_payloads(session: Session) -> Response:
+    """List events with their payloads. With `text`, list only the events whose payload matches.
+
+    This is a POST because it writes audit entries, and because the text must stay out of URLs.
+    """
+    admin, parsed = current_user.admin, _parse_filter(session)
+    text = request.form.get("text", "").strip()
+    if len(text) > MAX_TEXT_LENGTH:
+        error = f"Enter at most {MAX_TEXT_LENGTH} characters, not {len(text):,}"
+        parsed = replace(parsed, errors={**parsed.errors, "payload text": error})
+    if parsed.errors:
+        return _render(session, parsed, EventPage([]), status=422, text=text[:2_000])
+    results: PayloadResults | None = None
+    query = PayloadQuery(text)
+    if text:
+        token = request.args.get("page")
+        results = search_payloads(
+            session, admin, parsed.filter, query, limit=PAGE_SIZE, token=token
+        )
+        page, payloads = results.page, results.payloads
+    else:
+        page = _list_events(session, parsed)
+        payloads = read_payloads(session, admin, parsed.filter, page)
+    previews = {key: _build_preview(payload, query.value) for key, payload in payloads.items()}
+    return _render(
+        session,
+        parsed,
+        page,
+        reads_selected=True,
+        text=text,
+        wanted=query.value,
+        results=results,
+        previews=previews,
+    )
+
+
+@blueprint.post("/events/selected")
+@permission_required(Permission.EVENTS_READ, changes=())
+def show_selected_payload(session: Session) -> Response:
+    """List events, and show the payload of the selected event in the side panel."""
+    parsed = _parse_filter(session)
+    return _render(session, parsed, _list_events(session, parsed), reads_selected=True)
+
+
+@blueprint.get("/events/payloads")
+@blueprint.get("/events/selected")
+@permission_required(Permission.EVENTS_READ)
+def redirect_to_list(session: Session) -> Response:
+    """Redirect to the list when the browser loads the URL of one of its forms with a GET."""
+    names = (*FILTER_FIELDS, "page", "selected")
+    fields = {name: request.args.get(name, "")[:500] for name in names}
+    return redirect(with_query(url_for("console.events.index"), fields))
+
+
+def _parse_filter(session: Session) -> ParsedFilter:
+    return parse_event_filter(session, current_user.admin.tenant_id, request.args)
+
+
+def _list_events(session: Session, parsed: ParsedFilter) -> EventPage:
+    if parsed.errors:
+        return EventPage([])
+    token = request.args.get("page")
+    return list_tenant_events(
+        session, current_user.admin, parsed.filter, limit=PAGE_SIZE, token=token
+    )
+
+
+def _render(
+    session: Session,
+    parsed: ParsedFilter,
+    page: EventPage,
+    *,
+    reads_selected: bool = False,
+    **context: Any,
+) -> Response:
+    admin = current_user.admin
+    selected = content = None
+    selected_id = request.args.get("selected", "")[:64]
+    with suppress(NotFound):  # Another tenant's event looks like an unknown one.
+        if raw_id := decode_id(Prefix.EVENT, selected_id):
+            selected = inspect_event(session, admin, raw_id)
+            content = read_content(session, admin, raw_id) if reads_selected else None
+    recipients = [event.recipient_id for event in (*page.events, selected) if event is not None]
+    names = display_names(session, admin.tenant_id, recipients)
+    inbox_id = parsed.filter.recipient_id
+    return render_page(
+        "inboxes/events.html",
+        session,
+        section="events",
+        page=page,
+        filters=parsed.fields,
+        errors=parsed.errors,
+        names={**names, **parsed.names},
+        inbox_id=encode_id(Prefix.AGENT, inbox_id) if inbox_id and inbox_id != UNKNOWN_ID else None,
+        page_token=None if parsed.errors else request.args.get("page"),
+        selected_id=selected_id,
+        selected=selected,
+        content=content,
+        has_scheduled=_has_scheduled_matches(session, parsed, page),
+        choices=_list_choices(session, page),
+        scan_limit=SCAN_LIMIT,
+        max_text_length=MAX_TEXT_LENGTH,
+        **context,
+    )
+
+
+def _has_scheduled_matches(session: Session, parsed: ParsedFilter, page: EventPage) -> bool:
+    """Return whether the list ends here, and scheduled events would match its filter."""
+    if parsed.errors or parsed.filter.status or parsed.filter.cause or page.next_page_token:
+        return False
+    scheduled = replace(parsed.filter, status=Status.SCHEDULED)
+    return bool(find_matches(session, current_user.admin, scheduled, limit=1, after=None).keys)
+
+
+def _list_choices(session: Session, page: EventPage) -> dict[str, Any]:
+    """Return the options and suggestions of each filter."""
+    admin = current_user.admin
+    choices: dict[str, Any] = {
+        name: {value for event in page.events if (value := getattr(event, name))}
+        for name in ("type", "sender", "correlation_id", "ordering_key")
+    }
+    for kind in TermKind:
+        choices[kind.value].update(list_terms(session, admin, kind, limit=MAX_SUGGESTIONS))
+    return {name: sorted(values) for name, values in choices.items()} | {
+        "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS),
+        "project": sorted(load_projects(session, admin.tenant_id)),
+        "state": {status.value: status.capitalize() for status in Status},
+        "hours": TIME_RANGES,
+    }
+
+
+def _build_preview(payload: bytes, wanted: str) -> str:
+    """Return one line of a redacted payload, starting shortly before the text that was wanted."""
+    labelled = with_redaction_labels(payload.decode(errors="replace"))
+    text = " ".join(decode_escapes(labelled if wanted else labelled[: 8 * PREVIEW_LENGTH]).split())
+    found = re.search(re.escape(wanted), text, re.IGNORECASE)
+    start = found.start() - _BEFORE_MATCH if found and found.end() > PREVIEW_LENGTH else 0
+    end = max(0, start) + PREVIEW_LENGTH
+    return ("…" if start > 0 else "") + text[max(0, start) : end] + ("…" if end < len(text) else "")

@@ -1,0 +1,71 @@
+"""Find failures by a part of their error code or message."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.quarantine.causes import list_groups
+from restante.quarantine.selection import FailureFilter
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.quarantine import event_failure
+from restante.storage.text import contains_text
+
+SCAN_LIMIT = 300
+"""The number of single failures that are searched, both in the quarantine and outside it."""
+
+
+class ErrorMatch(NamedTuple):
+    """One example of a cause of failure."""
+
+    failure_signature: str
+    code: str
+    message: str
+    event_id: str
+    is_quarantined: bool
+
+
+def find_errors(
+    session: Session, administrator: Administrator, text: str, *, limit: int
+) -> list[ErrorMatch]:
+    """Return up to `limit` causes whose code or message contains `text`, ignoring case.
+
+    It searches the latest error of every cause in the quarantine. Messages of one cause differ in
+    their numbers and names, so it also searches some single failures.
+
+    Raises:
+        PermissionDenied: The administrator may not read the quarantine.
+    """
+    found = {
+        cause.failure_signature: ErrorMatch(
+            cause.failure_signature,
+            cause.code,
+            cause.message,
+            encode_id(Prefix.EVENT, cause.sample_id),
+            is_quarantined=True,
+        )
+        for cause in list_groups(session, administrator, FailureFilter(), cap=1)
+        if text.lower() in f"{cause.code}\n{cause.message}".lower()
+    }
+    failure = event_failure.c
+    at = failure.quarantined_at
+    for is_quarantined, condition in ((True, at.is_not(None)), (False, at.is_(None))):
+        latest = (
+            select(failure.failure_signature, failure.code, failure.message, failure.event_id)
+            .with_hint(event_failure, FailureFilter().index_hint(), "mysql")
+            .where(failure.tenant_id == administrator.tenant_id, condition)
+            .order_by(at.desc())
+            .limit(SCAN_LIMIT)
+            .subquery()
+        )
+        matches = contains_text(latest.c.code, text) | contains_text(latest.c.message, text)
+        rows = session.connection().execute(select(latest).where(matches).limit(10 * limit))
+        for signature, code, message, event_id in rows:
+            public_id = encode_id(Prefix.EVENT, event_id)
+            found.setdefault(
+                signature, ErrorMatch(signature, code, message, public_id, is_quarantined)
+            )
+    return list(found.values())[:limit]

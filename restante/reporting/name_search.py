@@ -1,0 +1,99 @@
+"""Find a tenant's agents, services and other named resources by a part of their name."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from sqlalchemy import Column, ColumnElement, func, or_, select
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.accounts.projects import load_projects
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Permission
+from restante.reporting.search_terms import rank_matches
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.accounts import operator, principal, scope_template
+from restante.storage.tables.coordination import room
+from restante.storage.tables.schedules import schedule
+from restante.storage.tables.sources import source
+from restante.storage.text import contains_text
+
+
+class NamedResource(NamedTuple):
+    """A resource that was found. `id` is its public id, or a project's slug."""
+
+    id: str
+    name: str
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class _NameColumns:
+    """Where one kind of resource is stored. The first of `names` is displayed."""
+
+    permission: Permission
+    id: Column[Any]
+    names: tuple[Column[Any], ...]
+    conditions: tuple[ColumnElement[bool], ...] = ()
+
+
+def _clients(kind: PrincipalKind) -> _NameColumns:
+    is_kind = principal.c.kind == kind.value
+    return _NameColumns(
+        Permission.AGENTS_READ, principal.c.principal_id, (principal.c.name,), (is_kind,)
+    )
+
+
+_COLUMNS = {
+    Prefix.AGENT: _clients(PrincipalKind.AGENT),
+    Prefix.SERVICE: _clients(PrincipalKind.SERVICE),
+    Prefix.ROOM: _NameColumns(Permission.EVENTS_READ, room.c.room_id, (room.c.name,)),
+    Prefix.SOURCE: _NameColumns(Permission.SOURCES_READ, source.c.source_id, (source.c.name,)),
+    Prefix.SCHEDULE: _NameColumns(
+        Permission.SCHEDULES_READ, schedule.c.schedule_id, (schedule.c.name,)
+    ),
+    Prefix.TEMPLATE: _NameColumns(
+        Permission.AGENTS_READ, scope_template.c.template_id, (scope_template.c.name,)
+    ),
+    Prefix.OPERATOR: _NameColumns(
+        Permission.OPERATORS_READ, operator.c.operator_id, (operator.c.email, operator.c.name)
+    ),
+}
+
+
+def find_by_name(
+    session: Session, administrator: Administrator, prefix: Prefix, text: str, *, limit: int
+) -> list[NamedResource]:
+    """Return up to `limit` resources of one kind whose name contains `text`, closest first.
+
+    Raises:
+        PermissionDenied: The administrator may not read this kind of resource.
+    """
+    if prefix is Prefix.PROJECT:
+        administrator.require(Permission.AGENTS_READ)
+        slugs = rank_matches(text, load_projects(session, administrator.tenant_id))
+        return [NamedResource(slug, slug) for slug in slugs[:limit]]
+    columns = _COLUMNS[prefix]
+    administrator.require(columns.permission)
+    name = columns.names[0]
+    rows = session.connection().execute(
+        select(columns.id, name)
+        .where(
+            name.table.c.tenant_id == administrator.tenant_id,
+            or_(*(contains_text(column, text) for column in columns.names)),
+            *columns.conditions,
+        )
+        .order_by(func.length(name), name)
+        .limit(limit)
+    )
+    return [NamedResource(encode_id(prefix, raw_id), found) for raw_id, found in rows]
+
+
+def list_agent_names(session: Session, administrator: Administrator, *, limit: int) -> list[str]:
+    """Return the names of the tenant's first `limit` agents in alphabetical order."""
+    administrator.require(Permission.AGENTS_READ)
+    query = select(principal.c.name).filter_by(
+        tenant_id=administrator.tenant_id, kind=PrincipalKind.AGENT.value
+    )
+    return list(session.connection().scalars(query.order_by(principal.c.name).limit(limit)))

@@ -1,0 +1,106 @@
+"""Find event types, senders, correlation IDs and ordering keys by a part of their text."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import orjson
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.cooperation import cooperative
+from restante.inbox.publishing.publication import hash_key
+from restante.inbox.rows import iter_envelopes, join_content, select_by_pk
+from restante.inbox.search_index import TermKind, fold_key, read_sender, use_index
+from restante.permissions.roles import Permission
+from restante.reporting.unindexed_events import find_unindexed
+from restante.storage.tables.inbox import agent_inbox, event_content, event_correlation
+from restante.storage.tables.search import search_entry, search_term
+
+MAX_TERMS = 5_000
+"""The number of a tenant's event types, and of its senders, that are searched."""
+KEY_FIELDS = ("correlation_id", "ordering_key")
+
+
+def list_terms(
+    session: Session, administrator: Administrator, kind: TermKind, *, limit: int
+) -> list[str]:
+    """Return up to `limit` of the event types or senders of the indexed events, sorted."""
+    administrator.require(Permission.EVENTS_READ)
+    query = select(search_term.c.value).filter_by(
+        tenant_id=administrator.tenant_id, kind=kind.value
+    )
+    return sorted(session.connection().scalars(query.limit(limit)))
+
+
+def rank_matches(text: str, values: Iterable[str]) -> list[str]:
+    """Return the values that contain `text` in any case: equal ones first, then by its position."""
+    wanted = text.casefold()
+    return sorted(
+        {value for value in values if wanted in value.casefold()},
+        key=lambda value: (value.casefold() != wanted, value.casefold().find(wanted), value),
+    )
+
+
+def find_event_values(
+    session: Session, administrator: Administrator, text: str, *, limit: int
+) -> dict[str, list[str]]:
+    """Return up to `limit` matching values for each envelope field, ignoring case.
+
+    The keys are `type` and `sender`, which match anywhere, and `correlation_id` and `ordering_key`,
+    which match at their start.
+    """
+    administrator.require(Permission.EVENTS_READ)
+    tenant_id = administrator.tenant_id
+    envelopes = _load_unindexed_envelopes(session, tenant_id)
+    values = {
+        kind.value: list_terms(session, administrator, kind, limit=MAX_TERMS) for kind in TermKind
+    }
+    values["type"] += (envelope["type"] for envelope in envelopes)
+    values["sender"] += map(read_sender, envelopes)
+    for field in KEY_FIELDS:
+        ids = _find_by_prefix(session, tenant_id, field, text, limit)
+        examples = [orjson.loads(row.envelope) for row in iter_envelopes(session, ids)]
+        keys = (envelope[field] or "" for envelope in (*examples, *envelopes))
+        values[field] = [key for key in keys if key.casefold().startswith(text.casefold())]
+    # This table also has the scheduled and archived events.
+    exact = select(event_correlation.c.event_id).filter_by(
+        tenant_id=tenant_id, correlation_hash=hash_key(text)
+    )
+    if session.connection().scalar(exact.limit(1)) is not None:
+        values["correlation_id"].append(text)
+    return {field: rank_matches(text, found)[:limit] for field, found in values.items()}
+
+
+def _load_unindexed_envelopes(session: Session, tenant_id: bytes) -> list[dict[str, Any]]:
+    query = join_content(select_by_pk(agent_inbox.c.recipient_id, event_content.c.envelope))
+    stored = {
+        row.envelope
+        for condition in find_unindexed(session, tenant_id).conditions()
+        for row in session.connection().execute(query.where(condition))
+    }
+    return [orjson.loads(envelope) for envelope in cooperative(stored)]
+
+
+def _find_by_prefix(
+    session: Session, tenant_id: bytes, field: str, text: str, limit: int
+) -> list[bytes]:
+    """Return one event's id for each key that starts with `text`, with one index seek per key."""
+    column, prefix = search_entry.c[field], fold_key(text)
+    query = (
+        select(column, search_entry.c.event_id)
+        .with_hint(search_entry, use_index(field), "mysql")
+        .where(search_entry.c.tenant_id == tenant_id, column < prefix + b"\xff")  # Not in UTF-8.
+        .order_by(column)
+        .limit(1)
+    )
+    event_ids: list[bytes] = []
+    follows = column >= prefix
+    while len(event_ids) < limit and (
+        row := session.connection().execute(query.where(follows)).first()
+    ):
+        event_ids.append(row.event_id)
+        follows = column > row[0]
+    return event_ids

@@ -1,0 +1,13 @@
+"""Search text columns."""
+
+from __future__ import annotations
+
+from sqlalchemy import ColumnElement, func
+
+
+def contains_text(column: ColumnElement[str], text: str) -> ColumnElement[bool]:
+    """Return the condition that a Unicode column contains `text`, ignoring case.
+
+    It uses INSTR and not LIKE, so no character is a wildcard.
+    """
+    return func.instr(func.lower(column), func.lower(text)) > 0
