@@ -57,6 +57,9 @@ _PAGES = {
         "Scope templates", "scope_templates.show", "template_id", Permission.AGENTS_READ
     ),
     Prefix.CALLBACK: _Page("Webhooks", "callbacks.show", "callback_id", Permission.CALLBACKS_READ),
+    Prefix.ATTEMPT: _Page(
+        "Webhook deliveries", "callback_attempts.show", "attempt_id", Permission.CALLBACKS_READ
+    ),
     Prefix.ASSIGNMENT: _Page("Assignments", "assignments.show", "assignment_id"),
     Prefix.JOB: _Page("Jobs", "jobs.show", "job_id", Permission.QUARANTINE_READ),
     Prefix.AUDIT: _Page("Audit log", "audit.show", "entry_id", Permission.AUDIT_READ),
@@ -106,6 +109,8 @@ def index(session: Session) -> Response:
 def suggestions(session: Session) -> Response:
     """Return the first results as the options of the search box's list."""
     query = _read_query()
+    if "HX-Request" not in request.headers:
+        return redirect(with_query(url_for("console.search.index"), {"q": query}))
     found = _find_id(session, query)
     groups = {found[0]: [found[1]]} if found else _find_groups(session, query, MAX_SUGGESTIONS)
     return render("_search_suggestions.html", q=query, groups=groups)

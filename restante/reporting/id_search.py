@@ -33,7 +33,7 @@ from restante.storage.tables.inbox import agent_inbox, archived_event, inbox, sc
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
 from restante.storage.tables.sources import source, source_secret
-from restante.storage.tables.webhooks import callback, callback_secret
+from restante.storage.tables.webhooks import callback, callback_attempt, callback_secret
 
 
 class Location(NamedTuple):
@@ -105,6 +105,16 @@ _LOOKUPS: dict[Prefix, Sequence[_Lookup]] = {
         ),
         _lookup(Prefix.SOURCE, source.c.source_id, source_secret.c.secret_id),
         _lookup(Prefix.CALLBACK, callback.c.callback_id, callback_secret.c.secret_id),
+    ],
+    Prefix.ATTEMPT: [
+        _Lookup(
+            Prefix.ATTEMPT,
+            select(callback_attempt.c.attempt_id).join(
+                callback, callback.c.callback_id == callback_attempt.c.callback_id
+            ),
+            callback_attempt.c.attempt_id,
+            callback.c.tenant_id,
+        )
     ],
     Prefix.POST: [_lookup(Prefix.ROOM, room.c.room_id, room_post.c.post_id)],
     Prefix.SESSION: [

@@ -28,7 +28,7 @@
     pending = new AbortController();
     try {
       const url = `${list.dataset.url}?${new URLSearchParams({ q: input.value })}`;
-      const response = await fetch(url, { signal: pending.signal, redirect: "error" });
+      const response = await fetch(url, { signal: pending.signal, redirect: "error", headers: { "HX-Request": "true" } });
       if (!response.ok) return setOpen(false);
       list.innerHTML = await response.text(); // The server has escaped it.
       status.textContent = `Suggestions: ${options().length - 1}`;

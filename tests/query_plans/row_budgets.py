@@ -29,12 +29,7 @@ from restante.lifecycle import Status
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.alerts import SCAN_LIMIT, list_stalled_events
-from restante.reporting.events import (
-    COMPLETED_SCAN_LIMIT,
-    EventFilter,
-    list_events,
-    list_tenant_events,
-)
+from restante.reporting.events import COMPLETED_SCAN_LIMIT, list_events
 from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
 from tests.factories import Mailbox, pass_time
 from tests.query_plans.large_inbox import Large
@@ -162,19 +157,6 @@ def retentions(large: Large) -> Iterator[Guard]:
     yield Guard("inboxes due for retention, after archiving", due, 10)
 
 
-def listings(large: Large) -> Iterator[Guard]:
-    """Return budgets for the operator's event list, with and without matches."""
-    mail = large.mail
-    who = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    for case, wanted, rows in (
-        ("the newest events", EventFilter(), 300),
-        ("events of a type that there is none of", EventFilter(type="none"), 9_000),
-    ):
-        yield Guard(
-            case, partial(list_tenant_events, administrator=who, filters=wanted, limit=25), rows
-        )
-
-
 def states(large: Large) -> Iterator[Guard]:
     """Return budgets for the console's list of one inbox's events, for each status."""
     mail = large.mail
@@ -201,7 +183,6 @@ def tables(large: Large) -> Iterator[Guard]:
 
 GUARDS: dict[str, Guards] = {
     "tables": tables,
-    "list": listings,
     "states": states,
     "claim": claims,
     "read": reads,

@@ -5,11 +5,12 @@ from __future__ import annotations
 from restante.accounts.projects import load_escalation_policies
 from restante.inbox.escalation import escalate
 from restante.permissions.roles import Role
-from restante.reporting import events
+from restante.reporting import event_search, unindexed_events
 from restante.storage.ids import Prefix, decode_id
+from restante_server.jobs.search_index import SearchIndexJob
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.blueprints.support.world import Caller, World
 
 
 def list_event_ids(browser: Browser, path: str = "/events") -> list[str]:
@@ -53,14 +54,45 @@ def test_events_are_listed_newest_first_and_filtered(
 def test_long_type_is_truncated_with_full_text_in_title(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    """Both event lists truncate in the same way."""
     type_ = "t" * 128
     bob.publish(alice, type=type_)
     browser = signed_in(world)
-    for path in ("/events", f"/inboxes/{alice.id}"):
-        browser.get(path)
-        cell = browser.page.one("th", scope="row")
-        assert (cell.attributes["class"], cell.attributes["title"]) == ("truncate", type_), path
+    browser.get("/events")
+    assert browser.page.one("a", title=f"Filter by {type_}").text == type_
+    browser.get(f"/inboxes/{alice.id}")
+    cell = browser.page.one("th", scope="row")
+    assert (cell.attributes["class"], cell.attributes["title"]) == ("truncate", type_)
+
+
+def test_every_value_in_a_row_is_a_filter(world: World, alice: Caller, bob: Caller) -> None:
+    (wanted,) = bob.publish(alice, type="a.b", correlation_id=" 50% & <more>", ordering_key="k")
+    alice.publish(bob)
+    browser = signed_in(world)
+    browser.get(f"/events?ordering_key=k&selected={wanted['event_id']}")
+    links = [a.attributes["href"] for a in browser.page.all("a", **{"class": "filter-link"})]
+    assert len(links) == 11
+    for link in links:
+        assert wanted["event_id"] in list_event_ids(browser, link), link
+    for query in (f"sender={bob.id}", f"inbox={alice.id}", "correlation_id=+50%25+%26+<more>"):
+        assert list_event_ids(browser, f"/events?{query}") == [wanted["event_id"]], query
+
+
+def test_scheduled_events_have_their_own_list(world: World, alice: Caller, bob: Caller) -> None:
+    later, sooner = (bob.publish(alice, type="t", delay_seconds=s)[0] for s in (900, 600))
+    browser = signed_in(world)
+    assert list_event_ids(browser, "/events?type=t") == []
+    (link,) = (a for a in browser.page.all("a") if a.text == "View scheduled events")
+    listed = list_event_ids(browser, link.attributes["href"])
+    assert listed == [sooner["event_id"], later["event_id"]]
+
+
+def test_side_panel_hides_another_tenants_event(world: World, alice: Caller, bob: Caller) -> None:
+    (event,) = bob.publish(alice, type="secret.type")
+    world.tenant("rival", "main")
+    rival = signed_in(world, tenant="rival", email="r@example.com")
+    rival.get(f"/events?selected={event['event_id']}")
+    assert "Event not found" in rival.page.text
+    assert "secret.type" not in rival.page.text
 
 
 def test_pagination_is_stable_when_events_arrive(world: World, alice: Caller, bob: Caller) -> None:
@@ -78,15 +110,17 @@ def test_pagination_is_stable_when_events_arrive(world: World, alice: Caller, bo
 def test_page_reports_when_scan_limit_is_reached(
     world: World, alice: Caller, bob: Caller, monkeypatch
 ) -> None:
-    monkeypatch.setattr(events, "SCAN_LIMIT", 5)
-    for _ in range(12):
-        bob.publish(alice)
+    monkeypatch.setattr(event_search, "SCAN_LIMIT", 2)
+    (wanted,) = bob.publish(alice, type="a")
+    for _ in range(3):
+        bob.publish(bob, type="a")
+        bob.publish(alice, type="b")
+    SearchIndexJob(world.state.database).run_once()
     browser = signed_in(world)
-    assert len(list_event_ids(browser)) == 5
-    assert list_event_ids(browser, "/events?state=expired") == []
-    assert "No matches in the latest" in browser.page.text
+    assert list_event_ids(browser, "/events?type=a&inbox=alice") == []
+    assert "events, back to" in browser.page.text
     (more,) = [a for a in browser.page.all("a") if a.text == "Search older events"]
-    assert list_event_ids(browser, more.attributes["href"]) == []
+    assert list_event_ids(browser, more.attributes["href"]) == [wanted["event_id"]]
 
 
 def test_wu_039_list_excludes_other_tenants(world: World, alice: Caller, bob: Caller) -> None:
@@ -104,9 +138,9 @@ def test_wu_039_list_excludes_other_tenants(world: World, alice: Caller, bob: Ca
 
 
 def test_overdue_unread_events_are_reported(world: World, alice: Caller, bob: Caller) -> None:
-    boss = world.service("acme", "boss", ["tenant:agents:write"])
+    admin = world.service("acme", "admin", ["tenant:agents:write"])
     wanted = {"unread_after_seconds": 60}
-    assert boss.call("PATCH", "admin/projects/main", json=wanted).status_code == 200
+    assert admin.call("PATCH", "admin/projects/main", json=wanted).status_code == 200
     browser = signed_in(world)
     assert list_event_ids(browser, "/events/unread") == []
     assert "No overdue unread events" in browser.page.text
@@ -127,14 +161,14 @@ def test_overdue_unread_events_are_reported(world: World, alice: Caller, bob: Ca
     assert "unread for too long" not in browser.page.text
 
 
-def test_list_reports_when_inbox_limit_is_reached(world: World, monkeypatch) -> None:
-    monkeypatch.setattr(events, "MAX_INBOXES", 2)
-    agents = [world.agent("acme", f"a{n}", verbs("main")) for n in range(3)]
-    ids = []
-    for item in agents:
-        ids += item.publish(item)
-        world.pass_time(1)
+def test_list_reports_when_the_index_is_far_behind(
+    world: World, alice: Caller, bob: Caller, monkeypatch
+) -> None:
+    monkeypatch.setattr(unindexed_events, "MAX_EVENTS", 2)
+    ids = [bob.publish(alice)[0]["event_id"] for _ in range(3)]
     browser = signed_in(world)
-    assert list_event_ids(browser) == [event["event_id"] for event in ids[:0:-1]]
-    assert "Filter by inbox to see other events" in browser.page.text
-    assert list_event_ids(browser, "/events?inbox=a0") == [ids[0]["event_id"]]
+    assert list_event_ids(browser) == ids[:0:-1]
+    assert "some recent events may be missing" in browser.page.text
+    SearchIndexJob(world.state.database).run_once()
+    assert list_event_ids(browser) == ids[::-1]
+    assert "may be missing" not in browser.page.text

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from html.parser import HTMLParser
 
-_INLINE = {"a", "abbr", "b", "bdi", "code", "span", "strong", "time"}
+_INLINE = {"a", "abbr", "b", "bdi", "code", "mark", "span", "strong", "time"}
 _VOID = {"input", "meta", "link", "br", "img", "hr", "base", "source"}
 
 

@@ -1,0 +1,101 @@
+"""Test the payload search and the payload previews of the event list."""
+
+from __future__ import annotations
+
+import pytest
+
+from restante.permissions.roles import Role
+from restante.reporting import payload_search
+from tests.blueprints.admin.test_quarantine import quarantine_events
+from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
+from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
+from tests.blueprints.support.assignments import settle
+from tests.blueprints.support.world import Caller, World
+
+
+def search(browser: Browser, text: str, path: str = "/events/payloads") -> list[str]:
+    """Search payloads, and return the IDs of the listed events."""
+    browser.get("/events")
+    assert browser.post(path, {"csrf": browser.token(), "text": text}).status_code == 200
+    return [cell.one("a").attributes["href"][8:] for cell in browser.page.all("th", scope="row")]
+
+
+def test_one_click_on_the_results_page_searches_payloads(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    (event,) = bob.publish(alice, payload={"customer": "Nordvik AS"})
+    bob.publish(alice, payload={"customer": "Other"})
+    browser = signed_in(world)
+    browser.get("/search?q=nordvik")
+    browser.send("/events/payloads")
+    assert browser.page.one("mark").text == "Nordvik"
+    assert "1 match. Searched 2 events." in browser.page.text
+    searched, read = audit_entries(world)[-2:]
+    assert (searched.action, read.action) == ("payload.search", "payload.read")
+    assert read.target == event["event_id"]
+    assert "nordvik" not in repr(audit_entries(world)).lower()
+
+
+def test_redacted_values_never_match(world: World, alice: Caller, bob: Caller) -> None:
+    set_redacted_paths(world, "/iban")
+    (event,) = bob.publish(alice, payload={"iban": IBAN, "name": "x"})
+    operator = signed_in(world)
+    for text in (IBAN[:6], f"iban = {IBAN}", "/iban"):
+        assert search(operator, text) == [], text
+    assert search(operator, "") == [event["event_id"]]
+    assert IBAN not in operator.answer.text
+    assert "[redacted: /iban]" in operator.page.text
+    assert actions(world)[-1] == ("payload.read", "done")
+    assert search(operator, "", f"/events/selected?selected={event['event_id']}")
+    assert IBAN not in operator.answer.text
+    admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
+    assert search(admin, IBAN[:6]) == [event["event_id"]]
+
+
+def test_completed_events_match_only_if_their_payload_is_kept(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    bob.publish(alice, payload={"a": "needle"})
+    settle(alice, "ack")
+    admin = world.service("acme", "admin", ["tenant:agents:write"])
+    admin.call("PATCH", "admin/projects/main", json={"keep_payload_seconds": 60})
+    (kept,) = bob.publish(alice, payload={"a": "needle"})
+    settle(alice, "ack")
+    browser = signed_in(world)
+    assert search(browser, "needle") == [kept["event_id"]]
+    assert "1 event has no payload" in browser.page.text
+    world.pass_time(61)
+    assert search(browser, "needle") == []
+
+
+@pytest.mark.parametrize(("limit", "value"), [("MAX_EVENTS", 2), ("MAX_BYTES", 20)])
+def test_search_stops_at_its_limit_and_continues(
+    world: World, alice: Caller, bob: Caller, monkeypatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(payload_search, limit, value)
+    oldest, *_ = (bob.publish(alice, payload={"a": text})[0] for text in ("needle", "straw", "straw"))
+    browser = signed_in(world)
+    assert search(browser, "needle") == []
+    assert "Searched 2 events, back to" in browser.page.text
+    (more,) = (b for b in browser.page.all("button") if b.text == "Search older events")
+    assert search(browser, "needle", more.attributes["formaction"]) == [oldest["event_id"]]
+
+
+def test_search_stays_within_the_filter_and_the_tenant(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    failed, _ = quarantine_events(alice, bob, "first error", "other error")
+    signature = alice.get(f"A/inbox/{failed}").json["failure_signature"]
+    (scheduled,) = alice.publish(bob, payload={"n": 0}, delay_seconds=600)
+    browser = signed_in(world)
+    assert search(browser, "n", f"/events/payloads?cause={signature}") == [failed]
+    assert search(browser, "n", "/events/payloads?state=scheduled") == [scheduled["event_id"]]
+    assert search(browser, "n", "/events/payloads?inbox=bob") == []
+    assert (
+        browser.post("/events/payloads", {"csrf": browser.token(), "text": "x" * 201}).status_code
+        == 422
+    )
+    world.tenant("rival", "main")
+    rival = signed_in(world, tenant="rival", email="rival@example.com")
+    for query in ("", f"cause={signature}", f"inbox={alice.id}", f"inbox={bob.id}&state=scheduled"):
+        assert search(rival, "n", f"/events/payloads?{query}") == [], query

@@ -1,0 +1,78 @@
+"""Test the search box."""
+
+from __future__ import annotations
+
+import pytest
+
+from restante.permissions.roles import Role
+from restante_server.jobs.search_index import SearchIndexJob
+from tests.blueprints.admin.test_quarantine import quarantine_events
+from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.console.support.resources import seed_resources
+from tests.blueprints.support.world import Caller, World, verbs
+
+
+def search(browser: Browser, text: str) -> dict[str, list[str]]:
+    """Return the texts of the results by the title of their group."""
+    assert browser.get("/search", query_string={"q": text}).status_code == 200
+    groups = browser.page.one("main").all("section")
+    return {group.one("h2").text: [item.text for item in group.all("li")] for group in groups}
+
+
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_search_finds_parts_of_names_and_event_fields(
+    world: World, alice: Caller, bob: Caller, *, is_indexed: bool
+) -> None:
+    world.agent("acme", "Übernight-batch", verbs("main"))
+    quarantine_events(alice, bob, "E_SCHEMA: no currency")
+    bob.publish(alice, type="invoice.reconcile", correlation_id="Order-77", ordering_key="acct/9")
+    if is_indexed:
+        SearchIndexJob(world.state.database).run_once()
+    browser = signed_in(world)
+    for text, expected in (
+        ("üBERnight", {"Agents": ["Übernight-batch"]}),
+        ("RECON", {"Event types": ["invoice.reconcile"]}),
+        ("order-7", {"Conversations": ["Order-77"]}),
+        ("acct", {"Ordering keys": ["acct/9"]}),
+        ("bo", {"Agents": ["bob"], "Events by sender": ["bob"]}),
+        ("othe", {"Projects": ["other"]}),
+        ("e_schema", {"Errors": ["E_SCHEMA no currency"]}),
+        ("CURRENCY", {"Errors": ["E_SCHEMA no currency"]}),
+    ):
+        assert search(browser, text) == expected, text
+        for link in [item.one("a") for item in browser.page.one("main").all("li")]:
+            assert browser.get(link.attributes["href"]).status_code == 200, text
+    for text in ("%", "a_i", "\0", "\\", "x" * 3_000):
+        assert search(browser, text) == {}, text
+        assert browser.heading.startswith("No results for")
+    assert browser.get("/search?q=bob").headers["Location"] == f"/inboxes/{bob.id}"
+
+
+def test_every_id_leads_to_a_page_of_its_own_tenant_only(world: World) -> None:
+    _, ids = seed_resources(world, "acme", "anna", slug="main")
+    world.tenant("rival", "main")
+    admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
+    rival = signed_in(world, tenant="rival", role=Role.TENANT_ADMIN, email="rival@example.com")
+    public_ids = [value for value in ids.values() if value[-33:-32] == "_"]
+    assert len(public_ids) >= 15
+    for public_id in public_ids:
+        response = admin.get("/search", query_string={"q": f" {public_id.upper()} "})
+        assert response.status_code == 303, public_id
+        assert admin.follow().status_code == 200, public_id
+        assert search(rival, public_id) == {}, public_id
+    path = f"/events/{ids['event_id']}"
+    digits = ids["event_id"][4:]
+    for text in (f"https://restante.example{path}?x=1", digits, digits[:16], f"evt_ {digits}"):
+        assert admin.get("/search", query_string={"q": text}).headers["Location"] == path, text
+        assert search(rival, text) == {}, text
+    operator = signed_in(world, email="operator@example.com")
+    assert search(operator, ids["operator_id"]) == search(operator, "anna@") == {}
+    assert search(admin, "anna@") == {"Members": ["anna@example.com"]}
+
+
+def test_suggestions_are_escaped_options(world: World, alice: Caller, bob: Caller) -> None:
+    bob.publish(alice, type="<b>urgent</b>")
+    browser = signed_in(world)
+    browser.get("/search/suggestions?q=urg", headers={"HX-Request": "true"})
+    options = [option.text for option in browser.page.all("a", role="option")]
+    assert options == ["<b>urgent</b>", "Show all results"]

@@ -1,0 +1,109 @@
+"""Test the event search together with the index that a background job maintains for it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from sqlalchemy import select
+
+from restante.accounts.operators import Administrator
+from restante.audit.entries import IN_PROCESS
+from restante.erasure.events import erase
+from restante.inbox.search_index import index_events, list_unindexed
+from restante.lifecycle import Status
+from restante.operations.restore import restore_inboxes
+from restante.permissions.roles import Role
+from restante.reporting import event_search
+from restante.reporting.event_filter import EventFilter
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables.search import search_entry, search_term
+from restante_server.jobs import search_index
+from restante_server.jobs.search_index import SearchIndexJob
+from tests.factories import Mailbox, make_tenant, pass_time
+from tests.support.databases import TestDatabase
+
+
+@pytest.fixture
+def mail(database: TestDatabase) -> Mailbox:
+    return make_tenant(database).agent()
+
+
+def find(mail: Mailbox, **filters: Any) -> list[bytes | None]:
+    """Return the ids of all matching events, read in small pages."""
+    administrator = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    found, token = [], None
+    while True:
+        page = mail.run(
+            lambda s, token=token: event_search.list_tenant_events(
+                s, administrator, EventFilter(**filters), limit=7, token=token
+            )
+        )
+        found += [decode_id(Prefix.EVENT, event.event_id) for event in page.events]
+        if (token := page.next_page_token) is None:
+            return found
+
+
+def read_column(mail: Mailbox, column: Any) -> list[Any]:
+    return mail.run(lambda session: list(session.connection().scalars(select(column))))
+
+
+def test_indexed_and_new_events_are_each_listed_once(database: TestDatabase, mail: Mailbox) -> None:
+    inboxes = [mail.tenant.agent() for _ in range(35)]
+    ids = [each.publish(type="rare", correlation_id="C").event_id for each in inboxes]
+    make_tenant(database).agent().publish(type="rare", correlation_id="C")
+    mail.publish(type="common", correlation_id="c")
+    assert SearchIndexJob(database).run_once()["indexed"] == 37
+    ids += [each.publish(type="rare", correlation_id="C").event_id for each in inboxes[:9]]
+    for filters in ({"type": "rare"}, {"correlation_id": "C", "status": Status.PENDING}):
+        assert find(mail, **filters) == ids[::-1]
+
+
+def test_two_jobs_index_an_event_once(mail: Mailbox) -> None:
+    mail.publish()
+    (unindexed,) = mail.run(lambda s: list_unindexed(s, limit=5))
+    results = [mail.run(lambda s: index_events(s, unindexed, limit=5)) for _ in range(2)]
+    assert results == [(1, True), (0, True)]
+
+
+def test_status_filter_sees_changes_after_indexing(
+    database: TestDatabase, mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(search_index, "BATCH_SIZE", 1)
+    statuses = (Status.COMPLETED, Status.QUARANTINED, Status.CLAIMED, Status.CANCELLED)
+    expected = {status: [mail.publish().event_id] for status in (*statuses, Status.PENDING)}
+    expected[Status.EXPIRED] = [mail.publish(expires_in_seconds=60).event_id]
+    SearchIndexJob(database).run_once()
+    pass_time(database, 61)
+    mail.ack(mail.take_one())
+    mail.reject(mail.take_one())
+    mail.take_one()
+    mail.cancel(expected[Status.CANCELLED][0])
+    assert {status: find(mail, status=status) for status in expected} == expected
+    mail.run_due()
+    assert SearchIndexJob(database).run_once() == {"indexed": 0, "updated": 5}
+    monkeypatch.setattr(event_search, "RECENT_CHANGES", 0)
+    assert {status: find(mail, status=status) for status in expected} == expected
+
+
+def test_erasing_and_archiving_clear_the_index(database: TestDatabase, mail: Mailbox) -> None:
+    keys = {"correlation_id": "person", "ordering_key": "person"}
+    erased = mail.publish(type="old", **keys).event_id
+    SearchIndexJob(database).run_once()
+    mail.run(lambda s: erase(s, mail.tenant.id, "test", event_ids=[erased]))
+    assert [read_column(mail, search_entry.c[name]) for name in keys] == [[None], [None]]
+    pass_time(database, days=31)
+    kept = mail.publish(type="new").event_id
+    SearchIndexJob(database).run_once()
+    mail.retain()
+    assert read_column(mail, search_entry.c.event_id) == [kept]
+    assert set(read_column(mail, search_term.c.value)) & {"old", "new"} == {"new"}
+
+
+def test_events_on_both_sides_of_a_restore_are_found(database: TestDatabase, mail: Mailbox) -> None:
+    before = mail.publish().event_id
+    mail.run(lambda session: restore_inboxes(session, b""))
+    after = mail.publish().event_id
+    assert find(mail) == [after, before]
+    assert SearchIndexJob(database).run_once()["indexed"] == 2
+    assert find(mail) == [after, before]
