@@ -34,9 +34,9 @@ from restante.quarantine.selection import FailureFilter
 from restante.reporting.cause_breakdown import load_breakdown
 from restante.reporting.event_detail import read_content
 from restante.reporting.inboxes import read_inbox
-from restante.storage.ids import Prefix, encode_id
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.search_terms import list_terms
+from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("quarantine", __name__)

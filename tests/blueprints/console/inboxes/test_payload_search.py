@@ -73,7 +73,9 @@ def test_search_stops_at_its_limit_and_continues(
     world: World, alice: Caller, bob: Caller, monkeypatch, limit: str, value: int
 ) -> None:
     monkeypatch.setattr(payload_search, limit, value)
-    oldest, *_ = (bob.publish(alice, payload={"a": text})[0] for text in ("needle", "straw", "straw"))
+    oldest, *_ = (
+        bob.publish(alice, payload={"a": text})[0] for text in ("needle", "straw", "straw")
+    )
     browser = signed_in(world)
     assert search(browser, "needle") == []
     assert "Searched 2 events, back to" in browser.page.text
