@@ -206,7 +206,7 @@ def create_recovery_link(
 
 
 def revoke_member_passkeys(session: Session, admin: Administrator, public_id: str) -> None:
-    """Remove all of a member's passkeys, and end the member's sessions.
+    """Remove all of a member's passkeys and unused links, and end the member's sessions.
 
     Raises:
         SudoRequired: The passkeys are the caller's own, and the caller has not authenticated recently.
@@ -214,6 +214,7 @@ def revoke_member_passkeys(session: Session, admin: Administrator, public_id: st
     target = _lock_for_revocation(session, admin, public_id).operator
     if target.actor == admin.audit.actor:
         admin.require(Permission.OPERATORS_WRITE)
+    delete_unused_links(session, target)
     remove_all_passkeys(session, target, audit=admin.audit)
     revoke_all_sessions(session, target, audit=admin.audit)
 
