@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from datetime import datetime
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -27,7 +28,7 @@ class EngineMetric(StrEnum):
     LEASE_EXPIRED = "lease_expired"
     ATTEMPT_FAILED = "attempt_failed"  # cause: lease_expired | released | rejected
     QUARANTINED = "quarantined"  # reason
-    DELIVERED_MS = "delivered_ms"  # from available_at to ack
+    DELIVERED_MS = "delivered_ms"  # from available_at to ack or cursor commit
     COMPLETED_SECONDS = "completed_seconds"  # from first claim to ack
     STALE_SETTLE = "stale_settle"  # verb, reason
     CALLBACK_TRIED = "callback_tried"  # outcome
@@ -35,6 +36,14 @@ class EngineMetric(StrEnum):
     QUOTA_REFUSED = "quota_refused"  # quota
     SCHEDULE_TRIED = "schedule_tried"  # outcome: published | delayed | paused
     SCHEDULE_LAG_SECONDS = "schedule_lag_seconds"  # from an occurrence's time to its publication
+
+
+class MetricSource(NamedTuple):
+    """The inbox, the project and the time that a measurement counts for in the console's charts."""
+
+    recipient_id: bytes
+    project_id: bytes
+    at: datetime
 
 
 class Measurement(NamedTuple):
@@ -45,14 +54,14 @@ class Measurement(NamedTuple):
         labels: The label values, in the order that `EngineMetric` lists them.
         occurrences: The number of occurrences.
         durations: The measured durations, in the metric's unit.
-        recipient_id: The inbox that was measured, if known.
+        source: Where and when it happened, for the metrics that the history records.
     """
 
     metric: EngineMetric
     labels: tuple[str, ...] = ()
     occurrences: int = 1
     durations: Sequence[float] = ()
-    recipient_id: bytes | None = None
+    source: MetricSource | None = None
 
 
 MetricsListener = Callable[[Sequence[Measurement]], None]
@@ -75,15 +84,19 @@ def record_metric(
     count: int = 1,
     durations: Sequence[float] = (),
     recipient_id: bytes | None = None,
+    source: MetricSource | None = None,
 ) -> None:
-    """Report a measurement after the transaction commits. Self-tests are ignored."""
+    """Report a measurement after the transaction commits.
+
+    It is ignored if `recipient_id` or `source` names the inbox of a self-test.
+    """
     listener = context(session).on_metrics
-    if listener is None or is_self_test(recipient_id):
+    if listener is None or is_self_test(source.recipient_id if source else recipient_id):
         return
     measurements = _MEASUREMENTS.setdefault(session, [])
     if not measurements:
         after_commit(session, lambda: listener(measurements))
-    measurements.append(Measurement(metric, labels, count, durations, recipient_id))
+    measurements.append(Measurement(metric, labels, count, durations, source))
 
 
 def record_metric_now(session: Session, metric: EngineMetric, *labels: str) -> None:

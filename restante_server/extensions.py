@@ -54,7 +54,7 @@ from restante.notifications.presence import PresenceBuffer
 from restante.notifications.streams import OpenStreams
 from restante.sources.refusals import RefusalCounter
 from restante.sources.secrets import SourceSecrets
-from restante.stats.tenant_history import CounterBuffer
+from restante.stats.counters import CounterBuffer
 from restante.storage.engine import configure_engine, engine_options
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.tables import metadata

@@ -23,7 +23,7 @@ from restante.inbox.error_text import clean_error, parse_error, shorten_error
 from restante.inbox.leasing.claim_order import ClaimRow
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.rows import LockedEvent, load_envelope
-from restante.instrumentation import EngineMetric, record_metric
+from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.quarantine import event_failure, event_history
@@ -128,7 +128,8 @@ def record_quarantined(
     """Save the failures and first timeline entries of new events that start in quarantine."""
     failure_rows, entries = [], []
     for event, failure in events:
-        record_metric(session, EngineMetric.QUARANTINED, reason, recipient_id=event.recipient_id)
+        source = MetricSource(event.recipient_id, event.project_id, now)
+        record_metric(session, EngineMetric.QUARANTINED, reason, source=source)
         failure_rows.append(
             {
                 "event_id": event.event_id,

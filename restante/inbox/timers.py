@@ -19,7 +19,7 @@ from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.rows import LockedEvent, LockedEventRow, select_by_event_id, select_by_pk
-from restante.instrumentation import EngineMetric, record_metric
+from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.group_commit import RunSeparately
@@ -276,7 +276,8 @@ def _fire_timer(
     """Expire a locked event's lease, expire the event itself, or end its delay."""
     state = State(row.state)
     if state is State.CLAIMED:
-        record_metric(session, EngineMetric.LEASE_EXPIRED, recipient_id=row.recipient_id)
+        source = MetricSource(row.recipient_id, row.project_id, now)
+        record_metric(session, EngineMetric.LEASE_EXPIRED, source=source)
         failures.add_timeline_entry(
             session,
             row.event_id,

@@ -36,7 +36,7 @@ from restante.inbox.rows import (
     update_event,
 )
 from restante.inbox.task_events import emit_task_event
-from restante.instrumentation import EngineMetric, record_metric
+from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import ClaimEnd, State, backoff_ceiling
 from restante.notifications.notify import notify
 from restante.storage.mysql.statements import not_null
@@ -194,7 +194,8 @@ def quarantine(
 
     The next event of its ordering key proceeds, unless the project's `on_quarantine` is `hold`.
     """
-    record_metric(session, EngineMetric.QUARANTINED, reason, recipient_id=row.recipient_id)
+    source = MetricSource(row.recipient_id, row.project_id, now)
+    record_metric(session, EngineMetric.QUARANTINED, reason, source=source)
     _end_lease(session, row, state=State.QUARANTINED, claim_ended_by=_ended_by(failure))
     failures.record_failure(session, row, failure, now, quarantine_reason=reason)
     failures.add_timeline_entry(
@@ -230,7 +231,8 @@ def fail(
     `now`.
     """
     cause = "lease_expired" if failure is failures.LEASE_EXPIRED else "released"
-    record_metric(session, EngineMetric.ATTEMPT_FAILED, cause)
+    source = MetricSource(row.recipient_id, row.project_id, now)
+    record_metric(session, EngineMetric.ATTEMPT_FAILED, cause, source=source)
     if row.cancel_requested:
         return cancel(session, row, now, keys)
     if row.attempts >= row.max_attempts:

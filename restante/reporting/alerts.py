@@ -21,6 +21,7 @@ from restante.accounts.clients import Client, ClientStatus, client_from_row, fin
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.context import context
+from restante.inbox.indexes import select_events
 from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.lifecycle import ClaimEnd, Status
@@ -41,14 +42,15 @@ from restante.reporting.inboxes import (
 )
 from restante.reporting.sources import RefusingSource, list_refusing_sources
 from restante.schedules.manage import Schedule, list_self_paused
-from restante.stats.inbox_history import load_fresh_depths, load_fresh_snapshot
+from restante.stats.depths import Depth
+from restante.stats.inbox_history import load_fresh_depths
 from restante.stats.samples import GLOBAL_SCOPE, Measure
-from restante.stats.tenant_history import DepthSnapshot
+from restante.stats.tenant_history import load_fresh_total
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry
+from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, timer_entry
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.stats import inbox_depth, sample
 from restante.webhooks.health import UnhealthyCallbacks, list_unhealthy
@@ -200,8 +202,14 @@ _REQUEUED_AFTER_EXPIRY = CompiledStatement(
 )
 
 
+OFFLINE_WAIT = timedelta(hours=1)
+"""Being offline is normal. An offline agent needs attention once an event has waited this long."""
+EXPIRY_WARNING = timedelta(hours=1)
+"""An offline agent also needs attention if one of its events expires within this time."""
 MAX_INBOXES = 20
-MAX_CAUSES = 3
+MAX_CAUSES = 2
+MINOR_CAUSE_SHARE = 0.1
+"""A cause with less than this share of the largest cause's events gets no alert of its own."""
 MAX_UNREAD = 20
 MAX_STOPPED_JOBS = 20
 MAX_PRODUCERS = 20
@@ -213,9 +221,13 @@ class Alerts:
     """The data behind the overview's alerts. Inbox alerts exclude removed agents.
 
     Attributes:
+        causes: The largest causes of quarantine.
+        minor_causes: All other causes.
         inboxes: The deepest inboxes that have unfinished events.
         covers_all_inboxes: No other inbox has unfinished events.
-        away: Those of `inboxes` with pending events whose agent has not been seen recently.
+        away: Those of `inboxes` whose agent is offline, and whose events have waited for long or
+            expire soon.
+        first_expiry_at: When the first event in those inboxes expires, if that is soon.
         paused: Those with pending events whose agent is paused.
         disabled: Those with pending events whose agent is disabled.
         nearly_full: The nearly full inboxes of the whole tenant.
@@ -229,10 +241,11 @@ class Alerts:
     """
 
     causes: Sequence[FailureCause]
-    more_causes: int
+    minor_causes: Sequence[FailureCause]
     inboxes: Sequence[InboxOverview]
     covers_all_inboxes: bool
     away: Sequence[InboxOverview]
+    first_expiry_at: datetime | None
     paused: Sequence[InboxOverview]
     disabled: Sequence[InboxOverview]
     nearly_full: Sequence[NearlyFullInbox]
@@ -242,13 +255,12 @@ class Alerts:
     paused_schedules: Sequence[Schedule]
     webhooks: UnhealthyCallbacks
     stopped_jobs: Sequence[TriageJob]
-    sampled: DepthSnapshot | None
-    oldest_sampled_at: datetime | None
+    sampled: Depth | None
 
     def total(self, status: Status) -> tuple[int, bool]:
         """Return the number of events with a status in all inboxes, and whether there may be more.
 
-        If only some inboxes were examined, the last sample supplies the total where it has one.
+        If only some inboxes were examined, the last sample supplies the total.
         """
         counts = [overview.counts[status] for overview in self.inboxes]
         lower_bound, capped = (
@@ -257,16 +269,16 @@ class Alerts:
         )
         if self.covers_all_inboxes:
             return lower_bound, capped
-        field_name = {Status.PENDING: "pending", Status.CLAIMED: "claimed"}.get(status)
-        if self.sampled is None or field_name is None:
+        if self.sampled is None:
             return lower_bound, True
-        return max(lower_bound, getattr(self.sampled, field_name)), False
+        return max(lower_bound, getattr(self.sampled, status)), False
 
     @property
     def oldest_pending_at(self) -> datetime | None:
         """The time at which the oldest pending event became available."""
         known = [overview.oldest_pending_at for overview in self.inboxes]
-        known += [] if self.covers_all_inboxes else [self.oldest_sampled_at]
+        if self.sampled is not None and not self.covers_all_inboxes:
+            known.append(self.sampled.oldest_at)
         return min((item for item in known if item is not None), default=None)
 
 
@@ -274,6 +286,7 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
     """Load the tenant's current alerts, with a few index-bounded queries per examined inbox."""
     administrator.require(Permission.EVENTS_READ)
     groups = list_groups(session, administrator, FailureFilter())
+    causes = [c for c in groups[:MAX_CAUSES] if c.count >= MINOR_CAUSE_SHARE * groups[0].count]
     now = database_now(session)
     ids = _find_deepest_inboxes(session, administrator.tenant_id, MAX_INBOXES + 1)
     sampled = load_fresh_depths(session, administrator.tenant_id, ids[:MAX_INBOXES], now)
@@ -285,17 +298,23 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
         if any(overview.counts.values()):
             overviews.append(overview)
     overviews.sort(key=lambda overview: -overview.counts[Status.PENDING])
-    snapshot = load_fresh_snapshot(session, administrator.tenant_id, now)
     escalations, _ = list_unread(session, administrator, limit=MAX_UNREAD)
     not_removed = [item for item in overviews if item.agent.status is not ClientStatus.REMOVED]
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
     active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
+    offline = [item for item in active if not item.agent.paused and is_offline(item, now)]
+    expiries = {item.agent.id: _find_near_expiry(session, item.agent.id, now) for item in offline}
     return Alerts(
-        causes=groups[:MAX_CAUSES],
-        more_causes=max(0, len(groups) - MAX_CAUSES),
+        causes=causes,
+        minor_causes=groups[len(causes) :],
         inboxes=overviews,
         covers_all_inboxes=len(ids) <= MAX_INBOXES,
-        away=[item for item in active if not item.agent.paused and _is_away(item, now)],
+        away=[
+            item
+            for item in offline
+            if expiries[item.agent.id] or now - (item.oldest_pending_at or now) >= OFFLINE_WAIT
+        ],
+        first_expiry_at=min(filter(None, expiries.values()), default=None),
         nearly_full=list_nearly_full_inboxes(session, administrator),
         stalled=list_stalled_events(session, administrator, not_removed),
         paused=[item for item in active if item.agent.paused],
@@ -305,10 +324,7 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
         paused_schedules=list_self_paused(session, administrator, limit=MAX_PRODUCERS),
         webhooks=list_unhealthy(session, administrator),
         stopped_jobs=list_stopped_jobs(session, administrator, limit=MAX_STOPPED_JOBS),
-        sampled=snapshot,
-        oldest_sampled_at=now - snapshot.oldest_pending_age
-        if snapshot is not None and snapshot.pending
-        else None,
+        sampled=load_fresh_total(session, administrator.tenant_id, now),
     )
 
 
@@ -333,7 +349,21 @@ def _find_deepest_inboxes(session: Session, tenant_id: bytes, limit: int) -> lis
     return ids
 
 
-def _is_away(overview: InboxOverview, now: datetime) -> bool:
+def _find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> datetime | None:
+    """Return when the inbox's first pending event expires, if that is within EXPIRY_WARNING."""
+    until = now + EXPIRY_WARNING
+    timers = (
+        select_events(timer_entry, agent_inbox.c.expires_at)
+        .where(timer_entry.c.recipient_id == recipient_id, timer_entry.c.due_at <= until)
+        .order_by(timer_entry.c.due_at)
+        .limit(SCAN_LIMIT)
+    )
+    expiries = session.connection().execute(timers).scalars()
+    return min((at for at in expiries if at is not None and at <= until), default=None)
+
+
+def is_offline(overview: InboxOverview, now: datetime) -> bool:
+    """Return whether the agent has no stream, no active webhook and no recent request."""
     seen = overview.agent.last_seen_at
     return not (
         overview.streams or overview.has_callback or overview.agent.answered_by_people

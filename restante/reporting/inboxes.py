@@ -54,6 +54,7 @@ from restante.lifecycle import PENDING_STATES, State, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.stats.depths import Depth
 from restante.stats.inbox_history import latest_slot, load_fresh_depths
 from restante.storage import pagination
 from restante.storage.clock import database_now
@@ -114,7 +115,7 @@ def read_inbox(session: Session, administrator: Administrator, public_id: str) -
 
 
 def load_inbox_overview(
-    session: Session, agent: Client, now: datetime, sampled: Mapping[bytes, Any]
+    session: Session, agent: Client, now: datetime, sampled: Mapping[bytes, Depth]
 ) -> InboxOverview:
     """Count the events in an agent's inbox. `sampled` is the result of `load_fresh_depths`."""
     values = {"recipient": agent.id, "alive": now - STREAM_TIMEOUT, "limit": LIVE_COUNT_CAP + 1}
@@ -126,7 +127,7 @@ def load_inbox_overview(
         if depth is None:
             values["limit"] = INBOX_COUNT_CAP + 1
             row = session.connection().execute(_OVERVIEW, values).one()
-            depth = row
+            depth = Depth.from_row(row)
         if counts[Status.PENDING] > LIVE_COUNT_CAP:
             oldest_at = depth.oldest_at
         counts = {

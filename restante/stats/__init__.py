@@ -1,5 +1,6 @@
-"""Sampled inbox depths and their history, for metrics, charts and alerts.
+"""Sampled inbox depths and event counts, for metrics, charts and alerts.
 
-Read `depths` first, which measures inboxes. `samples`, `inbox_history` and `tenant_history` store
-the results, and `series` turns a tenant's history into chart points.
+`depths` measures inboxes, `arrivals` counts their new events, and `counters` buffers completions
+and failures. `inbox_history` and `tenant_history` store the results in the time slots that `slots`
+defines. `series` turns the history into chart points, and `drain` estimates the time to drain.
 """

@@ -1,9 +1,12 @@
-"""Measure the depth and oldest pending event of each inbox, in batches."""
+"""Measure the depth and oldest pending event of each inbox and project, in batches."""
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
+from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, case, func, literal, select, true, union_all
 from sqlalchemy.orm import Session
@@ -22,18 +25,48 @@ from restante.storage.tables.inbox import (
 INBOXES_PER_BATCH = 200
 
 
+class Depth(NamedTuple):
+    """The open events by status. `oldest_at` is when the first pending event became available."""
+
+    pending: int = 0
+    scheduled: int = 0
+    claimed: int = 0
+    quarantined: int = 0
+    oldest_at: datetime | None = None
+
+    @classmethod
+    def from_row(cls, row: Any) -> Depth:
+        """Read a depth from a row that has columns with the same names."""
+        return cls(row.pending, row.scheduled, row.claimed, row.quarantined, row.oldest_at)
+
+    @property
+    def backlog(self) -> int:
+        """The number of events that consumers still have to finish."""
+        return self.pending + self.claimed
+
+
+EMPTY = Depth()
+
+
+def sum_depths(depths: Iterable[Depth]) -> Depth:
+    """Return the total of several depths, with the earliest `oldest_at`."""
+    pending, scheduled, claimed, quarantined, oldest = zip(EMPTY, *depths, strict=True)
+    earliest = min(filter(None, oldest), default=None)
+    return Depth(sum(pending), sum(scheduled), sum(claimed), sum(quarantined), earliest)
+
+
 @dataclass(frozen=True, slots=True)
 class InboxDepth:
-    """An inbox's event counts. `oldest_at` is when its first pending event became available."""
+    """An inbox's depth in each project in which it has open events, by project id."""
 
     recipient_id: bytes
     tenant_id: bytes
-    head: int
-    pending: int
-    scheduled: int
-    claimed: int
-    quarantined: int
-    oldest_at: datetime | None
+    projects: Mapping[bytes, Depth]
+
+    @property
+    def total(self) -> Depth:
+        """The depth in all projects."""
+        return sum_depths(self.projects.values()) if self.projects else EMPTY
 
 
 def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], bytes | None]:
@@ -49,38 +82,23 @@ def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], by
     if not inboxes:
         return [], None
     ids = [row.recipient_id for row in inboxes]
-    counts_by_inbox = {
-        row.recipient_id: row
-        for row in connection.execute(_COUNTS_WITH_OLDEST, {"recipients": ids})
-    }
-    scheduled = {
-        row.recipient_id: row.number
-        for row in connection.execute(_SCHEDULED_COUNTS, {"recipients": ids})
-    }
-    claimed = {
-        row.recipient_id: row.number
-        for row in connection.execute(_CLAIMED_COUNTS, {"recipients": ids})
-    }
-    result = []
-    for row in inboxes:
-        counts = counts_by_inbox.get(row.recipient_id)
-        result.append(
-            InboxDepth(
-                recipient_id=row.recipient_id,
-                tenant_id=row.tenant_id,
-                head=row.head,
-                pending=0 if counts is None else int(counts.pending),
-                scheduled=scheduled.get(row.recipient_id, 0),
-                claimed=claimed.get(row.recipient_id, 0),
-                quarantined=0 if counts is None else int(counts.quarantined),
-                oldest_at=None if counts is None else counts.available_at,
-            )
+    projects: defaultdict[bytes, dict[bytes, Depth]] = defaultdict(dict)
+    for row in connection.execute(_COUNTS_WITH_OLDEST, {"recipients": ids}):
+        projects[row.recipient_id][row.project_id] = Depth(
+            pending=int(row.pending), quarantined=int(row.quarantined), oldest_at=row.available_at
         )
+    for status, query in (("scheduled", _SCHEDULED_COUNTS), ("claimed", _CLAIMED_COUNTS)):
+        for recipient_id, project_id, number in connection.execute(query, {"recipients": ids}):
+            depth = projects[recipient_id].get(project_id, EMPTY)
+            projects[recipient_id][project_id] = depth._replace(**{status: number})
+    result = [
+        InboxDepth(row.recipient_id, row.tenant_id, projects[row.recipient_id]) for row in inboxes
+    ]
     return result, ids[-1] if len(ids) == INBOXES_PER_BATCH else None
 
 
 _NEXT_INBOXES = (
-    select(inbox.c.recipient_id, inbox.c.tenant_id, inbox.c.head)
+    select(inbox.c.recipient_id, inbox.c.tenant_id)
     .where(inbox.c.recipient_id > bindparam("after"), not_self_test(inbox.c.recipient_id))
     .order_by(inbox.c.recipient_id)
     .limit(INBOXES_PER_BATCH)
@@ -97,6 +115,7 @@ _STATES = union_all(
 _COUNTS = (
     select(
         inbox.c.recipient_id,
+        project.c.project_id,
         *(
             func.sum(case((_STATES.c.kind == kind, 1), else_=0)).label(kind)
             for kind in ("pending", "quarantined")
@@ -118,7 +137,7 @@ _COUNTS = (
         & (queue_entry.c.state == _STATES.c.state),
     )
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
-    .group_by(inbox.c.recipient_id)
+    .group_by(inbox.c.recipient_id, project.c.project_id)
     .subquery("counted")
 )
 _COUNTS_WITH_OLDEST = select(_COUNTS, agent_inbox.c.available_at).outerjoin(
@@ -127,12 +146,12 @@ _COUNTS_WITH_OLDEST = select(_COUNTS, agent_inbox.c.available_at).outerjoin(
     & (agent_inbox.c.sequence_number == _COUNTS.c.lowest),
 )
 _CLAIMED_COUNTS = (
-    select(lease_entry.c.recipient_id, func.count().label("number"))
+    select(lease_entry.c.recipient_id, lease_entry.c.project_id, func.count())
     .where(lease_entry.c.recipient_id.in_(bindparam("recipients", expanding=True)))
-    .group_by(lease_entry.c.recipient_id)
+    .group_by(lease_entry.c.recipient_id, lease_entry.c.project_id)
 )
 _SCHEDULED_COUNTS = (
-    select(scheduled_event.c.recipient_id, func.count().label("number"))
+    select(scheduled_event.c.recipient_id, scheduled_event.c.project_id, func.count())
     .with_hint(
         scheduled_event,
         "FORCE INDEX (ix_restante_scheduled_event_recipient_id_due_at_event_id)",
@@ -142,5 +161,5 @@ _SCHEDULED_COUNTS = (
         scheduled_event.c.recipient_id.in_(bindparam("recipients", expanding=True)),
         scheduled_event.c.due_at.is_not(None),
     )
-    .group_by(scheduled_event.c.recipient_id)
+    .group_by(scheduled_event.c.recipient_id, scheduled_event.c.project_id)
 )

@@ -1,91 +1,123 @@
-"""Store each inbox's latest sampled depth, and its depth for every half hour of the last day.
+"""Store and read the latest depth of each inbox, and its history for each project.
 
-Empty inboxes have no rows. The sampler writes all inbox rows before the tenant's snapshot (see
-`tenant_history`). So the newest slot that has a tenant snapshot is complete, and an inbox without a
-row in that slot was empty.
+A depth is written when it changes, and once in every quarter of an hour unless it is zero. So within
+a quarter of an hour the last written depth still holds, and an inbox without a row was empty.
+
+The sampler writes all inbox rows before the tenant's (see `tenant_history`). A slot is therefore
+complete if the tenant has a sample in it, and a gap otherwise.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import bindparam, delete, select
+from sqlalchemy import bindparam, delete, func, select
 from sqlalchemy.orm import Session
 
-from restante.stats.depths import InboxDepth
-from restante.stats.tenant_history import (
-    HALF_HOUR,
-    MINUTE,
-    DepthSnapshot,
-    read_history,
+from restante.stats.counters import ActivityCounts
+from restante.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
+from restante.stats.slots import (
+    QUARTER_HOUR,
+    RETENTION_BY_SPAN,
+    TWO_HOURS,
+    slot_columns,
     slot_start,
     upsert,
 )
+from restante.stats.tenant_history import (
+    MAX_SAMPLE_AGE,
+    DepthSample,
+    HistorySlot,
+    find_last_sample_time,
+    read_sample_times,
+)
 from restante.storage.clock import database_now
-from restante.storage.tables.stats import inbox_depth, inbox_history, tenant_history
+from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_depth, inbox_history
 
-SLOT = timedelta(seconds=HALF_HOUR)
+SLOT = timedelta(minutes=30)
 SLOTS = 48
-RETENTION = timedelta(hours=25)
-MAX_SAMPLE_AGE = timedelta(minutes=10)
-"""With 100,000 inboxes, a healthy sampler reaches each one only every few minutes."""
-_DEPTH_COLUMNS = ("pending", "scheduled", "claimed", "quarantined", "oldest_at")
+"""The distance between the points of `load_pending_history`, and their number."""
 
 
-def write_depth_history(session: Session, at: datetime, depths: Sequence[InboxDepth]) -> int:
-    """Record the depths in the history slot of `at`, and return the number of changed rows."""
-    if not depths:
-        return 0
-    slot = slot_start(at, HALF_HOUR)
+def write_depth_history(session: Session, at: datetime, inboxes: Sequence[InboxDepth]) -> int:
+    """Record a sample that was taken `at`. Return the number of depths that had to be written."""
+    values = {"slot": slot_start(at, TWO_HOURS), "recipients": [i.recipient_id for i in inboxes]}
     stored = {
-        row.recipient_id: tuple(getattr(row, name) for name in _DEPTH_COLUMNS)
-        for row in session.connection().execute(
-            _IN_SLOT, {"slot": slot, "recipients": [depth.recipient_id for depth in depths]}
-        )
+        (row.recipient_id, row.project_id): row
+        for row in session.connection().execute(_LAST_WRITTEN, values)
     }
-    rows = []
-    for depth in depths:
-        values = {name: getattr(depth, name) for name in _DEPTH_COLUMNS}
-        previous = stored.get(depth.recipient_id)
-        if (
-            any(values.values())
-            if previous is None
-            else previous != tuple(values[name] for name in _DEPTH_COLUMNS)
-        ):
-            slot_columns = {"slot_at": slot, "expires_at": slot + RETENTION}
-            rows.append({"recipient_id": depth.recipient_id, **slot_columns, **values})
-    if rows:
-        upsert(session, inbox_history, rows, replaced=_DEPTH_COLUMNS)
-    return len(rows)
+    measured = {
+        (inbox.recipient_id, project_id): depth
+        for inbox in inboxes
+        for project_id, depth in inbox.projects.items()
+    }
+    quarter = slot_start(at, QUARTER_HOUR)
+    changed = []
+    for key in measured.keys() | stored.keys():
+        depth, row = measured.get(key, EMPTY), stored.get(key)
+        is_changed = row is None or Depth.from_row(row) != depth
+        if is_changed or (depth != EMPTY and stored[key].sampled_at < quarter):
+            changed.append({"recipient_id": key[0], "project_id": key[1], **depth._asdict()})
+    slots = [slot_columns(at, span) | {"sampled_at": at} for span in RETENTION_BY_SPAN]
+    rows = [depth_columns | slot for depth_columns in changed for slot in slots]
+    upsert(session, inbox_history, rows, replaced=("sampled_at", *Depth._fields))
+    return len(changed)
+
+
+def read_inbox_history(
+    session: Session,
+    tenant_id: bytes,
+    recipient_id: bytes,
+    *,
+    span_seconds: int,
+    since: datetime,
+    project_id: bytes | None = None,
+) -> list[HistorySlot]:
+    """Return the slots of an inbox or one of its projects, oldest first.
+
+    Slots in which nothing was sampled or counted are omitted.
+    """
+    query = select(inbox_history).where(
+        inbox_history.c.recipient_id == recipient_id,
+        inbox_history.c.span_seconds == span_seconds,
+        inbox_history.c.slot_at >= slot_start(since, QUARTER_HOUR),
+    )
+    if project_id is not None:
+        query = query.where(inbox_history.c.project_id == project_id)
+    rows_by_slot: defaultdict[datetime, list[Any]] = defaultdict(list)
+    for row in session.connection().execute(query):
+        rows_by_slot[row.slot_at].append(row)
+    sample_times = read_sample_times(session, tenant_id, span_seconds=span_seconds, since=since)
+    depths_by_quarter: defaultdict[datetime, dict[bytes, Depth]] = defaultdict(dict)
+    slots = []
+    for at in sorted(rows_by_slot.keys() | sample_times.keys()):
+        rows, depths = rows_by_slot[at], depths_by_quarter[slot_start(at, QUARTER_HOUR)]
+        depths.update({row.project_id: Depth.from_row(row) for row in rows if row.sampled_at})
+        if at >= since:
+            sampled_at = sample_times.get(at)
+            sample = DepthSample(sampled_at, sum_depths(depths.values())) if sampled_at else None
+            sums: dict[str, Any] = {n: sum(getattr(r, n) for r in rows) for n in COUNTER_COLUMNS}
+            slots.append(HistorySlot(at, sample, ActivityCounts(**sums)))
+    return slots
 
 
 def latest_slot(session: Session, tenant_id: bytes) -> datetime | None:
-    """Return the half-hour slot of the tenant's newest sample, if any."""
-    found: datetime | None = (
-        session.connection().execute(_LATEST_SLOT, {"tenant": tenant_id}).scalar_one_or_none()
-    )
-    return found
+    """Return the start of the half hour in which the tenant was last sampled, if it ever was."""
+    sampled_at = find_last_sample_time(session, tenant_id)
+    return None if sampled_at is None else slot_start(sampled_at, SLOT.seconds)
 
 
 def load_fresh_depths(
     session: Session, tenant_id: bytes, recipient_ids: Sequence[bytes], now: datetime
-) -> Mapping[bytes, Any]:
-    """Return the inboxes' history rows by id, or nothing if no sample is within MAX_SAMPLE_AGE."""
-    values = {"tenant": tenant_id, "since": now - MAX_SAMPLE_AGE}
-    minute = session.connection().execute(_LATEST_FRESH_MINUTE, values).scalar()
-    if minute is None:
+) -> Mapping[bytes, Depth]:
+    """Return the depths of non-empty inboxes, or nothing if no sample is within MAX_SAMPLE_AGE."""
+    sampled_at = find_last_sample_time(session, tenant_id)
+    if sampled_at is None or now - sampled_at >= MAX_SAMPLE_AGE:
         return {}
-    slot = slot_start(minute, HALF_HOUR)
-    rows = session.connection().execute(_IN_SLOT, {"slot": slot, "recipients": list(recipient_ids)})
-    return {row.recipient_id: row for row in rows}
-
-
-def load_fresh_snapshot(session: Session, tenant_id: bytes, now: datetime) -> DepthSnapshot | None:
-    """Return the tenant's latest snapshot, if there is one within MAX_SAMPLE_AGE."""
-    slots = read_history(session, tenant_id, span_seconds=MINUTE, since=now - MAX_SAMPLE_AGE)
-    return next((slot.snapshot for slot in reversed(slots) if slot.snapshot is not None), None)
+    return _load_latest_depths(session, recipient_ids)
 
 
 def load_pending_history(
@@ -95,78 +127,67 @@ def load_pending_history(
 
     A count is None if no sample was taken in that half hour.
     """
-    first = slot_start(database_now(session), HALF_HOUR) - (SLOTS - 1) * SLOT
-    sampled_slots = {
-        slot.at
-        for slot in read_history(session, tenant_id, span_seconds=HALF_HOUR, since=first)
-        if slot.snapshot is not None
+    first = slot_start(database_now(session), SLOT.seconds) - (SLOTS - 1) * SLOT
+    sampled = read_sample_times(session, tenant_id, span_seconds=QUARTER_HOUR, since=first)
+    last_sampled = {slot_start(at, SLOT.seconds): at for at in sorted(sampled)}
+    values = {"recipients": list(recipient_ids), "slots": list(last_sampled.values())}
+    stored = {
+        (row.recipient_id, row.slot_at): int(row.pending)
+        for row in session.connection().execute(_PENDING_IN_SLOTS, values)
     }
-    rows = session.connection().execute(
-        _PENDING_SINCE, {"recipients": list(recipient_ids), "first": first}
-    )
-    stored = {(row.recipient_id, row.slot_at): row.pending for row in rows}
-    slots = [first + number * SLOT for number in range(SLOTS)]
+    slots = [last_sampled.get(first + number * SLOT) for number in range(SLOTS)]
     return {
-        id_: [stored.get((id_, slot), 0 if slot in sampled_slots else None) for slot in slots]
+        id_: [None if slot is None else stored.get((id_, slot), 0) for slot in slots]
         for id_ in recipient_ids
     }
 
 
 _HISTORY_FOR_RECIPIENTS = inbox_history.c.recipient_id.in_(bindparam("recipients", expanding=True))
-_IN_SLOT = select(inbox_history).where(
-    _HISTORY_FOR_RECIPIENTS, inbox_history.c.slot_at == bindparam("slot")
+_LAST_WRITTEN = select(inbox_history).where(
+    _HISTORY_FOR_RECIPIENTS,
+    inbox_history.c.span_seconds == TWO_HOURS,
+    inbox_history.c.slot_at == bindparam("slot"),
+    inbox_history.c.sampled_at.is_not(None),
 )
-_PENDING_SINCE = select(
-    inbox_history.c.recipient_id, inbox_history.c.slot_at, inbox_history.c.pending
-).where(_HISTORY_FOR_RECIPIENTS, inbox_history.c.slot_at >= bindparam("first"))
-_LATEST_FRESH_MINUTE = (
-    select(tenant_history.c.slot_at)
-    .where(
-        tenant_history.c.tenant_id == bindparam("tenant"),
-        tenant_history.c.span_seconds == MINUTE,
-        tenant_history.c.slot_at > bindparam("since", type_=tenant_history.c.slot_at.type),
-        tenant_history.c.pending.is_not(None),
+_PENDING_IN_SLOTS = (
+    select(
+        inbox_history.c.recipient_id,
+        inbox_history.c.slot_at,
+        func.sum(inbox_history.c.pending).label("pending"),
     )
-    .order_by(tenant_history.c.slot_at.desc())
-    .limit(1)
-)
-_LATEST_SLOT = (
-    select(tenant_history.c.slot_at)
     .where(
-        tenant_history.c.tenant_id == bindparam("tenant"),
-        tenant_history.c.span_seconds == HALF_HOUR,
-        tenant_history.c.pending.is_not(None),
+        _HISTORY_FOR_RECIPIENTS,
+        inbox_history.c.span_seconds == QUARTER_HOUR,
+        inbox_history.c.slot_at.in_(bindparam("slots", expanding=True)),
     )
-    .order_by(tenant_history.c.slot_at.desc())
-    .limit(1)
+    .group_by(inbox_history.c.recipient_id, inbox_history.c.slot_at)
 )
 
 
-def write_latest_depths(session: Session, depths: Sequence[InboxDepth]) -> int:
+def write_latest_depths(session: Session, inboxes: Sequence[InboxDepth]) -> int:
     """Update the latest depths and delete those of empty inboxes. Return the rows changed."""
-    if not depths:
-        return 0
-    ids = {"recipients": [depth.recipient_id for depth in depths]}
-    stored = {
-        row.recipient_id: tuple(getattr(row, name) for name in _DEPTH_COLUMNS)
-        for row in session.connection().execute(_SELECT_DEPTHS, ids)
-    }
+    stored = _load_latest_depths(session, [inbox.recipient_id for inbox in inboxes])
     rows, emptied = [], []
-    for depth in depths:
-        values = {name: getattr(depth, name) for name in _DEPTH_COLUMNS}
-        previous = stored.get(depth.recipient_id)
-        if not any(values.values()):
-            emptied += [] if previous is None else [depth.recipient_id]
-        elif previous != tuple(values.values()):
-            key_columns = {"recipient_id": depth.recipient_id, "tenant_id": depth.tenant_id}
+    for inbox in inboxes:
+        depth = inbox.total
+        if depth == stored.get(inbox.recipient_id, EMPTY):
+            continue
+        if depth == EMPTY:
+            emptied.append(inbox.recipient_id)
+        else:
+            key_columns = {"recipient_id": inbox.recipient_id, "tenant_id": inbox.tenant_id}
             # Each of the two has its own limit, so the larger one says how full the inbox is.
             unsettled = max(depth.pending, depth.scheduled)
-            rows.append({**key_columns, **values, "unsettled": unsettled})
-    if rows:
-        upsert(session, inbox_depth, rows, replaced=(*_DEPTH_COLUMNS, "unsettled"))
+            rows.append({**key_columns, **depth._asdict(), "unsettled": unsettled})
+    upsert(session, inbox_depth, rows, replaced=(*Depth._fields, "unsettled"))
     if emptied:
         session.connection().execute(_DELETE_DEPTHS, {"recipients": emptied})
     return len(rows) + len(emptied)
+
+
+def _load_latest_depths(session: Session, recipient_ids: Sequence[bytes]) -> dict[bytes, Depth]:
+    rows = session.connection().execute(_SELECT_DEPTHS, {"recipients": list(recipient_ids)})
+    return {row.recipient_id: Depth.from_row(row) for row in rows}
 
 
 _DEPTH_FOR_RECIPIENTS = inbox_depth.c.recipient_id.in_(bindparam("recipients", expanding=True))

@@ -1,4 +1,4 @@
-"""Aggregate a tenant's history into evenly spaced chart points."""
+"""Aggregate the history of a tenant, a project or an inbox into evenly spaced chart points."""
 
 from __future__ import annotations
 
@@ -9,17 +9,14 @@ from datetime import datetime, timedelta
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
-from restante.stats.tenant_history import (
-    HALF_HOUR,
-    LATENCY_BUCKETS_MS,
-    MINUTE,
-    ActivityCounts,
-    HistorySlot,
-    read_history,
-    slot_start,
-)
+from restante.stats.counters import ActivityCounts
+from restante.stats.depths import EMPTY
+from restante.stats.inbox_history import read_inbox_history
+from restante.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot_start
+from restante.stats.tenant_history import DepthSample, HistorySlot, read_tenant_history
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import inbox
@@ -38,144 +35,129 @@ class TimeRange:
 RANGES = {
     "1h": TimeRange("1 h", MINUTE, timedelta(hours=1), timedelta(minutes=1)),
     "6h": TimeRange("6 h", MINUTE, timedelta(hours=6), timedelta(minutes=5)),
-    "24h": TimeRange("24 h", MINUTE, timedelta(hours=24), timedelta(minutes=15)),
-    "7d": TimeRange("7 d", HALF_HOUR, timedelta(days=7), timedelta(hours=2)),
-    "30d": TimeRange("30 d", HALF_HOUR, timedelta(days=30), timedelta(hours=6)),
+    "24h": TimeRange("24 h", QUARTER_HOUR, timedelta(hours=24), timedelta(minutes=15)),
+    "7d": TimeRange("7 d", TWO_HOURS, timedelta(days=7), timedelta(hours=2)),
+    "30d": TimeRange("30 d", TWO_HOURS, timedelta(days=30), timedelta(hours=6)),
 }
-MAX_ARRIVALS = 2**20
-"""A jump of this size is not traffic. Restoring a database advances sequences this far."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
+class HistoryScope:
+    """The part of a tenant to chart: everything, or one agent, or one project, or both."""
+
+    agent: Client | None = None
+    project_id: bytes | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ChartPoint:
-    """One step of a chart. Rates are per minute, and None means that there is no sample."""
+    """One step of a chart, which starts `at`.
+
+    Attributes:
+        sample: The step's last sample, or None if no sample was taken.
+        counts: What happened during the step, or None if nothing was sampled or counted.
+    """
 
     at: datetime
-    pending: float | None
-    oldest_pending_seconds: float | None
-    claimed: float | None
-    quarantined: float | None
-    arrivals: float | None
-    completions: float | None
-    newly_quarantined: int
-    lease_expirations: int
-    p50_ms: float | None
-    p95_ms: float | None
-    p99_ms: float | None
+    sample: DepthSample | None
+    counts: ActivityCounts | None
 
 
 def load_series(
-    session: Session, administrator: Administrator, time_range: TimeRange
+    session: Session, administrator: Administrator, time_range: TimeRange, scope: HistoryScope
 ) -> list[ChartPoint]:
-    """Return the tenant's points for a time range. The last step is still in progress."""
-    administrator.require(Permission.EVENTS_READ)
-    now = database_now(session)
-    first = (
-        slot_start(now, int(time_range.step.total_seconds())) - time_range.length + time_range.step
-    )
-    # Read one extra step as the baseline for the first step's arrivals.
-    since = first - time_range.step
-    slots = read_history(
-        session, administrator.tenant_id, span_seconds=time_range.span_seconds, since=since
-    )
-    count = time_range.length // time_range.step
-    steps: list[list[HistorySlot]] = [[] for _ in range(count)]
-    arrived = None
+    """Return the points of a time range, oldest first. The last step may still be in progress.
+
+    If the history begins within the range, so do the points. They then start with one empty step,
+    so that even a single sample draws a line. Without any history, the list is empty.
+    """
+    now, step = database_now(session), time_range.step
+    last = slot_start(now, int(step.total_seconds()))
+    first = last - time_range.length + step
+    slots = read_slots(session, administrator, scope, time_range.span_seconds, first)
+    if not slots:
+        return []
+    steps: dict[datetime, list[HistorySlot]] = {}
     for slot in slots:
-        if slot.at >= first:
-            steps[min((slot.at - first) // time_range.step, count - 1)].append(slot)
-        elif slot.snapshot is not None:
-            arrived = slot.snapshot.arrived
-    if arrived is None and _began_within(session, administrator.tenant_id, since):
-        arrived = 0
+        steps.setdefault(slot_start(slot.at, int(step.total_seconds())), []).append(slot)
+    began_at = _find_start(session, administrator, scope)
+    start = slot_start(began_at or first, int(step.total_seconds()))
+    start = min([start, *(slot.at for slot in slots if _has_events(slot))])
     points = []
-    for number, step_slots in enumerate(steps):
-        at = first + number * time_range.step
-        point, arrived = _build_point(at, step_slots, time_range.step, now, arrived)
-        points.append(point)
-    return points
+    if start > first:
+        empty_at = slot_start(start, int(step.total_seconds())) - step
+        points.append(ChartPoint(empty_at, DepthSample(empty_at, EMPTY), ActivityCounts()))
+        first = empty_at + step
+    # The current step has no sample during its first seconds. That is not a gap.
+    count = (last - first) // step + (last in steps)
+    times = [first + number * step for number in range(count)]
+    return points + [_build_point(at, steps.get(at, ())) for at in times]
 
 
-def count_last_hour(session: Session, administrator: Administrator) -> ActivityCounts:
-    """Return the tenant's activity in the last 60 minutes."""
+def choose_range(session: Session, administrator: Administrator, scope: HistoryScope) -> str:
+    """Return the name of the shortest range that holds the scope's history, up to 24 hours."""
+    now = database_now(session)
+    slots = read_slots(session, administrator, scope, QUARTER_HOUR, now - RANGES["24h"].length)
+    first_active = next((slot.at for slot in slots if _has_events(slot)), now)
+    return next((name for name in ("1h", "6h") if now - first_active <= RANGES[name].length), "24h")
+
+
+def read_slots(
+    session: Session,
+    administrator: Administrator,
+    scope: HistoryScope,
+    span_seconds: int,
+    since: datetime,
+) -> list[HistorySlot]:
+    """Return the scope's history slots of one length, oldest first. Empty slots are omitted."""
     administrator.require(Permission.EVENTS_READ)
-    since = database_now(session) - timedelta(hours=1)
+    tenant_id, project_id = administrator.tenant_id, scope.project_id
+    if scope.agent is None:
+        return read_tenant_history(
+            session, tenant_id, span_seconds=span_seconds, since=since, project_id=project_id
+        )
+    return read_inbox_history(
+        session,
+        tenant_id,
+        scope.agent.id,
+        span_seconds=span_seconds,
+        since=since,
+        project_id=project_id,
+    )
+
+
+def sum_counts(periods: Sequence[HistorySlot] | Sequence[ChartPoint]) -> ActivityCounts:
+    """Return the total counts of several periods."""
     total = ActivityCounts()
-    for slot in read_history(session, administrator.tenant_id, span_seconds=MINUTE, since=since):
-        total.add(slot.counts)
+    for period in periods:
+        if period.counts is not None:
+            total.add(period.counts)
     return total
 
 
-def percentile_ms(delivered: Sequence[int], share: float) -> float | None:
-    """Return a latency percentile as the upper bound of its histogram bucket, or None if empty.
-
-    The last bucket has no bound, so twice the previous bound is used.
-
-    Args:
-        delivered: The number of deliveries in each bucket.
-        share: The percentile, from 0 to 1.
-    """
-    total = sum(delivered)
-    if not total:
-        return None
-    target, passed = share * total, 0
-    for number, count in enumerate(delivered):
-        if count and passed + count >= target:
-            return (
-                LATENCY_BUCKETS_MS[number]
-                if number < len(LATENCY_BUCKETS_MS)
-                else 2 * LATENCY_BUCKETS_MS[-1]
-            )
-        passed += count
-    raise AssertionError
+def _build_point(at: datetime, slots: Sequence[HistorySlot]) -> ChartPoint:
+    sample = next((slot.sample for slot in reversed(slots) if slot.sample is not None), None)
+    return ChartPoint(at, sample, sum_counts(slots) if slots else None)
 
 
-def _began_within(session: Session, tenant_id: bytes, since: datetime) -> bool:
-    """Return whether the tenant's first inbox was created at or after `since`."""
+def _has_events(slot: HistorySlot) -> bool:
+    has_depth = slot.sample is not None and slot.sample.depth != EMPTY
+    return has_depth or slot.counts != ActivityCounts()
+
+
+def _find_start(
+    session: Session, administrator: Administrator, scope: HistoryScope
+) -> datetime | None:
+    """Return when the scope's agent, or else the tenant's first agent, was created."""
+    if scope.agent is not None:
+        return scope.agent.created_at
     # Ids sort by creation time, so the index finds the first inbox directly.
     lowest = (
         select(inbox.c.recipient_id)
-        .where(inbox.c.tenant_id == tenant_id)
+        .where(inbox.c.tenant_id == administrator.tenant_id)
         .order_by(inbox.c.recipient_id)
         .limit(1)
         .scalar_subquery()
     )
-    first = session.connection().execute(
-        select(principal.c.created_at).where(principal.c.principal_id == lowest)
-    )
-    created_at = first.scalar()
-    return created_at is not None and created_at >= since
-
-
-def _build_point(
-    at: datetime,
-    slots: Sequence[HistorySlot],
-    step: timedelta,
-    now: datetime,
-    previous_arrived: int | None,
-) -> tuple[ChartPoint, int | None]:
-    minutes = min(step, max(now - at, timedelta(minutes=1))) / timedelta(minutes=1)
-    counts = ActivityCounts()
-    for slot in slots:
-        counts.add(slot.counts)
-    snapshots = [slot.snapshot for slot in slots if slot.snapshot is not None]
-    last = snapshots[-1] if snapshots else None
-    arrived = None if last is None or previous_arrived is None else last.arrived - previous_arrived
-    if arrived is not None and not 0 <= arrived < MAX_ARRIVALS:
-        arrived = None
-    percentiles = [percentile_ms(counts.delivered, share) for share in (0.5, 0.95, 0.99)]
-    point = ChartPoint(
-        at=at,
-        pending=None if last is None else last.pending,
-        oldest_pending_seconds=max((s.oldest_pending_seconds for s in snapshots), default=None),
-        claimed=None if last is None else last.claimed,
-        quarantined=None if last is None else last.quarantined,
-        arrivals=None if arrived is None else arrived / minutes,
-        completions=sum(counts.delivered) / minutes if slots else None,
-        newly_quarantined=counts.newly_quarantined,
-        lease_expirations=counts.lease_expirations,
-        p50_ms=percentiles[0],
-        p95_ms=percentiles[1],
-        p99_ms=percentiles[2],
-    )
-    return point, previous_arrived if last is None else last.arrived
+    query = select(principal.c.created_at).where(principal.c.principal_id == lowest)
+    return session.connection().execute(query).scalar_one_or_none()

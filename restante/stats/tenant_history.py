@@ -1,248 +1,139 @@
-"""Store each tenant's history: a row per minute for a day, and a row per half hour for a month.
+"""Store and read the history of each tenant, in total and for each project.
 
-Every process buffers its counters in memory and adds them to the current slots. The sampler writes
-depth snapshots to the same rows.
+Every sample writes the tenant's total row, which thereby records when samples were taken. It writes
+a project's row only if the project has open events.
 """
 
 from __future__ import annotations
 
-import threading
-from bisect import bisect_left
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Protocol
+from typing import Any
 
-from sqlalchemy import Table, select
-from sqlalchemy.dialects import mysql, sqlite
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
-from restante.instrumentation import EngineMetric, Measurement
-from restante.storage.clock import database_now
-from restante.storage.tables.stats import DELIVERED_CLASSES, tenant_history
-
-LATENCY_BUCKETS_MS: tuple[int, ...] = (
-    *(half * 10**power for power in range(1, 7) for half in (1, 3)),
-    10**8,
-)
-"""The upper bounds of the delivery latency buckets. The last bucket has no bound."""
-
-_COUNTED_METRICS = frozenset(
-    {EngineMetric.LEASE_EXPIRED, EngineMetric.QUARANTINED, EngineMetric.DELIVERED_MS}
+from restante.stats.counters import ActivityCounts
+from restante.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
+from restante.stats.slots import MINUTE, RETENTION_BY_SPAN, TWO_HOURS, slot_columns, upsert
+from restante.storage.tables.stats import (
+    ALL_PROJECTS_ID,
+    COUNTER_COLUMNS,
+    LATENCY_COLUMNS,
+    tenant_history,
 )
 
-
-class HistorySlotRow(Protocol):
-    """A slot of history. The other depth columns are read only if `pending` is set."""
-
-    slot_at: datetime
-    pending: int | None
-    oldest_pending_seconds: float
-    claimed: int
-    quarantined: int
-    arrived: int
-    lease_expirations: int
-    newly_quarantined: int
+MAX_SAMPLE_AGE = timedelta(minutes=10)
+"""With 100,000 inboxes, a healthy sampler reaches each one only every few minutes."""
 
 
-@dataclass(slots=True)
-class ActivityCounts:
-    """Activity counters. `delivered` is the number of completions in each latency bucket."""
-
-    lease_expirations: int = 0
-    newly_quarantined: int = 0
-    delivered: list[int] = field(default_factory=lambda: [0] * DELIVERED_CLASSES)
-
-    def add(self, other: ActivityCounts) -> None:
-        """Add another set of counters to this one."""
-        self.lease_expirations += other.lease_expirations
-        self.newly_quarantined += other.newly_quarantined
-        self.delivered = [a + b for a, b in zip(self.delivered, other.delivered, strict=True)]
-
-
-class CounterBuffer:
-    """A thread-safe buffer of counters that are not yet written, by recipient."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._counts: dict[bytes, ActivityCounts] = {}
-
-    def observe(self, observations: Sequence[Measurement]) -> None:
-        """Count the metrics that name a recipient. This is an `EngineContext.on_metrics` hook."""
-        with self._lock:
-            for metric in observations:
-                if metric.recipient_id is None or metric.metric not in _COUNTED_METRICS:
-                    continue
-                counts = self._counts.setdefault(metric.recipient_id, ActivityCounts())
-                if metric.metric is EngineMetric.LEASE_EXPIRED:
-                    counts.lease_expirations += metric.occurrences
-                elif metric.metric is EngineMetric.QUARANTINED:
-                    counts.newly_quarantined += metric.occurrences
-                elif metric.metric is EngineMetric.DELIVERED_MS:
-                    for length in metric.durations:
-                        counts.delivered[bisect_left(LATENCY_BUCKETS_MS, length)] += 1
-
-    def drain(self) -> dict[bytes, ActivityCounts]:
-        """Return the buffered counters and empty the buffer."""
-        with self._lock:
-            counts, self._counts = self._counts, {}
-        return counts
-
-    def restore(self, counts: dict[bytes, ActivityCounts]) -> None:
-        """Put back counters that could not be written, so that the next flush includes them."""
-        with self._lock:
-            for recipient_id, counters in counts.items():
-                self._counts.setdefault(recipient_id, ActivityCounts()).add(counters)
-
-
-MINUTE, HALF_HOUR = 60, 1_800
-RETENTION_BY_SPAN = {MINUTE: timedelta(hours=25), HALF_HOUR: timedelta(days=31)}
-"""The retention for each slot length in seconds. Each allows up to 1,500 rows per tenant."""
-UPSERT_BATCH_SIZE = 200
-_EPOCH = datetime(1970, 1, 1)
-_DELIVERED = [f"delivered_{number}" for number in range(DELIVERED_CLASSES)]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DepthSnapshot:
-    """A tenant's depths at one sample. `arrived` counts all events that it has ever received."""
-
-    pending: int
-    oldest_pending_seconds: float
-    claimed: int
-    quarantined: int
-    arrived: int
-
-    @property
-    def oldest_pending_age(self) -> timedelta:
-        """How long the oldest pending event has waited."""
-        return timedelta(seconds=self.oldest_pending_seconds)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HistorySlot:
-    """One period of a tenant's history. `snapshot` is None if no sample was taken in it."""
+@dataclass(frozen=True, slots=True)
+class DepthSample:
+    """A depth, and the time at which it was measured."""
 
     at: datetime
-    snapshot: DepthSnapshot | None
+    depth: Depth
+
+    @property
+    def oldest_pending_seconds(self) -> float:
+        """How long the oldest pending event had waited, or 0 if none was pending."""
+        return max(0.0, (self.at - (self.depth.oldest_at or self.at)).total_seconds())
+
+
+@dataclass(frozen=True, slots=True)
+class HistorySlot:
+    """A period of history that starts `at`. `sample` is its last sample, if one was taken."""
+
+    at: datetime
+    sample: DepthSample | None
     counts: ActivityCounts
 
 
-def add_counts(session: Session, counts: Mapping[bytes, ActivityCounts]) -> None:
-    """Add counters, keyed by tenant id, to the current slots."""
-    rows = [
-        {
-            "tenant_id": tenant_id,
-            "lease_expirations": counters.lease_expirations,
-            "newly_quarantined": counters.newly_quarantined,
-            **dict(zip(_DELIVERED, counters.delivered, strict=True)),
-        }
-        for tenant_id, counters in sorted(counts.items())
-    ]
-    names = ["lease_expirations", "newly_quarantined", *_DELIVERED]
-    _write(session, rows, added=names)
+def write_tenant_depths(session: Session, at: datetime, inboxes: Iterable[InboxDepth]) -> int:
+    """Record a sample of all inboxes in their tenants' history. Return the number of tenants."""
+    parts: defaultdict[tuple[bytes, bytes], list[Depth]] = defaultdict(list)
+    for inbox in inboxes:
+        parts[inbox.tenant_id, ALL_PROJECTS_ID].append(inbox.total)
+        for project_id, depth in inbox.projects.items():
+            parts[inbox.tenant_id, project_id].append(depth)
+    slots = [slot_columns(at, span_seconds) for span_seconds in RETENTION_BY_SPAN]
+    rows = []
+    for (tenant_id, project_id), depths in parts.items():
+        values = {"tenant_id": tenant_id, "project_id": project_id, "sampled_at": at}
+        values |= sum_depths(depths)._asdict()
+        rows += [values | slot for slot in slots]
+    upsert(session, tenant_history, rows, replaced=("sampled_at", *Depth._fields))
+    return len({tenant_id for tenant_id, _ in parts})
 
 
-def write_snapshots(
-    session: Session, snapshots: Mapping[bytes, DepthSnapshot], at: datetime | None = None
-) -> None:
-    """Write snapshots, keyed by tenant id, to the slots that contain `at` (default: now)."""
-    rows = [
-        {
-            "tenant_id": tenant_id,
-            "pending": snapshot.pending,
-            "oldest_pending_seconds": snapshot.oldest_pending_seconds,
-            "claimed": snapshot.claimed,
-            "quarantined": snapshot.quarantined,
-            "arrived": snapshot.arrived,
-        }
-        for tenant_id, snapshot in sorted(snapshots.items())
-    ]
-    names = ["pending", "oldest_pending_seconds", "claimed", "quarantined", "arrived"]
-    _write(session, rows, replaced=names, at=at)
-
-
-def read_history(
-    session: Session, tenant_id: bytes, *, span_seconds: int, since: datetime
+def read_tenant_history(
+    session: Session,
+    tenant_id: bytes,
+    *,
+    span_seconds: int,
+    since: datetime,
+    project_id: bytes | None = None,
 ) -> list[HistorySlot]:
-    """Return the tenant's slots of one length, oldest first. Slots without data are omitted."""
-    rows = session.connection().execute(
-        select(tenant_history)
-        .where(
-            tenant_history.c.tenant_id == tenant_id,
-            tenant_history.c.span_seconds == span_seconds,
-            tenant_history.c.slot_at >= since,
-        )
-        .order_by(tenant_history.c.slot_at)
+    """Return the slots of a tenant or one project, oldest first. Slots without data are omitted."""
+    values = {"tenant": tenant_id, "span": span_seconds, "since": since}
+    rows = session.connection().execute(_SLOTS, {**values, "project": project_id or ALL_PROJECTS_ID})
+    slots = {row.slot_at: _slot_from_row(row) for row in rows}
+    if project_id is not None:
+        sample_times = read_sample_times(session, tenant_id, span_seconds=span_seconds, since=since)
+        for at, sampled_at in sample_times.items():
+            slot = slots.get(at) or HistorySlot(at, None, ActivityCounts())
+            # A project that the slot's last sample did not write was empty by then.
+            if slot.sample is None or slot.sample.at < sampled_at:
+                slots[at] = HistorySlot(at, DepthSample(sampled_at, EMPTY), slot.counts)
+    return [slots[at] for at in sorted(slots)]
+
+
+def read_sample_times(
+    session: Session, tenant_id: bytes, *, span_seconds: int, since: datetime
+) -> dict[datetime, datetime]:
+    """Return the time of the last sample in each slot that has one, by the slot's start."""
+    values = {"tenant": tenant_id, "project": ALL_PROJECTS_ID, "span": span_seconds, "since": since}
+    return {
+        row.slot_at: row.sampled_at for row in session.connection().execute(_SAMPLE_TIMES, values)
+    }
+
+
+def find_last_sample_time(session: Session, tenant_id: bytes) -> datetime | None:
+    """Return when the tenant's inboxes were last sampled, or None if they never were."""
+    values = {"tenant": tenant_id, "project": ALL_PROJECTS_ID, "span": TWO_HOURS}
+    row = session.connection().execute(_LAST_SAMPLE, {**values, "since": datetime(1970, 1, 1)}).first()
+    return None if row is None else row.sampled_at
+
+
+def load_fresh_total(
+    session: Session, tenant_id: bytes, now: datetime, project_id: bytes | None = None
+) -> Depth | None:
+    """Return the depth of a tenant or project, if there is a sample within MAX_SAMPLE_AGE."""
+    slots = read_tenant_history(
+        session, tenant_id, span_seconds=MINUTE, since=now - MAX_SAMPLE_AGE, project_id=project_id
     )
-    return [_slot_from_row(row) for row in rows]
+    return next((slot.sample.depth for slot in reversed(slots) if slot.sample is not None), None)
 
 
-def slot_start(at: datetime, span_seconds: int) -> datetime:
-    """Return the start of the slot that contains a time."""
-    span = timedelta(seconds=span_seconds)
-    return at - (at - _EPOCH) % span
-
-
-def _slot_from_row(row: HistorySlotRow) -> HistorySlot:
-    snapshot = None
-    if row.pending is not None:
-        snapshot = DepthSnapshot(
-            pending=row.pending,
-            oldest_pending_seconds=row.oldest_pending_seconds,
-            claimed=row.claimed,
-            quarantined=row.quarantined,
-            arrived=row.arrived,
-        )
-    delivered = [getattr(row, name) for name in _DELIVERED]
-    return HistorySlot(
-        at=row.slot_at,
-        snapshot=snapshot,
-        counts=ActivityCounts(row.lease_expirations, row.newly_quarantined, delivered),
+def _slot_from_row(row: Any) -> HistorySlot:
+    values = row._mapping  # noqa: SLF001 - This is SQLAlchemy's public name.
+    counts = ActivityCounts(
+        **{name: values[name] for name in COUNTER_COLUMNS},
+        latencies=[values[name] for name in LATENCY_COLUMNS],
     )
+    sample = None if row.sampled_at is None else DepthSample(row.sampled_at, Depth.from_row(row))
+    return HistorySlot(row.slot_at, sample, counts)
 
 
-def _write(
-    session: Session,
-    rows: list[dict[str, Any]],
-    *,
-    added: Sequence[str] = (),
-    replaced: Sequence[str] = (),
-    at: datetime | None = None,
-) -> None:
-    now = at or database_now(session)
-    for span_seconds, retention in RETENTION_BY_SPAN.items():
-        slot = slot_start(now, span_seconds)
-        slot_columns = {
-            "span_seconds": span_seconds,
-            "slot_at": slot,
-            "expires_at": slot + retention,
-        }
-        for start in range(0, len(rows), UPSERT_BATCH_SIZE):
-            values = [row | slot_columns for row in rows[start : start + UPSERT_BATCH_SIZE]]
-            upsert(session, tenant_history, values, added=added, replaced=replaced)
-
-
-def upsert(
-    session: Session,
-    table: Table,
-    rows: list[dict[str, Any]],
-    *,
-    added: Sequence[str] = (),
-    replaced: Sequence[str] = (),
-) -> None:
-    """Insert rows. On a primary key conflict, add to the `added` columns and set the `replaced` ones."""
-    connection, current = session.connection(), table.c
-    if connection.dialect.name == "sqlite":
-        statement = sqlite.insert(table)
-        new: Any = statement.excluded
-        changes = {name: current[name] + new[name] for name in added} | {
-            n: new[n] for n in replaced
-        }
-        keys = [column.name for column in table.primary_key]
-        connection.execute(statement.on_conflict_do_update(index_elements=keys, set_=changes), rows)
-        return
-    insert = mysql.insert(table)
-    new = insert.inserted
-    changes = {name: current[name] + new[name] for name in added} | {n: new[n] for n in replaced}
-    connection.execute(insert.on_duplicate_key_update(changes), rows)
+_SLOTS = select(tenant_history).where(
+    tenant_history.c.tenant_id == bindparam("tenant"),
+    tenant_history.c.project_id == bindparam("project"),
+    tenant_history.c.span_seconds == bindparam("span"),
+    tenant_history.c.slot_at >= bindparam("since"),
+)
+_SAMPLE_TIMES = _SLOTS.with_only_columns(
+    tenant_history.c.slot_at, tenant_history.c.sampled_at
+).where(tenant_history.c.sampled_at.is_not(None))
+_LAST_SAMPLE = _SAMPLE_TIMES.order_by(tenant_history.c.slot_at.desc()).limit(1)

@@ -20,7 +20,7 @@ from restante.instrumentation import combine_listeners
 from restante.notifications.hub import Deduplicator
 from restante.notifications.notify import Notification
 from restante.notifications.peers import LocalPeers
-from restante.stats.tenant_history import CounterBuffer
+from restante.stats.counters import CounterBuffer
 from restante.storage.engine import make_engine
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
 from restante.storage.transaction import Database
@@ -39,7 +39,6 @@ from restante_server.jobs.schedule import (
     ASSIGNMENTS_JOB,
     CHECKPOINT_JOB,
     ESCALATIONS_JOB,
-    HISTORY_JOB,
     KEY_ROTATION_JOB,
     PRESENCE_JOB,
     READ_MARKS_JOB,
@@ -50,7 +49,7 @@ from restante_server.jobs.schedule import (
     TRIAGE_JOB,
 )
 from restante_server.jobs.search_index import SearchIndexJob
-from restante_server.jobs.stats import MetricsJob, SamplerJob
+from restante_server.jobs.stats import HistoryJob, MetricsJob, SamplerJob
 from restante_server.jobs.streams import (
     AgentHeartbeatJob,
     ConsoleFeedJob,
@@ -162,7 +161,7 @@ class Runtime:
                 NotificationPollJob(self.database, self.hub, self.deduplicator, polling),
                 ConsoleHeartbeatJob(self.database, state.console_streams),
                 ConsoleFeedJob(self.database, state.console_changes, state.console_streams),
-                HISTORY_JOB.bind(self.database, state.counters),
+                HistoryJob(self.database, state.counters),
                 PRESENCE_JOB.bind(self.database, state.presence),
                 READ_MARKS_JOB.bind(self.database, state.read_marks),
                 REFUSALS_JOB.bind(self.database, state.source_refusals),
@@ -236,7 +235,7 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Ma
     )
     tracer_provider = make_tracer_provider(os.environ)
     relay = make_relay(database, settings, make_egress(settings), tracer_provider)
-    jobs = [*make_maintenance_jobs(database, relay), HISTORY_JOB.bind(database, counters)]
+    jobs = [*make_maintenance_jobs(database, relay), HistoryJob(database, counters)]
     checks = detect_rewinds(RewindDetector(), database)
     peers.start()
     try:

@@ -44,8 +44,6 @@ from restante.quarantine.runner import (
     tenants_with_due_jobs,
 )
 from restante.sources.refusals import RefusalCounter
-from restante.stats.samples import SLOT_SECONDS
-from restante.stats.tenant_history import ActivityCounts, CounterBuffer, add_counts
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.coordination import assignment
@@ -61,7 +59,6 @@ BATCH_SIZE = 100
 """Inboxes, assignments or quarantined events per pass."""
 
 MAX_SWEPT_STREAMS = 2_000
-MAX_RECIPIENTS_PER_QUERY = 1_000
 
 
 class PeriodicJob(BackgroundJob):
@@ -301,25 +298,6 @@ def flush_read_marks(job: PeriodicJob, buffer: ReadBuffer) -> None:
         _warn("Could not save buffered read marks.", "read_marks_lost", error)
 
 
-def save_history(job: PeriodicJob, counters: CounterBuffer) -> JobResult:
-    """Add this process's event counts to the history of each tenant."""
-    counts = counters.drain()
-    if not counts:
-        return {"inboxes": 0}
-    try:
-        job.database.run(lambda session: _add_counts_by_tenant(session, counts))
-    except BaseException:
-        counters.restore(counts)
-        raise
-    return {"inboxes": len(counts)}
-
-
-def flush_history(job: PeriodicJob, counters: CounterBuffer) -> None:
-    """Save the remaining event counts at shutdown, if the database is available."""
-    with suppress(*TRANSIENT_ERRORS):
-        save_history(job, counters)
-
-
 def save_refusals(job: PeriodicJob, refusals: RefusalCounter) -> JobResult:
     """Write the counts of refused webhook deliveries that this process has held back."""
     return {"counts": refusals.save(job.database)}
@@ -342,16 +320,6 @@ def advance_checkpoint(job: PeriodicJob, folder: Path, database_url: str) -> Job
     return {"checkpoint": current.checkpoint}
 
 
-def _add_counts_by_tenant(session: Session, counts: Mapping[bytes, ActivityCounts]) -> None:
-    totals: dict[bytes, ActivityCounts] = {}
-    ids = sorted(counts)
-    for start in range(0, len(ids), MAX_RECIPIENTS_PER_QUERY):
-        batch = ids[start : start + MAX_RECIPIENTS_PER_QUERY]
-        for recipient_id, tenant_id in find_tenant_ids(session, batch).items():
-            totals.setdefault(tenant_id, ActivityCounts()).add(counts[recipient_id])
-    add_counts(session, totals)
-
-
 def _warn(message: str, verb: str, error: Exception, **fields: str) -> None:
     log.warning(message, extra={"verb": verb, **fields, "error": type(error).__name__})
 
@@ -372,6 +340,5 @@ KEY_ROTATION_JOB = JobSchedule("key_rotation", 60.0, rotate_server_keys)
 SWEEPER_JOB = JobSchedule("sweeper", 0.5, sweep_streams)
 PRESENCE_JOB = JobSchedule("presence", 1.0, save_presence)
 READ_MARKS_JOB = JobSchedule("read_marks", 0.5, save_read_marks, on_stop=flush_read_marks)
-HISTORY_JOB = JobSchedule("history", SLOT_SECONDS, save_history, on_stop=flush_history)
 REFUSALS_JOB = JobSchedule("source_refusals", 1.0, save_refusals, on_stop=flush_refusals)
 CHECKPOINT_JOB = JobSchedule("watermark", 60.0, advance_checkpoint)

@@ -1,7 +1,8 @@
 """Sample inbox statistics and update the metrics of this process.
 
 `SamplerJob` stores the statistics in the database, so that Prometheus scrapes and console pages do
-not have to count events. `MetricsJob` publishes this process's counters and loads the last sample.
+not have to count events. `HistoryJob` adds this process's completions and failures to the history.
+`MetricsJob` publishes this process's counters and loads the last sample.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import heapq
 import time
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 
@@ -19,6 +21,8 @@ from restante.auth.access_tokens import Claims
 from restante.auth.tenant_limiter import TenantLimiter
 from restante.inbox.timers import oldest_due
 from restante.notifications.streams import OpenStreams
+from restante.stats.arrivals import count_arrivals, save_arrivals
+from restante.stats.counters import CounterBuffer, add_counts
 from restante.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths
 from restante.stats.inbox_history import write_depth_history, write_latest_depths
 from restante.stats.samples import (
@@ -30,20 +34,24 @@ from restante.stats.samples import (
     reserve_slot,
     write_samples,
 )
-from restante.stats.tenant_history import DepthSnapshot, write_snapshots
+from restante.stats.tenant_history import write_tenant_depths
 from restante.stats.usage import QuotaUse, list_measured_usage
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.transaction import Database
 from restante_server import metrics
-from restante_server.jobs.base import BackgroundJob
+from restante_server.jobs.base import TRANSIENT_ERRORS, BackgroundJob
 from restante_server.metrics import Metrics
 
 TOP_INBOXES = 20
 """The number of fullest inboxes that get their own depth metric."""
 MIN_PAUSE_FACTOR = 9
 """The minimum pause after a pass, as a multiple of the pass's duration."""
+HISTORY_PAUSE_FACTOR = 49
+"""The same for `HistoryJob`. It runs in every web process, so it aims at 2% of the time."""
+MAX_HISTORY_PAUSE_SECONDS = 60.0
+COUNTS_PER_BATCH = 200
 RATE_WINDOW_SECONDS = 60.0
 PASSES_PER_SAMPLE = 3
 
@@ -68,16 +76,24 @@ class SamplerJob(BackgroundJob):
             return {"samples": 0}
         inboxes = self._load_depths()
         now, oldest_timer = self._database.run(_load_now_and_oldest_timer)
+        self._count_arrivals()
         written: list[InboxDepth] = []
         for start in range(0, len(inboxes), INBOXES_PER_BATCH):
             batch = inboxes[start : start + INBOXES_PER_BATCH]
-            written += self._database.run(partial(_write_batch, slot=slot, batch=batch))
+            written += self._database.run(partial(_write_batch, at=now, batch=batch))
         values = _compute_sample(written, now, oldest_timer)
-        snapshots = _sum_by_tenant(written, now)
         self._database.run(lambda session: write_samples(session, slot, values))
         # Write the tenant totals last, because they mark the slot's inbox depths as complete.
-        self._database.run(lambda session: write_snapshots(session, snapshots, slot))
-        return {"samples": len(values), "tenants": len(snapshots)}
+        tenants = self._database.run(lambda session: write_tenant_depths(session, now, written))
+        return {"samples": len(values), "tenants": tenants}
+
+    def _count_arrivals(self) -> None:
+        after: bytes | None = b""
+        while after is not None and not self._stopping.is_set():
+            batch = self._database.run(partial(count_arrivals, after=after))
+            if batch.marks:
+                self._database.run(partial(save_arrivals, batch=batch))
+            after = batch.next_after
 
     def _load_depths(self) -> list[InboxDepth]:
         result: list[InboxDepth] = []
@@ -89,11 +105,11 @@ class SamplerJob(BackgroundJob):
         return result
 
 
-def _write_batch(session: Session, slot: datetime, batch: list[InboxDepth]) -> list[InboxDepth]:
+def _write_batch(session: Session, at: datetime, batch: list[InboxDepth]) -> list[InboxDepth]:
     """Write and return the depths of those inboxes whose tenant has not been deleted meanwhile."""
     existing = find_tenant_ids(session, [depth.recipient_id for depth in batch])
     if batch := [depth for depth in batch if depth.recipient_id in existing]:
-        write_depth_history(session, slot, batch)
+        write_depth_history(session, at, batch)
         write_latest_depths(session, batch)
     return batch
 
@@ -104,12 +120,13 @@ def _compute_sample(
     pending = 0
     oldest = None
     deepest: list[tuple[int, bytes]] = []
-    for depth in inboxes:
+    for inbox in inboxes:
+        depth = inbox.total
         if not depth.pending:
             continue
         pending += depth.pending
         oldest = min(filter(None, (oldest, depth.oldest_at)), default=None)
-        heapq.heappush(deepest, (depth.pending, depth.recipient_id))
+        heapq.heappush(deepest, (depth.pending, inbox.recipient_id))
         if len(deepest) > TOP_INBOXES:
             heapq.heappop(deepest)
     values: SampleValues = {
@@ -123,34 +140,47 @@ def _compute_sample(
     return values
 
 
-def _sum_by_tenant(inboxes: Iterable[InboxDepth], now: datetime) -> dict[bytes, DepthSnapshot]:
-    """Return the totals of each tenant that has an inbox.
-
-    Tenants without events are included, because their first event is counted against that zero.
-    """
-    by_tenant: dict[bytes, list[InboxDepth]] = {}
-    for depth in inboxes:
-        by_tenant.setdefault(depth.tenant_id, []).append(depth)
-    return {
-        tenant_id: DepthSnapshot(
-            pending=sum(depth.pending for depth in tenant_inboxes),
-            oldest_pending_seconds=max(
-                _age_seconds(depth.oldest_at, now) for depth in tenant_inboxes
-            ),
-            claimed=sum(depth.claimed for depth in tenant_inboxes),
-            quarantined=sum(depth.quarantined for depth in tenant_inboxes),
-            arrived=sum(depth.head for depth in tenant_inboxes),
-        )
-        for tenant_id, tenant_inboxes in by_tenant.items()
-    }
-
-
 def _age_seconds(since: datetime | None, now: datetime) -> float:
     return 0.0 if since is None else max(0.0, (now - since).total_seconds())
 
 
 def _load_now_and_oldest_timer(session: Session) -> tuple[datetime, datetime | None]:
     return database_now(session), oldest_due(session)
+
+
+class HistoryJob(BackgroundJob):
+    """A job that writes the counts that this process has buffered, about every 15 seconds."""
+
+    name = "history"
+    pause_seconds = SLOT_SECONDS
+
+    def __init__(self, database: Database, counters: CounterBuffer) -> None:
+        super().__init__()
+        self._database = database
+        self._counters = counters
+
+    def next_pause(self, took_seconds: float) -> float:
+        """Wait longer if many inboxes are active. Counts keep their minute, so they only show later."""
+        paced = min(HISTORY_PAUSE_FACTOR * took_seconds, MAX_HISTORY_PAUSE_SECONDS)
+        return max(super().next_pause(took_seconds), paced)
+
+    def run_once(self) -> Mapping[str, int]:
+        counts = self._counters.drain()
+        keys = sorted(counts)
+        try:
+            for start in range(0, len(keys), COUNTS_PER_BATCH):
+                batch = {key: counts[key] for key in keys[start : start + COUNTS_PER_BATCH]}
+                self._database.run(partial(add_counts, counts=batch))
+                for key in batch:
+                    del counts[key]
+        finally:
+            self._counters.restore(counts)
+        return {"inboxes": len({key.recipient_id for key in keys})}
+
+    def finish(self) -> None:
+        """Save the remaining counts at shutdown, if the database is available."""
+        with suppress(*TRANSIENT_ERRORS):
+            self.run_once()
 
 
 def _list_process_usage(limiter: TenantLimiter) -> list[QuotaUse]:

@@ -16,7 +16,7 @@ from restante.errors import ValidationFailed
 from restante.inbox import indexes, ordering, reports, transitions
 from restante.inbox.kept_payloads import keep_payloads
 from restante.inbox.leasing.report_locks import lock_inboxes_first
-from restante.inbox.leasing.settle import COMPLETE, SAVE_RESULT
+from restante.inbox.leasing.settle import COMPLETE, SAVE_RESULT, record_deliveries
 from restante.inbox.rows import select_by_pk
 from restante.inbox.stats import iter_ranks
 from restante.inbox.summary import check_cursor, refresh_summary
@@ -93,6 +93,7 @@ def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[
         COMPLETE.defer(session, {**values, "now": now})
         SAVE_RESULT.defer(session, {**values, "new_result": None})
         indexes.delete_entries(session, completed)
+        record_deliveries(session, agent.id, completed, now)
     transitions.leave_ordering_keys(session, completed, keys)
     return len(completed)
 

@@ -39,7 +39,7 @@ from restante.inbox.leasing.report_locks import (
 )
 from restante.inbox.rows import LockedEvent, SettleRow, update_by_pk, update_event
 from restante.inbox.transitions import TransitionResult, emit_finished
-from restante.instrumentation import EngineMetric, record_metric, record_metric_now
+from restante.instrumentation import EngineMetric, MetricSource, record_metric, record_metric_now
 from restante.lifecycle import STATUS_BY_STATE, ClaimEnd, State
 from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
@@ -325,12 +325,25 @@ def _record_completed(
 ) -> None:
     if (estimator := context(session).in_flight) is not None:
         estimator.subtract(recipient_id, len(rows))
-    delivery = _elapsed_since([r.available_at for r in rows], now, timedelta(milliseconds=1))
+    record_deliveries(session, recipient_id, rows, now)
     handling = _elapsed_since([r.first_claimed_at for r in rows], now, timedelta(seconds=1))
-    record_metric(session, EngineMetric.DELIVERED_MS, durations=delivery, recipient_id=recipient_id)
     record_metric(
         session, EngineMetric.COMPLETED_SECONDS, durations=handling, recipient_id=recipient_id
     )
+
+
+def record_deliveries(
+    session: Session, recipient_id: bytes, rows: Sequence[FencedRow], now: datetime
+) -> None:
+    """Report how long each of an inbox's completed events took since it became available."""
+    for project_id in {row.project_id for row in rows}:
+        available = [row.available_at for row in rows if row.project_id == project_id]
+        record_metric(
+            session,
+            EngineMetric.DELIVERED_MS,
+            durations=_elapsed_since(available, now, timedelta(milliseconds=1)),
+            source=MetricSource(recipient_id, project_id, now),
+        )
 
 
 def release(
@@ -376,7 +389,8 @@ def reject(
     )
     if row.cancel_requested:
         return _transition_result(row, transitions.cancel(session, row, locked.now, locked.keys))
-    record_metric(session, EngineMetric.ATTEMPT_FAILED, "rejected")
+    source = MetricSource(row.recipient_id, row.project_id, locked.now)
+    record_metric(session, EngineMetric.ATTEMPT_FAILED, "rejected", source=source)
     failure = Failure("rejected", settlement.reason, FailureOutcome.FAILED)
     return _transition_result(
         row,

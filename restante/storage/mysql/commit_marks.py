@@ -17,6 +17,7 @@ from restante.storage.ids import new_id
 from restante.storage.tables.inbox import presence
 from restante.storage.tables.notifications import node, notification, open_stream
 from restante.storage.tables.stats import (
+    arrival_mark,
     commit_mark,
     inbox_depth,
     inbox_history,
@@ -30,7 +31,7 @@ _DISPOSABLE_TABLES = frozenset(
     table.name
     for table in (
         *(node, open_stream, notification, presence),
-        *(sample, tenant_history, inbox_history, inbox_depth, commit_mark),
+        *(sample, tenant_history, inbox_history, inbox_depth, arrival_mark, commit_mark),
     )
 )
 """Tables that even an idle server writes. Losing their last changes breaks no guarantee."""

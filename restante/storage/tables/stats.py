@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from sqlalchemy import Column, Float, Index, Integer, Table
 
 from restante.storage.types import TABLE_OPTIONS, Id, Instant, Number, ascii_text, metadata
@@ -17,52 +19,68 @@ sample = Table(
     Column("amount", Float(53), nullable=False),
     **TABLE_OPTIONS,
 )
-DELIVERED_CLASSES = 14
 
-# A tenant's statistics for one time slot. Slots of a minute are kept for a day, and slots of 30
-# minutes for a month.
+ALL_PROJECTS_ID = bytes(16)
+"""The `project_id` of the rows that hold a tenant's totals."""
+COUNTER_COLUMNS = (
+    "arrived",
+    "completed",
+    "failed_attempts",
+    "lease_expirations",
+    "newly_quarantined",
+)
+"""The columns that every process adds to. `stats.counters.ActivityCounts` describes them."""
+LATENCY_COLUMNS = tuple(f"latency_{number}" for number in range(17))
+"""A histogram of the time from available_at to completion. See `stats.counters`."""
+
+
+def _history_columns(*counters: str) -> list[Column[Any]]:
+    numbers = ("pending", "scheduled", "claimed", "quarantined", *counters)
+    return [
+        Column("expires_at", Instant, nullable=False),
+        # When the depth in this row was measured. NULL if the row holds only counters.
+        Column("sampled_at", Instant, nullable=True),
+        # When the oldest pending event became available.
+        Column("oldest_at", Instant, nullable=True),
+        *(Column(name, Number, nullable=False, server_default="0") for name in numbers),
+    ]
+
+
+# The depth and the counters of a tenant or of one project, in one time slot. `stats.slots` defines
+# the slots' lengths and how long they are kept.
 tenant_history = Table(
     "restante_tenant_history",
     metadata,
     Column("tenant_id", Id, primary_key=True),
+    Column("project_id", Id, primary_key=True),
     Column("span_seconds", Integer, primary_key=True, autoincrement=False),
     Column("slot_at", Instant, primary_key=True),
-    Column("expires_at", Instant, nullable=False),
-    # The next five columns come from the slot's last sample. They are NULL if it had none.
-    Column("pending", Number, nullable=True),
-    Column("oldest_pending_seconds", Float(53), nullable=True),
-    Column("claimed", Number, nullable=True),
-    Column("quarantined", Number, nullable=True),
-    # The number of events that the tenant has ever received.
-    Column("arrived", Number, nullable=True),
-    # The remaining columns are counters that every process adds to.
-    Column("lease_expirations", Number, nullable=False, server_default="0"),
-    Column("newly_quarantined", Number, nullable=False, server_default="0"),
-    # A histogram of the time from available_at to the ack. The buckets are history.CLASSES_MS.
-    *(
-        Column(f"delivered_{number}", Number, nullable=False, server_default="0")
-        for number in range(DELIVERED_CLASSES)
-    ),
+    *_history_columns(*COUNTER_COLUMNS, *LATENCY_COLUMNS),
     # Finds rows to prune.
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )
 
-# An inbox's depth at the last sample of a 30-minute slot. An empty inbox has no row.
+# The same for one project of an inbox. An inbox that is empty and idle has no rows.
 inbox_history = Table(
     "restante_inbox_history",
     metadata,
     Column("recipient_id", Id, primary_key=True),
+    Column("span_seconds", Integer, primary_key=True, autoincrement=False),
     Column("slot_at", Instant, primary_key=True),
-    Column("expires_at", Instant, nullable=False),
-    Column("pending", Number, nullable=False),
-    Column("scheduled", Number, nullable=False),
-    Column("claimed", Number, nullable=False),
-    Column("quarantined", Number, nullable=False),
-    # When the oldest pending event became available.
-    Column("oldest_at", Instant, nullable=True),
+    Column("project_id", Id, primary_key=True),
+    *_history_columns(*COUNTER_COLUMNS),
     # Finds rows to prune.
     Index(None, "expires_at"),
+    **TABLE_OPTIONS,
+)
+
+# The last event of an inbox that the history counts as arrived.
+arrival_mark = Table(
+    "restante_arrival_mark",
+    metadata,
+    Column("recipient_id", Id, primary_key=True),
+    Column("sequence_number", Number, nullable=False),
     **TABLE_OPTIONS,
 )
 

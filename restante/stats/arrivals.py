@@ -1,0 +1,129 @@
+"""Count the events that have entered each inbox, by project and minute.
+
+An application can publish inside its own transaction, where no server process sees it happen. So
+arrivals are counted from the events' rows. Each inbox has a mark: the last sequence number that was
+counted. The mark moves in the transaction that adds the counts, so every event counts once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+
+from sqlalchemy import String, bindparam, cast, func, insert, literal_column, or_, select
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import Session
+
+from restante.stats.counters import ActivityCounts, CounterKey, add_counts
+from restante.stats.slots import upsert
+from restante.storage.ids import not_self_test
+from restante.storage.lookups import find_tenant_ids
+from restante.storage.tables.inbox import agent_inbox, inbox
+from restante.storage.tables.stats import arrival_mark
+from restante.storage.transaction import RetryTransaction
+
+INBOXES_PER_BATCH = 100
+EVENTS_PER_BATCH = 20_000
+
+
+@dataclass(frozen=True, slots=True)
+class ArrivalBatch:
+    """Arrivals that were counted but are not saved yet.
+
+    Attributes:
+        marks: Each inbox's stored mark (None if it has none) and its new mark.
+        next_after: The id after which the next batch starts, or None if this is the last one.
+    """
+
+    counts: Mapping[CounterKey, ActivityCounts]
+    marks: Mapping[bytes, tuple[int | None, int]]
+    next_after: bytes | None
+
+
+def count_arrivals(session: Session, after: bytes) -> ArrivalBatch:
+    """Count up to 20,000 new events in the inboxes after an id. This takes no locks."""
+    connection = session.connection()
+    inboxes = connection.execute(_WITH_NEW_EVENTS, {"after": after}).all()
+    marks, ranges, budget = {}, [], EVENTS_PER_BATCH
+    for row in inboxes:
+        # Retention has archived the events up to `oldest_cursor`, or a restore has skipped them.
+        start = max(row.mark or 0, row.oldest_cursor)
+        end = min(row.head, start + budget)
+        marks[row.recipient_id] = (row.mark, end)
+        ranges.append(
+            (agent_inbox.c.recipient_id == row.recipient_id)
+            & agent_inbox.c.sequence_number.between(start + 1, end)
+        )
+        budget -= end - start
+        if end == row.head:
+            after = row.recipient_id
+        if not budget:
+            break
+    counts = {
+        CounterKey(recipient_id, project_id, datetime.fromisoformat(minute)): ActivityCounts(events)
+        for recipient_id, project_id, minute, events in (
+            connection.execute(_COUNTS.where(or_(*ranges))) if ranges else ()
+        )
+    }
+    has_more = not budget or len(inboxes) == INBOXES_PER_BATCH
+    return ArrivalBatch(counts, marks, after if has_more else None)
+
+
+def save_arrivals(session: Session, batch: ArrivalBatch) -> None:
+    """Add a batch to the history, except for inboxes that another process has counted meanwhile."""
+    connection = session.connection()
+    ids = sorted(find_tenant_ids(session, list(batch.marks)))
+    stored = {
+        row.recipient_id: row.sequence_number
+        for row in connection.execute(_LOCK_MARKS, {"recipients": ids})
+    }
+    marks = {
+        id_: {"recipient_id": id_, "sequence_number": batch.marks[id_][1]}
+        for id_ in ids
+        if stored.get(id_) == batch.marks[id_][0]
+    }
+    if first_marks := [row for id_, row in marks.items() if id_ not in stored]:
+        try:
+            connection.execute(insert(arrival_mark), first_marks)
+        except IntegrityError as error:
+            # Another process was first. The retry finds its mark.
+            raise RetryTransaction from error
+    moved = [row for id_, row in marks.items() if id_ in stored]
+    upsert(session, arrival_mark, moved, replaced=["sequence_number"])
+    add_counts(session, {key: n for key, n in batch.counts.items() if key.recipient_id in marks})
+
+
+_WITH_NEW_EVENTS = (
+    select(
+        inbox.c.recipient_id,
+        inbox.c.head,
+        inbox.c.oldest_cursor,
+        arrival_mark.c.sequence_number.label("mark"),
+    )
+    .outerjoin(arrival_mark, arrival_mark.c.recipient_id == inbox.c.recipient_id)
+    .where(
+        inbox.c.recipient_id > bindparam("after"),
+        not_self_test(inbox.c.recipient_id),
+        inbox.c.head > func.coalesce(arrival_mark.c.sequence_number, 0),
+    )
+    .order_by(inbox.c.recipient_id)
+    .limit(INBOXES_PER_BATCH)
+)
+_MINUTE = func.substr(
+    cast(agent_inbox.c.available_at, String(32)),
+    literal_column("1"),
+    literal_column(str(len("2026-11-30 12:00"))),
+).label("arrival_minute")
+_GROUPS = (agent_inbox.c.recipient_id, agent_inbox.c.project_id, _MINUTE)
+_COUNTS = (
+    select(*_GROUPS, func.count())
+    .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
+    .group_by(*_GROUPS)
+)
+_LOCK_MARKS = (
+    select(arrival_mark)
+    .where(arrival_mark.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+    .order_by(arrival_mark.c.recipient_id)
+    .with_for_update()
+)

@@ -1,0 +1,154 @@
+"""Count completions and failures in memory, and add counts to the history.
+
+Operations report measurements after their commit, so counting adds no statement to them. Each
+process adds its own counts to the shared rows. A process that crashes loses its unwritten counts.
+"""
+
+from __future__ import annotations
+
+import threading
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from sqlalchemy.orm import Session
+
+from restante.instrumentation import EngineMetric, Measurement
+from restante.stats.slots import RETENTION_BY_SPAN, slot_columns, upsert
+from restante.storage.lookups import find_tenant_ids
+from restante.storage.tables.stats import (
+    ALL_PROJECTS_ID,
+    COUNTER_COLUMNS,
+    LATENCY_COLUMNS,
+    inbox_history,
+    tenant_history,
+)
+
+LATENCY_BUCKETS_MS = tuple(digit * 10**power for power in range(1, 9) for digit in (1, 3))
+"""The upper bounds of the latency buckets, from 10 ms to 3.5 days. One more bucket has no bound."""
+
+_COUNTER_BY_METRIC = {
+    EngineMetric.DELIVERED_MS: "completed",
+    EngineMetric.ATTEMPT_FAILED: "failed_attempts",
+    EngineMetric.LEASE_EXPIRED: "lease_expirations",
+    EngineMetric.QUARANTINED: "newly_quarantined",
+}
+
+
+@dataclass(slots=True)
+class ActivityCounts:
+    """The number of things that happened in a period.
+
+    Attributes:
+        arrived: Events that entered an inbox. A scheduled event counts when it is due.
+        completed: Events that an ack, a cursor commit or a webhook delivery completed.
+        failed_attempts: Attempts that ended in a failure, a rejection or an expired lease.
+        lease_expirations: The failed attempts whose lease expired.
+        newly_quarantined: Events that entered quarantine.
+        latencies: The completed events in each latency bucket. Inbox history does not store them.
+    """
+
+    arrived: int = 0
+    completed: int = 0
+    failed_attempts: int = 0
+    lease_expirations: int = 0
+    newly_quarantined: int = 0
+    latencies: list[int] = field(default_factory=lambda: [0] * len(LATENCY_COLUMNS))
+
+    def add(self, other: ActivityCounts) -> None:
+        """Add another set of counts to this one."""
+        for name in COUNTER_COLUMNS:
+            setattr(self, name, getattr(self, name) + getattr(other, name))
+        self.latencies = [a + b for a, b in zip(self.latencies, other.latencies, strict=True)]
+
+    def latency_seconds(self, share: float) -> float | None:
+        """Estimate a latency percentile, given from 0 to 1. Return None if nothing was completed.
+
+        The estimate interpolates within the bucket, on a logarithmic scale like the buckets' own.
+        For the bucket without a bound, it is the bucket's lower end.
+        """
+        remaining = share * sum(self.latencies)
+        for number, count in enumerate(self.latencies):
+            if count and remaining <= count:
+                high = LATENCY_BUCKETS_MS[min(number, len(LATENCY_BUCKETS_MS) - 1)]
+                low = LATENCY_BUCKETS_MS[number - 1] if number else 1
+                return float(low * (high / low) ** (remaining / count)) / 1000
+            remaining -= count
+        return None
+
+
+class CounterKey(NamedTuple):
+    """The inbox, the project and the start of the minute that counts belong to."""
+
+    recipient_id: bytes
+    project_id: bytes
+    minute: datetime
+
+
+class CounterBuffer:
+    """A thread-safe buffer of counts that are not yet written."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._counts: defaultdict[CounterKey, ActivityCounts] = defaultdict(ActivityCounts)
+
+    def observe(self, measurements: Sequence[Measurement]) -> None:
+        """Count the measurements that belong in the history. This is an `on_metrics` hook."""
+        with self._lock:
+            for metric, _, occurrences, durations, source in measurements:
+                if source is None or (name := _COUNTER_BY_METRIC.get(metric)) is None:
+                    continue
+                minute = source.at.replace(second=0, microsecond=0)
+                counts = self._counts[CounterKey(source.recipient_id, source.project_id, minute)]
+                setattr(counts, name, getattr(counts, name) + (len(durations) or occurrences))
+                for milliseconds in durations:
+                    counts.latencies[bisect_left(LATENCY_BUCKETS_MS, milliseconds)] += 1
+
+    def drain(self) -> dict[CounterKey, ActivityCounts]:
+        """Return the buffered counts and empty the buffer."""
+        with self._lock:
+            counts, self._counts = self._counts, defaultdict(ActivityCounts)
+        return dict(counts)
+
+    def restore(self, counts: Mapping[CounterKey, ActivityCounts]) -> None:
+        """Put back counts that could not be written, so that the next flush includes them."""
+        with self._lock:
+            for key, unwritten in counts.items():
+                self._counts[key].add(unwritten)
+
+
+def add_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) -> None:
+    """Add counts to the history of their inboxes, projects and tenants. Skip deleted inboxes."""
+    tenant_ids = find_tenant_ids(session, sorted({key.recipient_id for key in counts}))
+    by_inbox = {key: value for key, value in counts.items() if key.recipient_id in tenant_ids}
+    by_tenant: defaultdict[_OwnerKey, ActivityCounts] = defaultdict(ActivityCounts)
+    for (recipient_id, project_id, minute), value in by_inbox.items():
+        by_tenant[tenant_ids[recipient_id], project_id, minute].add(value)
+        by_tenant[tenant_ids[recipient_id], ALL_PROJECTS_ID, minute].add(value)
+    inbox_rows = _build_rows("recipient_id", by_inbox, latency_columns=())
+    upsert(session, inbox_history, inbox_rows, added=COUNTER_COLUMNS)
+    tenant_rows = _build_rows("tenant_id", by_tenant, latency_columns=LATENCY_COLUMNS)
+    upsert(session, tenant_history, tenant_rows, added=(*COUNTER_COLUMNS, *LATENCY_COLUMNS))
+
+
+_OwnerKey = tuple[bytes, bytes, datetime]
+"""An inbox or tenant id, a project id and a minute."""
+
+
+def _build_rows(
+    owner_column: str, counts: Mapping[Any, ActivityCounts], *, latency_columns: Sequence[str]
+) -> list[dict[str, Any]]:
+    """Return one row for each owner, project and slot that the counts fall into."""
+    rows: dict[tuple[Any, ...], dict[str, Any]] = {}
+    for (owner_id, project_id, minute), value in counts.items():
+        amounts = {name: getattr(value, name) for name in COUNTER_COLUMNS}
+        amounts.update(zip(latency_columns, value.latencies, strict=False))
+        for span_seconds in RETENTION_BY_SPAN:
+            place = {owner_column: owner_id, "project_id": project_id}
+            place |= slot_columns(minute, span_seconds)
+            row = rows.setdefault(tuple(place.values()), place)
+            row.update({name: row.get(name, 0) + amount for name, amount in amounts.items()})
+    return list(rows.values())
