@@ -30,6 +30,7 @@ from tests.blueprints.support.resources import Resources
 from tests.blueprints.support.route_requests import ALL_VERBS
 from tests.blueprints.support.world import World, verbs
 from tests.support.entries import insert_missing_entries
+from tests.support.sample_history import write_sample_history
 
 AGENTS = 300
 INSERT_BATCH = 5_000
@@ -82,6 +83,7 @@ def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGE
     _insert(run, assignment, _assignment_rows(run, home, counts["assignments"]))
     _insert(run, room_post, _post_rows(run(database_now), home, counts["posts"]))
     _insert(run, audit_entry, _audit_rows(run, tenant_id, home, counts["audit"]))
+    run(lambda s: write_sample_history(s, tenant_id))
     room_id = decode_id(Prefix.ROOM, home.ids.room_id)
     posts = update(room).where(room.c.room_id == room_id).values(last_number=counts["posts"])
     run(lambda s: s.connection().execute(posts))

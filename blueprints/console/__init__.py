@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from flask import Blueprint, Flask
 
-from blueprints.console import errors, filter_bar, filters, layout, live, overview, search
+from blueprints.console import errors, filter_bar, filters, incident, layout, live, overview, search
 from blueprints.console.access import (
     callback_attempts,
     callback_health,
@@ -33,6 +33,7 @@ from blueprints.console.inboxes import (
     event_list,
     events,
     leases,
+    metrics,
     rooms,
 )
 from blueprints.console.inboxes import listing as inboxes
@@ -52,10 +53,10 @@ __all__ = ["install"]
 blueprint = Blueprint("console", __name__)
 errors.register_error_pages(blueprint)
 for _module in (
-    *(overview, search, event_list, live, layout),
+    *(overview, search, event_list, live, layout, incident),
     *(sign_in, oidc, sudo, account, passkeys, device, consent),
     *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
-    *(new_agent, connect, send_event, checklist),
+    *(new_agent, connect, send_event, checklist, metrics),
     *(agent_list_actions, bulk_cancel, leases, erasure),
     conversations,
     *(sources, source_secrets, schedules),
@@ -87,6 +88,7 @@ def install(app: Flask) -> None:
         json_string=read_json_string,
         elapsed=filters.elapsed,
         escape_invisible=filters.escape_invisible,
+        format_seconds=filters.format_seconds,
         format_time=filters.format_time,
         age=filters.age,
         duration=filters.duration,

@@ -20,6 +20,7 @@ VISITOR_COOKIE = "restante-visitor"
 NEXT_COOKIE = "restante-next"
 AUTHORIZATION_COOKIE = "restante-authorization"
 THEME_COOKIE = "restante-theme"
+INCIDENT_COOKIE = "restante-incident"
 THEMES = ("light", "dark")
 _MAX_COOKIE_LENGTH = 200
 

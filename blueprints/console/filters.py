@@ -140,6 +140,17 @@ def elapsed(span: timedelta) -> str:
     return f"{int(seconds * 10) / 10:g}{_NBSP}s" if seconds < 10 else duration(span)
 
 
+def format_seconds(seconds: float | None) -> str:
+    """Format an estimate with two significant digits, such as `1.8 s`. None gives a dash."""
+    if seconds is None:
+        return _PLACEHOLDER
+    if 0 < seconds < 1:
+        return f"{seconds * 1000:.0f}{_NBSP}ms"
+    size, unit = next((item for item in _UNITS if seconds >= 2 * item[0]), _UNITS[-1])
+    number = seconds / size
+    return f"{round(number, 1 if number < 10 else None):g}{_NBSP}{unit}"
+
+
 def milliseconds(number: int) -> timedelta:
     """Convert milliseconds to a timedelta."""
     return timedelta(milliseconds=number)

@@ -17,6 +17,7 @@ from blueprints.console.cookies import (
 )
 from blueprints.console.guard import LIVE_HEADER, login_required
 from blueprints.console.login.passkey_forms import needs_passkey
+from blueprints.console.incident import is_acknowledged
 from blueprints.console.responses import (
     MAX_URL_LENGTH,
     NEXT_FIELD,
@@ -246,7 +247,7 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
     admin = current_user.admin
     spike = find_spike(session, admin, cap=cap)
     # If one cause already exceeds the cap, so does the total.
-    needs_count = spike is None or spike.count <= cap
+    needs_count = spike is None or not spike.cause.capped
     quarantined = count_quarantined(session, admin, cap=cap) if needs_count else cap + 1
     can_approve = current_user.can(Permission.CALLBACKS_WRITE)
     to_approve = count_callbacks(session, admin) if can_approve else 0
@@ -264,6 +265,7 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
         "quarantined_count": min(quarantined, cap),
         "quarantined_capped": quarantined > cap,
         "spike": spike,
+        "is_spike_acknowledged": spike is not None and is_acknowledged(session, spike),
         "may_search": True,
     }
 

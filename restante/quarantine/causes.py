@@ -18,7 +18,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
-from restante.quarantine.listing import CAUSE_COUNT_CACHE, COUNT_CAP, count_by_cause
+from restante.quarantine.listing import CAUSE_COUNT_CACHE, COUNT_CAP
 from restante.quarantine.selection import FailureFilter
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -333,21 +333,14 @@ class QuarantineSpike:
     """A cause that is putting many events into quarantine right now.
 
     Attributes:
-        count: The number of quarantined events of this cause, up to `cap` + 1.
-        others: The number of other causes that are also spiking.
+        cause: The cause with the most recent events. Its count includes its older events.
+        rising: Whether its latest event is less than a minute old.
+        signatures: The failure signatures of all causes that are spiking, largest first.
     """
 
-    failure_signature: str
-    count: int
-    cap: int
-    since: datetime
+    cause: FailureCause
     rising: bool
-    others: int
-
-    @property
-    def display_count(self) -> str:
-        """The count formatted for display, such as "10,000+"."""
-        return f"{self.cap:,}+" if self.count > self.cap else f"{self.count:,}"
+    signatures: Sequence[str]
 
 
 def find_spike(
@@ -369,34 +362,36 @@ def find_spike(
         .subquery()
     )
     rows = connection.execute(
-        select(
-            recent.c.failure_signature,
-            func.count().label("events"),
-            func.max(recent.c.quarantined_at).label("last_at"),
-        )
+        select(recent.c.failure_signature)
         .group_by(recent.c.failure_signature)
         .having(func.count() >= SPIKE_THRESHOLD)
         .order_by(func.count().desc(), recent.c.failure_signature)
     ).all()
     if not rows:
         return None
-    worst = rows[0].failure_signature
-    first = (
-        select(failure.quarantined_at)
-        .with_hint(event_failure, FailureFilter(failure_signature=worst).index_hint(), "mysql")
-        .where(
-            failure.tenant_id == administrator.tenant_id,
-            failure.failure_signature == worst,
-            failure.quarantined_at.is_not(None),
-        )
-        .order_by(failure.quarantined_at)
-        .limit(1)
-    )
-    return QuarantineSpike(
-        failure_signature=worst,
-        count=count_by_cause(session, administrator, worst, cap=cap),
-        cap=cap,
-        since=connection.execute(first).scalar_one(),
-        rising=now - rows[0].last_at < RISING_WINDOW,
-        others=len(rows) - 1,
-    )
+    signatures = [row.failure_signature for row in rows]
+    largest = FailureFilter(failure_signature=signatures[0])
+    for cause in list_groups(session, administrator, largest, cap=cap):
+        rising = now - cause.last_at < RISING_WINDOW
+        return QuarantineSpike(cause=cause, rising=rising, signatures=signatures)
+    return None
+
+
+def has_kept_spiking(
+    session: Session, administrator: Administrator, signature: str, since: datetime
+) -> bool:
+    """Return whether a cause reached SPIKE_THRESHOLD in every whole SPIKE_WINDOW after a time.
+
+    If it did not, a spike that it has now is a new one. This runs one small query per window.
+    """
+    administrator.require(Permission.QUARANTINE_READ)
+    values = {"tenant": administrator.tenant_id, "signature": signature}
+    for number in range((database_now(session) - since) // SPIKE_WINDOW):
+        start = since + number * SPIKE_WINDOW
+        window = {"since": start, "until": start + SPIKE_WINDOW}
+        if session.connection().execute(_REACHES_THRESHOLD, values | window).first() is None:
+            return False
+    return True
+
+
+_REACHES_THRESHOLD = _select_for_signature(_QUARANTINED_AT).offset(SPIKE_THRESHOLD - 1).limit(1)

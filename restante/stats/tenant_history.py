@@ -78,7 +78,9 @@ def read_tenant_history(
 ) -> list[HistorySlot]:
     """Return the slots of a tenant or one project, oldest first. Slots without data are omitted."""
     values = {"tenant": tenant_id, "span": span_seconds, "since": since}
-    rows = session.connection().execute(_SLOTS, {**values, "project": project_id or ALL_PROJECTS_ID})
+    rows = session.connection().execute(
+        _SLOTS, {**values, "project": project_id or ALL_PROJECTS_ID}
+    )
     slots = {row.slot_at: _slot_from_row(row) for row in rows}
     if project_id is not None:
         sample_times = read_sample_times(session, tenant_id, span_seconds=span_seconds, since=since)
@@ -103,7 +105,11 @@ def read_sample_times(
 def find_last_sample_time(session: Session, tenant_id: bytes) -> datetime | None:
     """Return when the tenant's inboxes were last sampled, or None if they never were."""
     values = {"tenant": tenant_id, "project": ALL_PROJECTS_ID, "span": TWO_HOURS}
-    row = session.connection().execute(_LAST_SAMPLE, {**values, "since": datetime(1970, 1, 1)}).first()
+    row = (
+        session.connection()
+        .execute(_LAST_SAMPLE, {**values, "since": datetime(1970, 1, 1)})
+        .first()
+    )
     return None if row is None else row.sampled_at
 
 

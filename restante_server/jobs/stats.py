@@ -76,7 +76,7 @@ class SamplerJob(BackgroundJob):
             return {"samples": 0}
         inboxes = self._load_depths()
         now, oldest_timer = self._database.run(_load_now_and_oldest_timer)
-        self._count_arrivals()
+        self.count_arrivals()
         written: list[InboxDepth] = []
         for start in range(0, len(inboxes), INBOXES_PER_BATCH):
             batch = inboxes[start : start + INBOXES_PER_BATCH]
@@ -87,7 +87,8 @@ class SamplerJob(BackgroundJob):
         tenants = self._database.run(lambda session: write_tenant_depths(session, now, written))
         return {"samples": len(values), "tenants": tenants}
 
-    def _count_arrivals(self) -> None:
+    def count_arrivals(self) -> None:
+        """Add the events that have arrived since the last pass to the history."""
         after: bytes | None = b""
         while after is not None and not self._stopping.is_set():
             batch = self._database.run(partial(count_arrivals, after=after))

@@ -10,31 +10,37 @@
     const size = Math.abs(minutes);
     return `UTC${minutes < 0 ? "−" : "+"}${Math.floor(size / 60)}${size % 60 ? `:${pad(size % 60)}` : ""}`;
   };
-  const monthName = (instant, timeZone) => new Intl.DateTimeFormat("en", { month: "short", timeZone }).format(instant);
+  const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
   const dateParts = (instant, utc) => utc
-    ? [instant.getUTCFullYear(), instant.getUTCDate(), monthName(instant, "UTC"), instant.getUTCHours(), instant.getUTCMinutes(), instant.getUTCSeconds()]
-    : [instant.getFullYear(), instant.getDate(), monthName(instant), instant.getHours(), instant.getMinutes(), instant.getSeconds()];
+    ? [instant.getUTCFullYear(), instant.getUTCDate(), MONTHS[instant.getUTCMonth()], instant.getUTCHours(), instant.getUTCMinutes(), instant.getUTCSeconds()]
+    : [instant.getFullYear(), instant.getDate(), MONTHS[instant.getMonth()], instant.getHours(), instant.getMinutes(), instant.getSeconds()];
   const formatTime = (instant, format, utc) => {
     const [year, day, name, hours, minutes, second] = dateParts(instant, utc);
     const short = `${pad(hours)}:${pad(minutes)}`;
     const seconds = `${short}:${pad(second)}`;
     const precise = `${seconds}.${String(instant.getMilliseconds()).padStart(3, "0")}`;
     const date = `${day} ${name} ${year}`;
-    const formats = { clock: short, seconds, precise, date, day: `${day} ${name}`, full: `${date} ${seconds}`, exact: `${date} ${precise}` };
+    const formats = { clock: short, seconds, precise, date, day: `${day} ${name}`, minute: `${day} ${name} ${short}`, full: `${date} ${seconds}`, exact: `${date} ${precise}` };
     return formats[format] ?? `${day}\u00a0${name}, ${short}\u00a0${utc ? "UTC" : formatOffset(instant)}`;
   };
   const render = () => {
     const utc = !useLocalTime();
     for (const time of document.querySelectorAll("[data-format]")) {
       const instant = new Date(time.getAttribute("datetime"));
-      if (!Number.isNaN(instant.getTime())) time.textContent = formatTime(instant, time.dataset.format, utc);
+      if (Number.isNaN(instant.getTime())) continue;
+      const text = formatTime(instant, time.dataset.format, utc);
+      if (time.textContent !== text) time.textContent = text;
     }
     for (const element of document.querySelectorAll("[data-zone]")) element.textContent = utc ? "UTC" : "local";
     for (const button of document.querySelectorAll(".times button")) {
       button.setAttribute("aria-pressed", String((button.value === "local") === !utc));
     }
   };
-  const setZone = (value) => { localStorage.setItem(STORAGE_KEY, value); render(); };
+  const setZone = (value) => {
+    localStorage.setItem(STORAGE_KEY, value);
+    document.dispatchEvent(new Event("restante:render-times"));
+  };
+  window.restanteTimes = { isLocal: useLocalTime, format: (instant, format) => formatTime(instant, format, !useLocalTime()) };
   for (const element of switches) {
     element.addEventListener("click", (event) => {
       const button = event.target.closest("button");

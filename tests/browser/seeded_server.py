@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
-from datetime import timedelta
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from playwright.sync_api import Browser, BrowserContext
-from sqlalchemy import insert, update
+from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator, invite_operator
@@ -23,14 +21,10 @@ from restante.permissions.roles import Role
 from restante.quarantine.runner import run_batch
 from restante.schedules.occurrences import list_due, record_failure
 from restante.sources.schemes import Scheme
-from restante.stats.depths import measure_depths
-from restante.stats.inbox_history import SLOT, SLOTS, write_depth_history
-from restante.stats.tenant_history import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import operator
 from restante.storage.tables.schedules import schedule
-from restante.storage.tables.stats import DELIVERED_CLASSES, tenant_history
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.console.support.publishing import deliver, make_schedule, make_source
@@ -38,6 +32,7 @@ from tests.blueprints.support.callbacks import call_out_to, decided, register, r
 from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
 from tests.browser.seeded_conversation import add_chat, add_conversation
 from tests.support.ports import free_port
+from tests.support.sample_history import write_sample_history
 from tests.support.serving import RestanteCommand, Served
 
 TENANT = "Alder Freight"
@@ -173,7 +168,7 @@ def _fill(one: SeededServer, poison: int) -> None:
     )
     active = registered(planner, mode="deliver", url="https://push.example.com/restante")
     assert decided(boss, active, "approve").status_code == 200
-    one.run(lambda s: _write_history(s, world.tenants[TENANT]))
+    one.run(lambda s: write_sample_history(s, world.tenants[TENANT]))
     group = boss.get("admin/quarantine").json["groups"][0]
     one.ids |= {
         "agent_id": clerk.id,
@@ -288,51 +283,3 @@ def fail(agent: Caller, count: int, reason: str) -> None:
         ]
         answer = agent.post("A/inbox/turn", {"reject": rejected})
         assert answer.status_code == 200, answer.text
-
-
-def _write_history(session: Session, tenant_id: bytes) -> None:
-    """Insert sample tenant and inbox history."""
-    now = database_now(session)
-    connection = session.connection()
-    for span_seconds, kept in RETENTION_BY_SPAN.items():
-        span = timedelta(seconds=span_seconds)
-        last = slot_start(now, span_seconds)
-        count = min(kept // span, 1_500) - 1
-        rows, arrived = [], 10_000
-        for number in range(count, -1, -1):
-            at = last - number * span
-            day = math.cos((at.hour + at.minute / 60 - 13) / 24 * math.tau)
-            many = round((500 + 320 * day + 25 * math.sin(number * 1.7)) * span_seconds / 60)
-            arrived += many
-            burning = number * span_seconds < 15_000
-            delivered = [0] * DELIVERED_CLASSES
-            for place, share in ((5, 0.3), (6, 0.35), (7, 0.2), (9, 0.1), (10 + burning, 0.05)):
-                delivered[place] = round(many * share * (0.9 if burning else 1))
-            rows.append(
-                {
-                    "tenant_id": tenant_id,
-                    "span_seconds": span_seconds,
-                    "slot_at": at,
-                    "expires_at": at + kept,
-                    "pending": 300 + (4_000 - number * span_seconds // 60 if burning else 40),
-                    "oldest_pending_seconds": 900.0 + 60 * (number % 7),
-                    "claimed": 190 + number % 37,
-                    "quarantined": 8 + (5_200 - number * span_seconds // 3 if burning else 0),
-                    "arrived": arrived,
-                    "lease_expirations": number % 5 + (12 if burning and number < 20 else 0),
-                    "newly_quarantined": max(0, 55 - number // 4) if burning else 0,
-                    **{f"delivered_{place}": n for place, n in enumerate(delivered)},
-                }
-            )
-        for start in range(0, len(rows), 200):
-            connection.execute(insert(tenant_history), rows[start : start + 200])
-    lie, _ = measure_depths(session, b"")
-    for number in range(SLOTS):
-        some = [
-            replace(
-                one,
-                pending=round(one.pending * (0.6 + 0.4 * math.cos(number / (4 + one.head % 7)))),
-            )
-            for one in lie
-        ]
-        write_depth_history(session, now - number * SLOT, some)

@@ -32,6 +32,7 @@ from restante_server.extensions import AppState
 from restante_server.jobs import notifications, streams
 from restante_server.jobs.base import BackgroundJob
 from restante_server.jobs.runtime import Runtime
+from restante_server.jobs.stats import SamplerJob
 from restante_server.jobs.usage import UsageJob
 from tests.blueprints.support.world import World, open_world
 from tests.factories import Mailbox, make_tenant, pass_time
@@ -102,6 +103,8 @@ def measure_periodic_work(world: World, mail: Mailbox, folder: Path) -> dict[str
     for job in jobs:
         if isinstance(job, UsageJob):
             job.run_once()  # It reads the history once, after the process has started.
+        if isinstance(job, SamplerJob):
+            job.count_arrivals()  # It reads each new event once.
     actions: dict[str, Callable[[], object]] = {job.name: partial(run_twice, job) for job in jobs}
     assert len(actions) == len(jobs)
     actions |= {path: partial(world.client.get, path) for path in POLLED_ROUTES}

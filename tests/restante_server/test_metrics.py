@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import event
 
 from restante.stats import depths
-from restante.stats.depths import InboxDepth
+from restante.stats.depths import Depth, InboxDepth
 from restante.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante_server.jobs import stats
 from restante_server.jobs.stats import MIN_PAUSE_FACTOR, TOP_INBOXES, SamplerJob
@@ -28,7 +28,7 @@ def tenant(database: TestDatabase) -> Tenant:
 
 def many(number: int) -> Iterator[InboxDepth]:
     for n in range(number):
-        yield InboxDepth(n.to_bytes(16), b"t" * 16, n, 1 + n % 1_000, 0, 0, 0, AT)
+        yield InboxDepth(n.to_bytes(16), b"t" * 16, {b"p" * 16: Depth(1 + n % 1_000, oldest_at=AT)})
 
 
 def test_metric_count_does_not_grow_with_inboxes() -> None:
@@ -46,7 +46,9 @@ def statements(database: TestDatabase, one: SamplerJob) -> list[str]:
     seen: list[str] = []
 
     def note(connection: object, cursor: object, statement: str, *rest: object) -> None:
-        kept = "inbox_history." in statement or "inbox_depth." in statement
+        kept = any(
+            name in statement for name in ("inbox_history.", "inbox_depth.", "arrival_mark.")
+        )
         # Ignore the lookups in the history and depth tables.
         if not kept and ("recipient_id > " in statement or "recipient_id IN (" in statement):
             seen.append(statement)
@@ -68,8 +70,8 @@ def test_sampler_runs_a_fixed_number_of_queries_per_batch(
     monkeypatch.setattr(depths, "_NEXT_INBOXES", depths._NEXT_INBOXES.limit(2))
     seen = statements(database, SamplerJob(database))
     kinds = Counter(statement.partition("recipient_id IN (")[0] for statement in seen)
-    # One check that the inboxes still exist, three depth queries per batch, and the inbox listing.
-    assert sorted(kinds.values()) == [1, 3, 3, 3, 4]
+    # Three depth queries per batch, three checks that the inboxes still exist, and the listing.
+    assert sorted(kinds.values()) == [3, 3, 3, 3, 4]
 
 
 def test_slow_sampler_pauses_proportionally_longer(database: TestDatabase) -> None:

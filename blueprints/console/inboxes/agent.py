@@ -61,6 +61,7 @@ TABS = (
     Tab("inbox", "Inbox", "console.inboxes.show", Permission.EVENTS_READ),
     Tab("in-flight", "In progress", "console.agent.in_flight", Permission.EVENTS_READ),
     Tab("connect", "Connect", "console.connect.show", Permission.AGENTS_READ),
+    Tab("metrics", "Metrics", "console.metrics.show", Permission.EVENTS_READ),
     Tab("streams", "Open streams", "console.agent.streams", Permission.EVENTS_READ),
     Tab("grants", "Scopes", "console.agent.grants", Permission.AGENTS_READ),
     Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),

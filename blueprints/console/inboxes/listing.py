@@ -15,6 +15,7 @@ from blueprints.console.charts import sparkline
 from blueprints.console.filter_bar import with_query
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
+from blueprints.console.history_charts import load_charts
 from blueprints.console.inboxes.agent import load_grants, render_agent_page
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE
@@ -143,6 +144,7 @@ def show(session: Session, agent_id: str) -> Response:
         session,
         inbox,
         tab="inbox",
+        history=load_charts(session, inbox, filtered=False),
         state=state,
         order=order,
         counts=counts | count_finished(session, inbox),

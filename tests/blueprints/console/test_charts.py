@@ -1,94 +1,112 @@
-"""Test chart scales, gaps, latency buckets and number formats."""
+"""Test the tables behind the charts, the time to drain, sparklines and number formats."""
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
-from blueprints.console.charts import HEIGHT, TOP_MARGIN, build_chart, line_path, sparkline
-from blueprints.console.overview import UNKNOWN, format_bucket, format_rate, format_seconds
-from restante.instrumentation import EngineMetric, Measurement
-from restante.stats.series import percentile_ms
-from restante.stats.tenant_history import LATENCY_BUCKETS_MS, ActivityCounts, CounterBuffer
-from restante.storage.tables.stats import DELIVERED_CLASSES
+from blueprints.console.charts import sparkline
+from blueprints.console.filters import format_seconds
+from restante.notifications.presence import write_presence
+from restante.stats.series import RANGES
+from restante.storage.ids import Prefix, decode_id
+from restante_server.jobs.stats import HistoryJob, SamplerJob
+from tests.blueprints.admin.test_quarantine import quarantine_events
+from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.support.world import Caller, World
 
 
-@pytest.mark.parametrize(
-    ("most", "ticks"),
-    [
-        (0, [0, 1]),
-        (0.7, [0, 0.2, 0.4, 0.6, 0.8]),
-        (912, [0, 200, 400, 600, 800, 1000]),
-        (1204, [0, 500, 1000, 1500]),
-        (6140, [0, 2000, 4000, 6000, 8000]),
-    ],
-)
-def test_scale_starts_at_zero_with_round_steps(most: float, ticks: list[float]) -> None:
-    chart = build_chart((("one", [0, most, None]),))
-    assert [pytest.approx(tick.value) for tick in chart.ticks] == ticks
-    assert chart.ticks[0].y == HEIGHT
-    assert chart.ticks[-1].y == TOP_MARGIN
-    assert chart.lines[0].last == most
+def sample(world: World, after_seconds: float = 0) -> None:
+    world.pass_time(after_seconds)
+    HistoryJob(world.state.database, world.state.counters).run_once()
+    SamplerJob(world.state.database).run_once()
 
 
-def test_a_logarithmic_scale_has_whole_decades() -> None:
-    chart = build_chart((("p50", [0.2, 1.8]), ("p99", [None, 192])), logarithmic=True)
-    assert [round(tick.value, 3) for tick in chart.ticks] == [0.1, 1, 10, 100, 1000]
-    assert not chart.empty
-    assert build_chart((("p50", [None, None]),), logarithmic=True).empty
+def complete(agent: Caller, count: int) -> None:
+    for event in agent.claim(limit=count):
+        body = {"claim_generation": event["claim_generation"]}
+        assert agent.post(f"A/inbox/{event['event_id']}/ack", body).status_code == 200
 
 
-def test_missing_values_are_drawn_as_gaps() -> None:
-    assert (
-        line_path([1, 2, None, 3, 4], lambda value: value) == "M0 1.0h0L250 2.0M750 3.0h0L1000 4.0"
-    )
-    assert line_path([None, None], lambda value: value) == ""
+def read_legend(browser: Browser, chart: str) -> list[str]:
+    return [button.text for button in browser.page.one("div", id=f"{chart}-data").all("button")]
 
 
-def test_rare_events_are_drawn_in_a_separate_lane() -> None:
-    chart = build_chart((("one", [1, 1]),), lane=[0, 55])
-    assert chart.lane_max == 55
-    assert chart.lane.count("z") == 1
-    assert build_chart((("one", [1]),), lane=[0]).lane == ""
-    assert sparkline([0, 0], bars=True) == ""
+def read_column(browser: Browser, chart: str, column: int) -> list[str]:
+    rows = browser.page.one("div", id=f"{chart}-data").one("tbody").all("tr")
+    return [row.all("td")[column].text for row in rows]
 
 
-def test_latency_percentiles_come_from_buckets() -> None:
-    tally = CounterBuffer()
-    lengths = [5.0] * 50 + [2_000.0] * 45 + [10**9] * 5
-    tally.observe([Measurement(EngineMetric.DELIVERED_MS, durations=lengths, recipient_id=b"r")])
-    tally.observe([Measurement(EngineMetric.DELIVERED_MS, durations=[1.0])])  # No recipient.
-    counts = tally.drain()[b"r"]
-    assert len(LATENCY_BUCKETS_MS) + 1 == len(counts.delivered) == DELIVERED_CLASSES
-    shares = [percentile_ms(counts.delivered, share) or 0 for share in (0.5, 0.95, 0.99)]
-    assert shares == [10, 3_000, 2 * 10**8]
-    assert [format_bucket(ms / 1000).replace("\N{NO-BREAK SPACE}", " ") for ms in shares] == [
-        "\N{LESS-THAN OR EQUAL TO} 10 ms",
-        "\N{LESS-THAN OR EQUAL TO} 3 s",
-        "> 28 h",
+def test_charts_show_what_happened_in_every_range(world: World, alice: Caller, bob: Caller) -> None:
+    quarantine_events(bob, alice, "x")
+    for _ in range(5):
+        alice.publish(bob)
+    complete(bob, 2)
+    sample(world)
+    browser = signed_in(world)
+    for path in ("/overview", f"/inboxes/{bob.id}/metrics"):
+        for name in RANGES:
+            browser.get(f"{path}?range={name}&project=main")
+            assert read_legend(browser, "depth") == [
+                *("Pending 3", "In progress 0", "Scheduled 0", "Quarantined 1")
+            ]
+            assert read_legend(browser, "throughput") == ["Arrived 6", "Completed 2"]
+            assert read_legend(browser, "failures") == [
+                *("Failed attempts 1", "Expired leases 0", "Quarantined 1")
+            ]
+            assert sum(map(int, read_column(browser, "throughput", 0))) == 6
+    for path in (f"/inboxes/{alice.id}/metrics", "/overview?project=other"):
+        browser.get(path)
+        assert read_legend(browser, "throughput") == ["Arrived 0", "Completed 0"]
+
+
+def test_first_sample_draws_a_line_from_zero(world: World, alice: Caller, bob: Caller) -> None:
+    browser = signed_in(world)
+    browser.get(f"/inboxes/{bob.id}")
+    assert "No history yet" in browser.page.one("section", id="chart-depth").text
+    alice.publish(bob)
+    sample(world)
+    for path in ("/overview", f"/inboxes/{bob.id}"):
+        browser.get(path)
+        pending = read_column(browser, "depth", 0)
+        assert (pending[0], pending[-1]) == ("1", "0")
+        assert len(pending) <= 3
+
+
+def test_agent_page_explains_the_time_to_drain(world: World, alice: Caller, bob: Caller) -> None:
+    browser = signed_in(world)
+
+    def read_estimate() -> str:
+        browser.get(f"/inboxes/{bob.id}")
+        return " ".join(browser.page.one("span", id="depth-note").text.split())
+
+    assert read_estimate() == "No backlog"
+    for _ in range(12):
+        alice.publish(bob)
+    assert read_estimate() == "Agent offline · Not draining"
+    sample(world)
+    complete(bob, 2)
+    sample(world, 120)
+    world.state.database.run(lambda s: write_presence(s, [decode_id(Prefix.AGENT, bob.id) or b""]))
+    assert re.fullmatch(r"Drains in about 1\d min · [\d.]+ per minute", read_estimate())
+
+
+@pytest.mark.parametrize("query", ["range=2h", "project=unknown", "project=%00", "range=%ED%A0%80"])
+def test_unknown_range_or_project_is_an_error(world: World, bob: Caller, query: str) -> None:
+    browser = signed_in(world)
+    for path in ("/overview", f"/inboxes/{bob.id}/metrics"):
+        assert browser.get(f"{path}?{query}").status_code in (400, 422)
+
+
+def test_sparkline_leaves_gaps_for_missing_values() -> None:
+    assert sparkline([0, 16, None, 8, 0]) == "M0 18.0h0L250 2.0M750 10.0h0L1000 18.0"
+    assert sparkline([None, None]) == sparkline([0, 0], bars=True) == ""
+    assert sparkline([0, 3, 1], bars=True).count("z") == 2
+
+
+def test_seconds_are_formatted_with_two_digits() -> None:
+    texts = [format_seconds(s) for s in (None, 0, 0.041, 1.84, 41.2, 192, 9_000, 400_000)]
+    assert [text.replace("\N{NO-BREAK SPACE}", " ") for text in texts] == [
+        *("\N{EN DASH}", "0 s", "41 ms", "1.8 s", "41 s", "3.2 min", "2.5 h", "4.6 d")
     ]
-    assert percentile_ms(ActivityCounts().delivered, 0.5) is None
-    assert format_bucket(None) == UNKNOWN
-    assert tally.drain() == {}
-
-
-def test_restored_counts_are_included_in_the_next_drain() -> None:
-    tally = CounterBuffer()
-    seen = Measurement(EngineMetric.LEASE_EXPIRED, recipient_id=b"r")
-    tally.observe([seen])
-    taken = tally.drain()
-    tally.observe([seen])
-    tally.restore(taken)
-    assert tally.drain()[b"r"].lease_expirations == 2
-
-
-def test_durations_and_rates_are_formatted_compactly() -> None:
-    assert [format_seconds(s) for s in (None, 0.041, 1.84, 41.2, 192, 9_000, 400_000)] == [
-        "\u2013",
-        "41\u00a0ms",
-        "1.8\u00a0s",
-        "41\u00a0s",
-        "3.2\u00a0min",
-        "2.5\u00a0h",
-        "4.6\u00a0d",
-    ]
-    assert [format_rate(n) for n in (None, 0, 0.25, 912.4)] == ["\u2013", "0", "0.2", "912"]

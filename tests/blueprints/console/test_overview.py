@@ -10,10 +10,8 @@ from sqlalchemy import update
 
 from restante.permissions.roles import Role
 from restante.quarantine.causes import SPIKE_THRESHOLD, SPIKE_WINDOW
-from restante.reporting.alerts import GROWTH_PERIOD, MIN_GROWTH
-from restante.stats.series import RANGES
+from restante.reporting.alerts import GROWTH_PERIOD, MIN_GROWTH, OFFLINE_WAIT
 from restante.storage.tables.accounts import principal
-from restante_server.jobs.schedule import HISTORY_JOB
 from restante_server.jobs.stats import SamplerJob
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
@@ -53,6 +51,7 @@ def test_alerts_are_ordered_by_severity_with_working_links(
     for _ in range(2):
         bob.publish(alice)
     alice.publish(bob)
+    world.pass_time(OFFLINE_WAIT.total_seconds())
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get(f"/inboxes/{bob.id}")
     browser.send(f"/inboxes/{bob.id}/pause")
@@ -113,7 +112,6 @@ def test_full_growing_and_abandoned_inboxes_raise_alerts(
         "bob is almost full",
         "bob is falling behind",
         "1 expired lease has not been reclaimed",
-        "bob is offline and has pending events",
     ]
     assert "102 of 120" in browser.page.one("ol", **{"class": "alerts"}).text
     assert (
@@ -164,62 +162,103 @@ def test_wu_039_overview_excludes_other_tenants(world: World, alice: Caller, bob
 def test_incident_banner_shows_on_other_pages_until_it_ends(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    quarantine_events(alice, bob, *["x"] * SPIKE_THRESHOLD)
+    quarantine_events(alice, bob, *["x"] * SPIKE_THRESHOLD, "y")
     browser = signed_in(world, role=Role.TENANT_ADMIN)
 
-    def told(path: str) -> tuple[bool, str]:
+    def read_banner(path: str) -> tuple[bool, str]:
         browser.get(path)
         title = browser.page.one("title").text
         return title.startswith("(!)"), browser.page.one("aside", id="incident").text
 
-    burns, line = told("/inboxes")
-    assert burns
+    is_flagged, line = read_banner("/inboxes")
+    assert is_flagged
     assert line.startswith(
-        f"{SPIKE_THRESHOLD} events have been quarantined with the same error since "
+        f"{SPIKE_THRESHOLD + 1} events are quarantined. "
+        f"Top recent error: x ({SPIKE_THRESHOLD} events since "
     )
-    assert "still rising. View events" in line
+    assert "still rising). View events" in line
     link = browser.page.one("aside", id="incident").one("a").attributes["href"]
     for path in ("/overview", "/quarantine", link):
-        assert told(path) == (True, ""), path  # These pages already show the incident.
+        assert read_banner(path) == (True, ""), path  # These pages already show the incident.
     world.pass_time(90)
-    assert "rising" not in told("/inboxes")[1]
+    assert "rising" not in read_banner("/inboxes")[1]
     world.pass_time(SPIKE_WINDOW.total_seconds())
-    assert told("/inboxes") == (False, "")
+    assert read_banner("/inboxes") == (False, "")
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com")
     rival.get("/inboxes")
     assert rival.page.one("aside", id="incident").text == ""
 
 
-@pytest.mark.parametrize("name", RANGES)
-def test_history_is_shown_as_charts_and_as_tables(
-    world: World, alice: Caller, bob: Caller, name: str
+def test_acknowledged_banner_returns_only_for_a_new_spike(
+    world: World, alice: Caller, bob: Caller
 ) -> None:
-    database = world.state.database
-    for seconds in (0, 60):
-        world.pass_time(seconds)
-        alice.publish(bob)
-        (event,) = bob.claim(limit=1)
-        settled = {"claim_generation": event["claim_generation"]}
-        assert bob.post(f"A/inbox/{event['event_id']}/ack", settled).status_code == 200
-        HISTORY_JOB.bind(database, world.state.counters).run_once()
-        SamplerJob(database).run_once()
     browser = signed_in(world)
-    browser.get(f"/overview?range={name}")
-    charts = browser.page.all("figure", role="img")
-    assert [item.attributes["aria-label"].split(" over ")[0] for item in charts] == [
-        "Arrivals and completions per minute",
-        "Delivery latency",
+
+    def spike(message: str) -> None:
+        quarantine_events(alice, bob, *[message] * SPIKE_THRESHOLD)
+
+    def is_shown() -> bool:
+        browser.get("/inboxes?sort=pending")
+        return bool(browser.page.one("aside", id="incident").text)
+
+    def acknowledge() -> None:
+        assert is_shown()
+        assert browser.send("/incident/acknowledge").location == "/inboxes?sort=pending"
+        assert not is_shown()
+
+    spike("x")
+    acknowledge()
+    for _ in range(2):
+        world.pass_time(SPIKE_WINDOW.total_seconds() * 0.6)
+        spike("x")
+        assert not is_shown(), "the same spike goes on"
+    spike("y")
+    acknowledge()
+    world.pass_time(SPIKE_WINDOW.total_seconds() + 5)
+    spike("x")
+    assert is_shown(), "the cause is back after a lull"
+
+
+def test_minor_causes_share_one_alert(world: World, alice: Caller, bob: Caller) -> None:
+    quarantine_events(alice, bob, *["x"] * 11, "y", "z")
+    browser = signed_in(world)
+    browser.get("/overview")
+    assert alert_titles(browser) == [
+        "11 events quarantined: x",
+        "2 more events quarantined by 2 other causes",
     ]
-    assert figures(browser)["Latency (p50)"].endswith(("ms", "s"))
-    legends = [item.text for item in browser.page.all("p", **{"class": "legend"})]
-    assert [item.startswith("Events per minute, last ") for item in legends] == [True, False]
-    assert legends[1].startswith("Latest values")
-    browser.get(f"/overview?range={name}&view=table")
-    assert not browser.page.all("figure")
-    for table in browser.page.all("table"):
-        assert len(table.one("tbody").all("tr")) == RANGES[name].length // RANGES[name].step
-        assert len(table.all("caption")) == 1
+
+
+def test_offline_agent_needs_attention_only_if_an_event_is_old_or_expires(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    alice.publish(bob, ttl_seconds=4_000)
+    world.pass_time(300)
+    browser = signed_in(world)
+    browser.get("/overview")
+    assert alert_titles(browser) == []
+    world.pass_time(200)
+    browser.get("/overview")
+    assert alert_titles(browser) == ["bob is offline and has pending events"]
+    assert "An event expires in 58" in browser.page.one("section", id="alerts").text
+
+
+def test_figures_follow_the_project_filter_and_link_to_lists(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    alice.publish(bob)
+    SamplerJob(world.state.database).run_once()
+    browser = signed_in(world)
+    browser.get("/overview?project=other")
+    assert figures(browser)["Pending"] == "0"
+    browser.get("/overview?project=main")
+    assert figures(browser)["Pending"] == "1"
+    links = [a.attributes["href"] for a in browser.page.one("dl", id="stats").all("a")]
+    assert len(links) == 6
+    for link in links:
+        assert "project=main" in link
+        assert browser.get(link).status_code == 200, link
 
 
 def test_truncated_alert_list_links_to_all_alerts(
@@ -228,6 +267,7 @@ def test_truncated_alert_list_links_to_all_alerts(
     monkeypatch.setattr("blueprints.console.overview.MAX_ALERTS", 2)
     quarantine_events(alice, bob, "x", "y")
     bob.publish(alice)
+    world.pass_time(OFFLINE_WAIT.total_seconds())
     browser = signed_in(world)
     browser.get("/overview?range=6h")
     worst = alert_titles(browser)

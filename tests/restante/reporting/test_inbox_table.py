@@ -17,13 +17,12 @@ from restante.reporting.alerts import (
 )
 from restante.reporting.inboxes import InboxCategory, InboxPage, InboxSort, list_inboxes
 from restante.stats.inbox_history import (
-    RETENTION,
     SLOT,
     SLOTS,
     load_pending_history,
     write_depth_history,
 )
-from restante.stats.tenant_history import HALF_HOUR, slot_start
+from restante.stats.slots import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import presence
 from restante.storage.tables.stats import inbox_history
@@ -202,7 +201,7 @@ def test_inbox_history_covers_a_day_in_half_hours(mail: Mailbox, database: TestD
 
     now = mail.run(database_now)
     pass_time(
-        database, (slot_start(now, HALF_HOUR) + SLOT - now).total_seconds()
+        database, (slot_start(now, SLOT.seconds) + SLOT - now).total_seconds()
     )  # to a slot's beginning
     mail.publish()
     sampler.run_once()
@@ -219,7 +218,7 @@ def test_inbox_history_covers_a_day_in_half_hours(mail: Mailbox, database: TestD
     assert {row.recipient_id for row in mail.run(lambda s: s.connection().execute(rows).all())} == {
         mail.id
     }
-    pass_time(database, RETENTION.total_seconds() + 1)
+    pass_time(database, max(RETENTION_BY_SPAN.values()).total_seconds() + 1)
     assert trail(mail)[-1] is None, "nobody is there to tell"
     while CleanupJob(database).run_once()["inbox_history"]:
         pass

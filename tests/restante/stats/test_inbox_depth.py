@@ -16,7 +16,7 @@ from restante.reporting.alerts import (
     load_alerts,
 )
 from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
-from restante.stats.depths import measure_depths
+from restante.stats.depths import Depth, measure_depths
 from restante.stats.inbox_history import write_latest_depths
 from restante.storage.tables.stats import inbox_depth
 from restante_server.jobs.stats import SamplerJob
@@ -124,13 +124,14 @@ def test_depth_rows_are_written_only_on_change(mail: Mailbox) -> None:
         claims.id: (0, 0, 1, 0, 0),
         waits.id: (0, 1, 0, 0, 1),
     }
-    lie, _ = mail.run(lambda s: measure_depths(s, b""))
-    assert mail.run(lambda s: write_latest_depths(s, lie)) == 0
+    measured, _ = mail.run(lambda s: measure_depths(s, b""))
+    assert mail.run(lambda s: write_latest_depths(s, measured)) == 0
     assert mail.run(lambda s: write_latest_depths(s, [])) == 0
-    changed = [replace(item, pending=5) if item.recipient_id == empty.id else item for item in lie]
+    five = {mail.tenant.projects["p"].id: Depth(pending=5)}
+    changed = [replace(i, projects=five) if i.recipient_id == empty.id else i for i in measured]
     assert mail.run(lambda s: write_latest_depths(s, changed)) == 1
     assert stored_depths(mail)[empty.id] == (5, 0, 0, 0, 5)
-    assert mail.run(lambda s: write_latest_depths(s, lie)) == 1
+    assert mail.run(lambda s: write_latest_depths(s, measured)) == 1
     assert empty.id not in stored_depths(mail)
 
 
@@ -199,5 +200,5 @@ def test_totals_cover_all_inboxes_beyond_the_scan_limit(mail: Mailbox) -> None:
         (MAX_INBOXES + 2, False),
         False,
     )
-    assert found.total(Status.SCHEDULED) == (0, True)
+    assert found.total(Status.SCHEDULED) == (0, False)
     assert found.oldest_pending_at is not None

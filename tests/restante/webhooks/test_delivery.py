@@ -13,14 +13,18 @@ from restante.context import Limits
 from restante.egress.errors import FailureCause
 from restante.instrumentation import EngineMetric
 from restante.permissions.scopes import ScopeAction
+from restante.stats.counters import CounterBuffer
+from restante.stats.series import sum_counts
 from restante.storage.tables.accounts import granted_scope
 from restante.webhooks import registration
 from restante.webhooks.callbacks import CallbackMode, CallbackTransition
 from restante.webhooks.delivery import LeaseEnded, prepare_batch
 from restante.webhooks.scheduler import Capacity
+from restante_server.jobs.stats import HistoryJob
 from tests.blueprints.support.callbacks import http
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.a2a.support import A2ATasks
+from tests.restante.stats.support import load_points
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
@@ -53,6 +57,19 @@ def test_delivery_completes_an_a2a_task(hooks: Hooks, mail: Mailbox) -> None:
     hooks.active(mail)
     assert hooks.pass_once() == 1
     assert tasks.list_states(task) == ["SUBMITTED", "WORKING", "COMPLETED"]
+
+
+def test_deliveries_are_counted_in_the_history(hooks: Hooks, mail: Mailbox) -> None:
+    counters = CounterBuffer()
+    hooks.database.context.on_metrics = counters.observe
+    hooks.active(mail)
+    for status in (200, 500):
+        answers(hooks, status)
+        mail.publish()
+        hooks.pass_once()
+    HistoryJob(hooks.database, counters).run_once()
+    counts = sum_counts(load_points(mail, mail.id, "p"))
+    assert (counts.completed, counts.failed_attempts) == (1, 1)
 
 
 def test_every_event_is_delivered_and_acked_in_order(hooks: Hooks, mail: Mailbox) -> None:

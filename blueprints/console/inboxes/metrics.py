@@ -1,0 +1,24 @@
+"""An agent's Metrics tab: charts of its depth, throughput, failures and oldest pending event."""
+
+from __future__ import annotations
+
+from flask import Blueprint, Response
+
+from blueprints.console.guard import permission_required
+from blueprints.console.history_charts import load_charts
+from blueprints.console.inboxes.agent import load_inbox, render_agent_page
+from restante.permissions.roles import Permission
+from restante.storage.transaction import Session
+
+blueprint = Blueprint("metrics", __name__)
+
+
+@blueprint.get("/inboxes/<agent_id>/metrics")
+@permission_required(Permission.EVENTS_READ)
+def show(session: Session, agent_id: str) -> Response:
+    """Show the agent's charts for the `range` and `project` in the query."""
+    inbox = load_inbox(session, agent_id)
+    history = load_charts(session, inbox)
+    return render_agent_page(
+        "inboxes/agent_metrics.html", session, inbox, tab="metrics", history=history
+    )

@@ -1,0 +1,331 @@
+/* Draws the table of each chart panel with uPlot (see templates/console/macros/charts.html).
+   A plot is created once. Live updates replace only its table, from which it then reads new data.
+   All charts of a page share one cursor and one zoom, which is kept in the URL's fragment. */
+"use strict";
+(() => {
+  const MINUTE = 60, HOUR = 3600, DAY = 86400;
+  const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720].map((n) => n * MINUTE).concat([1, 2, 5, 7, 14].map((n) => n * DAY));
+  const AGE_STEPS = [1, 2, 5, 10, 15, 30, ...TIME_STEPS, ...[30, 100, 365].map((n) => n * DAY)];
+  const COUNT_STEPS = Array.from({ length: 12 }, (_, power) => [1, 2, 5].map((n) => n * 10 ** power)).flat();
+  const LATENCY_TICKS = [0.001, 0.01, 0.1, 1, 10, MINUTE, 10 * MINUTE, HOUR, 6 * HOUR, DAY, 7 * DAY];
+  const MIN_DRAG_PIXELS = 8;
+  const FONT = `11px ${getComputedStyle(document.body).fontFamily}`;
+  const HELP = "Left and right arrow keys read values. Plus and minus zoom, and 0 resets the zoom.";
+  const times = window.restanteTimes;
+  const charts = [];
+  let zoom = /^#zoom=(\d+)-(\d+)$/.exec(location.hash)?.slice(1).map(Number) ?? null;
+
+  /* Formatting */
+  const create = (tag, properties, ...children) => {
+    const element = Object.assign(document.createElement(tag), properties);
+    element.append(...children);
+    return element;
+  };
+  const formatTime = (seconds, format) => times.format(new Date(seconds * 1000), format);
+  const formatCount = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 2 }).format;
+  const formatDuration = (seconds) => {
+    if (seconds > 0 && seconds < 1) return `${seconds * 1000} ms`;
+    const [size, unit] = [[DAY, "d"], [HOUR, "h"], [MINUTE, "min"], [1, "s"]].find(([n]) => seconds % n === 0) ?? [1, "s"];
+    return seconds ? `${seconds / size} ${unit}` : "0";
+  };
+  const formatTimeTick = (seconds) => {
+    const clock = formatTime(seconds, "clock");
+    return clock === "00:00" ? formatTime(seconds, "day") : clock;
+  };
+
+  /* Data */
+  const toSeconds = (text) => Date.parse(text) / 1000;
+  const readTable = (table) => {
+    const rows = [...table.tBodies[0].rows].reverse();
+    const columns = [...table.tHead.rows[0].cells].map((_, column) => rows.map((row) => {
+      if (!column) return toSeconds(row.querySelector("time").dateTime);
+      const { value } = row.cells[column].dataset;
+      return value === "" ? null : Number(value);
+    }));
+    const { step, now, spike } = table.dataset;
+    return { rows, columns, step: Number(step), now: toSeconds(now), spike: toSeconds(spike) };
+  };
+
+  class Chart {
+    constructor(panel) {
+      this.panel = panel;
+      this.kind = panel.dataset.chart;
+      this.host = panel.querySelector(".plot");
+      this.hiddenLines = new Set();
+      this.tooltip = create("div", { className: "tooltip", hidden: true });
+      this.announcer = create("p", { className: "sr-only", ariaLive: "polite" });
+      this.host.append(this.tooltip, this.announcer);
+      Object.assign(this.host, { tabIndex: 0, role: "application", ariaRoleDescription: "chart" });
+      this.host.ariaLabel = `${panel.querySelector("h2").textContent}. ${HELP}`;
+      this.host.addEventListener("keydown", (event) => this.onKey(event));
+      this.host.addEventListener("blur", () => setCursor(null));
+      panel.addEventListener("click", (event) => this.onClick(event.target.closest("button")));
+      panel.addEventListener("scroll", (event) => { this.tableScroll = event.target.scrollTop; }, true);
+      new ResizeObserver(() => { if (this.host.clientWidth) this.plot?.setSize(this.size); }).observe(this.host);
+    }
+
+    get size() { return { width: this.host.clientWidth, height: this.host.clientHeight }; }
+    get times() { return this.data.columns[0]; }
+    get legend() { return [...this.panel.querySelectorAll(".legend button")]; }
+    button(name) { return this.panel.querySelector(`.tools [name=${name}]`); }
+
+    /* Read the table again if a live update has replaced it. */
+    update() {
+      const table = this.panel.querySelector("table");
+      if (table === this.table) return;
+      this.table = table;
+      this.button("view").hidden = !table;
+      if (!table) {
+        this.plot?.destroy();
+        this.plot = null;
+        this.button("reset").hidden = true;
+        return;
+      }
+      if (this.tableScroll) table.parentElement.scrollTop = this.tableScroll;
+      this.data = readTable(table);
+      this.renderLegend();
+      this.readTheme();
+      this.plot ??= this.createPlot();
+      this.render();
+    }
+
+    /* A canvas cannot use CSS variables, so take the computed colours from elements. */
+    readTheme() {
+      const panel = getComputedStyle(this.panel);
+      this.theme = {
+        background: panel.backgroundColor,
+        grid: panel.borderTopColor,
+        text: getComputedStyle(this.panel.querySelector(".tools")).color,
+        lines: this.legend.map((button) => {
+          const { color, strokeDasharray } = getComputedStyle(button.querySelector("svg"));
+          return { color, dashes: (strokeDasharray.match(/[\d.]+/g) ?? []).map((n) => n * devicePixelRatio) };
+        }),
+      };
+    }
+
+    renderLegend() {
+      for (const button of this.legend) {
+        button.disabled = false;
+        button.ariaPressed = String(!this.hiddenLines.has(button.name));
+      }
+    }
+
+    render() {
+      if (!this.plot) return;
+      this.plot.setData(this.data.columns);
+      this.button("reset").hidden = !this.isZoomed;
+    }
+
+    get isZoomed() { return zoom !== null && zoom[0] < zoom[1] && zoom[0] < this.times.at(-1) && zoom[1] > this.times[0]; }
+    get timeRange() {
+      const [first, last] = [this.times[0], this.times.at(-1)];
+      return this.isZoomed ? [Math.max(zoom[0], first), Math.min(zoom[1], last)] : [Math.min(first, last - this.data.step), last];
+    }
+
+    /* Return round values for the y axis. The first and the last are the ends of its scale. */
+    chooseTicks(min, max) {
+      if (this.kind === "latency") {
+        const first = Math.min(Math.max(LATENCY_TICKS.findLastIndex((tick) => tick <= (min ?? 1)), 0), LATENCY_TICKS.length - 2);
+        return LATENCY_TICKS.slice(first, Math.max(LATENCY_TICKS.findIndex((tick) => tick >= (max ?? 1)), first + 1) + 1);
+      }
+      const steps = this.kind === "age" ? AGE_STEPS : COUNT_STEPS;
+      const step = steps.find((size) => size * (this.host.clientHeight < 150 ? 3 : 5) >= max) ?? steps.at(-1);
+      return Array.from({ length: Math.max(Math.ceil(max / step), 1) + 1 }, (_, index) => index * step);
+    }
+
+    createPlot() {
+      const axis = { font: FONT, stroke: () => this.theme.text, ticks: { show: false }, gap: 6 };
+      const isDuration = this.kind === "age" || this.kind === "latency";
+      const plot = new uPlot({
+        ...this.size,
+        padding: [14, 20, 0, 0],
+        legend: { show: false },
+        // The pointer handlers below replace uPlot's own, which support only a mouse.
+        cursor: {
+          y: false,
+          points: { size: 7 },
+          bind: Object.fromEntries(["mousedown", "mouseup", "mousemove", "mouseenter", "mouseleave", "click", "dblclick"].map((name) => [name, () => null])),
+          drag: { x: false, y: false },
+        },
+        tzDate: (seconds) => (times.isLocal() ? new Date(seconds * 1000) : uPlot.tzDate(new Date(seconds * 1000), "Etc/UTC")),
+        scales: {
+          x: { range: () => this.timeRange },
+          y: {
+            distr: this.kind === "latency" ? 3 : 1,
+            range: (_, min, max) => { this.ticks = this.chooseTicks(min, max); return [this.ticks[0], this.ticks.at(-1)]; },
+          },
+        },
+        axes: [
+          { ...axis, size: 24, space: 64, incrs: TIME_STEPS, grid: { show: false }, values: (_, ticks) => ticks.map(formatTimeTick) },
+          {
+            ...axis, size: 52, space: 1, grid: { stroke: () => this.theme.grid, width: 1 },
+            splits: () => this.ticks, filter: (_, ticks) => ticks,
+            values: (_, ticks) => ticks.map((tick) => (isDuration ? formatDuration(tick) : tick < 1e5 ? tick.toLocaleString("en") : formatCount(tick))),
+          },
+        ],
+        series: [{}, ...this.legend.map(({ name }, line) => ({
+          show: !this.hiddenLines.has(name),
+          width: 1.5,
+          stroke: () => this.theme.lines[line].color,
+          dash: this.theme.lines[line].dashes,
+          fill: () => (name === "pending" ? this.theme.lines[line].color.replace("rgb(", "rgba(").replace(")", ", 0.1)") : null),
+          // A value between two gaps has no line, so it gets a dot.
+          points: { show: false, size: 4, fill: () => this.theme.lines[line].color, filter: () => this.findIsolated(line + 1) },
+        }))],
+        hooks: { draw: [(self) => { this.drawMarks(self); queueMicrotask(() => this.showCursor()); }] },
+      }, this.data.columns, this.host);
+      this.listenToPointer(plot);
+      return plot;
+    }
+
+    findIsolated(column) {
+      const values = this.data.columns[column];
+      const found = [...values.keys()].filter((i) => values[i] !== null && (values[i - 1] ?? null) === null && (values[i + 1] ?? null) === null);
+      return found.length ? found : null;
+    }
+
+    isInProgress(time) { return this.kind === "count" && time + this.data.step > this.data.now; }
+
+    /* Fade the step whose counts are incomplete, and mark the start of a quarantine spike. */
+    drawMarks(plot) {
+      const { ctx, bbox } = plot;
+      const toPixel = (time) => plot.valToPos(time, "x", true);
+      const [from, until] = this.timeRange;
+      const last = this.times.at(-1);
+      ctx.save();
+      if (this.isInProgress(last) && until === last && this.times.length > 10) {
+        const left = toPixel(last - this.data.step);
+        Object.assign(ctx, { fillStyle: this.theme.background, globalAlpha: 0.6 });
+        ctx.fillRect(left, bbox.top - 2, toPixel(last) - left + 2, bbox.height + 4);
+      }
+      const spike = Math.min(this.data.spike, last);
+      if (spike > from && spike <= until) {
+        const x = toPixel(spike);
+        const isLeft = x < bbox.left + bbox.width / 2;
+        Object.assign(ctx, { globalAlpha: 1, strokeStyle: this.theme.text, fillStyle: this.theme.text, lineWidth: devicePixelRatio });
+        Object.assign(ctx, { font: plot.axes[0].font[0], textAlign: isLeft ? "left" : "right", textBaseline: "bottom" });
+        ctx.setLineDash([2 * devicePixelRatio, 3 * devicePixelRatio]);
+        ctx.beginPath();
+        ctx.moveTo(x, bbox.top);
+        ctx.lineTo(x, bbox.top + bbox.height);
+        ctx.stroke();
+        ctx.fillText(`Quarantine spike ${formatTime(this.data.spike, "clock")}`, x, bbox.top - devicePixelRatio);
+      }
+      ctx.restore();
+    }
+
+    /* Move the cursor to the shared time. Only the chart that is in use shows the values. */
+    showCursor() {
+      if (!this.plot) return;
+      const [from, until] = this.timeRange;
+      const index = cursor && cursor.time >= from && cursor.time <= until ? this.times.indexOf(cursor.time) : -1;
+      const left = index < 0 ? -10 : this.plot.valToPos(cursor.time, "x");
+      this.plot.setCursor({ left, top: index < 0 ? -10 : 1 });
+      this.tooltip.hidden = index < 0 || cursor.chart !== this;
+      if (this.tooltip.hidden) return;
+      const { time } = cursor;
+      const { cells } = this.data.rows[index];
+      const period = `${formatTime(time, "minute")}${this.data.step > MINUTE ? `–${formatTime(time + this.data.step, "clock")}` : ""}`;
+      const title = `${period} ${times.isLocal() ? "local" : "UTC"}${this.isInProgress(time) ? ", so far" : ""}`;
+      this.tooltip.replaceChildren(create("div", { className: "meta" }, title), ...this.legend.flatMap((button, line) => {
+        if (this.hiddenLines.has(button.name)) return [];
+        const value = this.data.columns[line + 1][index] === null ? "No data" : cells[line + 1].textContent;
+        return create("div", {}, button.querySelector("svg").cloneNode(true), `${button.querySelector("span").textContent} `, create("b", {}, value));
+      }));
+      const x = this.plot.over.offsetLeft + left;
+      const width = this.tooltip.offsetWidth;
+      this.tooltip.style.left = `${Math.max(0, x + 12 + width > this.host.clientWidth ? x - 12 - width : x + 12)}px`;
+    }
+
+    /* Hover or tap to read values, drag to zoom, and double-click to reset the zoom. */
+    listenToPointer(plot) {
+      const { over } = plot;
+      let start = null;
+      const position = (event) => Math.min(Math.max(event.clientX - over.getBoundingClientRect().left, 0), over.clientWidth);
+      const timeAt = (left) => this.times[plot.posToIdx(left)];
+      const select = (from, to) => plot.setSelect({ left: Math.min(from, to), width: Math.abs(to - from), top: 0, height: over.clientHeight }, false);
+      const endDrag = () => { start = null; select(0, 0); };
+      const track = (event) => {
+        setCursor({ chart: this, time: timeAt(position(event)) });
+        if (start !== null) select(start, position(event));
+      };
+      over.addEventListener("pointerdown", (event) => {
+        if (event.button) return;
+        this.host.focus({ preventScroll: true });
+        start = position(event);
+        over.setPointerCapture(event.pointerId);
+        track(event);
+      });
+      over.addEventListener("pointermove", track);
+      over.addEventListener("pointerup", (event) => {
+        const ends = [start ?? position(event), position(event)].sort((a, b) => a - b);
+        endDrag();
+        if (ends[1] - ends[0] >= MIN_DRAG_PIXELS && timeAt(ends[0]) < timeAt(ends[1])) setZoom(ends.map(timeAt));
+      });
+      over.addEventListener("pointercancel", () => { endDrag(); setCursor(null); });
+      over.addEventListener("pointerleave", (event) => { if (event.pointerType === "mouse") setCursor(null); });
+      over.addEventListener("dblclick", () => setZoom(null));
+    }
+
+    onKey(event) {
+      if (!this.plot || event.ctrlKey || event.metaKey || event.altKey) return;
+      const [from, until] = this.timeRange;
+      const visible = this.times.filter((time) => time >= from && time <= until);
+      const { step } = this.data;
+      const time = cursor?.time ?? visible.at(-1);
+      const distance = cursor ? step : 0;
+      const moves = { ArrowLeft: time - distance, ArrowRight: time + distance, Home: visible[0], End: visible.at(-1) };
+      const factors = { "+": 0.5, "=": 0.5, "-": 2 };
+      if (event.key in moves) {
+        const next = Math.min(Math.max(moves[event.key], this.times[0]), this.times.at(-1));
+        const overshoot = Math.min(next - from, 0) + Math.max(next - until, 0);
+        if (overshoot) setZoom([from + overshoot, until + overshoot]);
+        setCursor({ chart: this, time: next });
+        this.announcer.textContent = [...this.tooltip.children].map((line) => line.textContent).join(". ");
+      } else if (event.key in factors) {
+        const scale = (length) => Math.ceil(length * factors[event.key] / step) * step;
+        const range = [time - scale(time - from), time + scale(until - time)];
+        setZoom(range[0] <= this.times[0] && range[1] >= this.times.at(-1) ? null : range);
+      } else if (event.key === "0") setZoom(null);
+      else if (event.key === "Escape") setCursor(null);
+      else return;
+      event.preventDefault();
+    }
+
+    onClick(button) {
+      if (button?.name === "reset") {
+        setZoom(null);
+        this.button("view").focus(); // The clicked button is hidden now.
+      } else if (button?.name === "view") {
+        button.textContent = this.panel.classList.toggle("as-table") ? "Show chart" : "Show table";
+      } else if (button) {
+        const show = this.hiddenLines.delete(button.name);
+        if (!show) this.hiddenLines.add(button.name);
+        this.plot.setSeries(this.legend.indexOf(button) + 1, { show });
+        this.renderLegend();
+      }
+    }
+  }
+
+  /* Shared state */
+  let cursor = null;
+  const setCursor = (value) => { cursor = value; charts.forEach((chart) => chart.showCursor()); };
+  const setZoom = (range) => {
+    zoom = range;
+    history.replaceState(history.state, "", range ? `#zoom=${range.join("-")}` : location.pathname + location.search);
+    charts.forEach((chart) => chart.render());
+  };
+  const redraw = () => charts.filter((chart) => chart.plot).forEach((chart) => { chart.readTheme(); chart.plot.redraw(true, true); });
+
+  charts.push(...[...document.querySelectorAll("[data-chart]")].map((panel) => new Chart(panel)));
+  const update = () => charts.forEach((chart) => chart.update());
+  update();
+  document.addEventListener("restante:swapped", update);
+  let wasLocal = times.isLocal();
+  document.addEventListener("restante:render-times", () => {
+    if (wasLocal !== times.isLocal()) redraw();
+    wasLocal = times.isLocal();
+  });
+  new MutationObserver(redraw).observe(document.documentElement, { attributeFilter: ["data-theme"] });
+  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", redraw);
+})();
