@@ -16,8 +16,8 @@ from blueprints.console.cookies import (
     set_cookie,
 )
 from blueprints.console.guard import LIVE_HEADER, login_required
-from blueprints.console.login.passkey_forms import needs_passkey
 from blueprints.console.incident import is_acknowledged
+from blueprints.console.login.passkey_forms import needs_passkey
 from blueprints.console.responses import (
     MAX_URL_LENGTH,
     NEXT_FIELD,

@@ -48,7 +48,8 @@ blueprint = Blueprint("overview", __name__)
 
 MAX_CALLBACKS_NAMED = 3
 """The number of callbacks awaiting approval that are listed, oldest first."""
-MAX_ALERTS = 7
+MAX_ALERTS = 6
+"""With more rows, the depth chart would not fit on the first screen of a laptop."""
 
 
 @blueprint.get("/overview")

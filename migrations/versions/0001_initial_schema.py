@@ -1221,6 +1221,7 @@ def create_statistics_tables() -> None:
         sa.Column("failed_attempts", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("lease_expirations", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("newly_quarantined", sa.BigInteger, nullable=False, server_default="0"),
+        sa.Column("webhook_errors", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("latency_0", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("latency_1", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("latency_2", sa.BigInteger, nullable=False, server_default="0"),
@@ -1258,6 +1259,7 @@ def create_statistics_tables() -> None:
         sa.Column("failed_attempts", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("lease_expirations", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("newly_quarantined", sa.BigInteger, nullable=False, server_default="0"),
+        sa.Column("webhook_errors", sa.BigInteger, nullable=False, server_default="0"),
         sa.Index(None, "expires_at"),
     )
     create_table(

@@ -287,6 +287,8 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
     administrator.require(Permission.EVENTS_READ)
     groups = list_groups(session, administrator, FailureFilter())
     causes = [c for c in groups[:MAX_CAUSES] if c.count >= MINOR_CAUSE_SHARE * groups[0].count]
+    if len(groups) == len(causes) + 1:  # Merging a single cause would save no row.
+        causes = groups
     now = database_now(session)
     ids = _find_deepest_inboxes(session, administrator.tenant_id, MAX_INBOXES + 1)
     sampled = load_fresh_depths(session, administrator.tenant_id, ids[:MAX_INBOXES], now)

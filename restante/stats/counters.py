@@ -35,6 +35,7 @@ _COUNTER_BY_METRIC = {
     EngineMetric.ATTEMPT_FAILED: "failed_attempts",
     EngineMetric.LEASE_EXPIRED: "lease_expirations",
     EngineMetric.QUARANTINED: "newly_quarantined",
+    EngineMetric.CALLBACK_TRIED: "webhook_errors",  # It has a source only if it failed.
 }
 
 
@@ -48,6 +49,7 @@ class ActivityCounts:
         failed_attempts: Attempts that ended in a failure, a rejection or an expired lease.
         lease_expirations: The failed attempts whose lease expired.
         newly_quarantined: Events that entered quarantine.
+        webhook_errors: Failed deliveries of events. Most of them use up no attempt.
         latencies: The completed events in each latency bucket. Inbox history does not store them.
     """
 
@@ -56,6 +58,7 @@ class ActivityCounts:
     failed_attempts: int = 0
     lease_expirations: int = 0
     newly_quarantined: int = 0
+    webhook_errors: int = 0
     latencies: list[int] = field(default_factory=lambda: [0] * len(LATENCY_COLUMNS))
 
     def add(self, other: ActivityCounts) -> None:

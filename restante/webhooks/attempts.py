@@ -25,7 +25,7 @@ from restante.errors import NotFound, StaleClaim
 from restante.inbox.failures import Failure, is_erased
 from restante.inbox.failures import FailureOutcome as EventOutcome
 from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_one
-from restante.instrumentation import EngineMetric, record_metric
+from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission, role_allows
 from restante.storage import pagination
@@ -121,7 +121,10 @@ def record_attempt(
         event_id is None or (is_settled and not is_erased(session, event_id))
     ):
         store_excerpt(session, attempt_id, row.callback_id, result.response_body, event_id=event_id)
-    record_metric(session, EngineMetric.CALLBACK_TRIED, result.outcome.value)
+    source = None
+    if delivery.project_id and not result.outcome.is_success:
+        source = MetricSource(delivery.agent.id, delivery.project_id, now)
+    record_metric(session, EngineMetric.CALLBACK_TRIED, result.outcome.value, source=source)
     if not is_lease_current:
         return False
     continues = "due_at" not in values

@@ -132,6 +132,7 @@ class Delivery:
     attempt: int = 1
     has_ordering_key: bool = False
     traceparent: str | None = None
+    project_id: bytes | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -261,6 +262,7 @@ def _build_delivery(
         attempt=event["attempts"],
         has_ordering_key=event["ordering_key"] is not None,
         traceparent=read_traceparent(event["traceparent"]),
+        project_id=agent.projects[event["project"]].id,
     )
 
 

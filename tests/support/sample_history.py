@@ -38,7 +38,7 @@ def write_sample_history(session: Session, tenant_id: bytes) -> None:
     for slot in _past_slots(now):
         totals: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
         age = now - slot["slot_at"]
-        wait = max(INCIDENT - age, timedelta(0)) / 4 + timedelta(seconds=40 + age.seconds % 47)
+        wait = timedelta(seconds=30 + 20 * math.sin(age / timedelta(minutes=50)) + age.seconds % 7)
         times = {**slot, "oldest_at": slot["sampled_at"] - wait}
         for number, inbox in enumerate(inboxes[:MAX_INBOXES]):
             for project_id, depth in inbox.projects.items():

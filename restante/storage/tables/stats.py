@@ -28,6 +28,7 @@ COUNTER_COLUMNS = (
     "failed_attempts",
     "lease_expirations",
     "newly_quarantined",
+    "webhook_errors",
 )
 """The columns that every process adds to. `stats.counters.ActivityCounts` describes them."""
 LATENCY_COLUMNS = tuple(f"latency_{number}" for number in range(17))

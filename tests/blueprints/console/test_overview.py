@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ from sqlalchemy import update
 from restante.permissions.roles import Role
 from restante.quarantine.causes import SPIKE_THRESHOLD, SPIKE_WINDOW
 from restante.reporting.alerts import GROWTH_PERIOD, MIN_GROWTH, OFFLINE_WAIT
+from restante.storage.clock import database_now
 from restante.storage.tables.accounts import principal
 from restante_server.jobs.stats import SamplerJob
 from tests.blueprints.admin.test_quarantine import quarantine_events
@@ -40,7 +42,7 @@ def test_quiet_tenant_has_no_alerts(world: World) -> None:
     assert figures(browser)["Pending"] == "0"
     marks = [item.one("span") for item in browser.page.one("dl", **{"class": "stats"}).all("dt")]
     assert {item.attributes["class"] for item in marks} == {""}, "zero values have no colour"
-    assert "Show table" not in browser.page.text
+    assert "No history yet" in browser.page.one("section", id="chart-depth").text
     assert "(!)" not in browser.page.one("title").text
 
 
@@ -233,7 +235,8 @@ def test_minor_causes_share_one_alert(world: World, alice: Caller, bob: Caller) 
 def test_offline_agent_needs_attention_only_if_an_event_is_old_or_expires(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    alice.publish(bob, ttl_seconds=4_000)
+    expires_at = world.state.database.run(database_now) + timedelta(seconds=4_000)
+    alice.publish(bob, expires_at=f"{expires_at.isoformat()}Z")
     world.pass_time(300)
     browser = signed_in(world)
     browser.get("/overview")

@@ -62,14 +62,15 @@ def test_delivery_completes_an_a2a_task(hooks: Hooks, mail: Mailbox) -> None:
 def test_deliveries_are_counted_in_the_history(hooks: Hooks, mail: Mailbox) -> None:
     counters = CounterBuffer()
     hooks.database.context.on_metrics = counters.observe
+    responses = iter([http(b"", status=200), http(b"", status=500)])
+    hooks.receiver.answering = lambda _: next(responses)
+    for _ in range(2):
+        mail.publish(ordering_key="k")
     hooks.active(mail)
-    for status in (200, 500):
-        answers(hooks, status)
-        mail.publish()
-        hooks.pass_once()
+    hooks.pass_once()
     HistoryJob(hooks.database, counters).run_once()
     counts = sum_counts(load_points(mail, mail.id, "p"))
-    assert (counts.completed, counts.failed_attempts) == (1, 1)
+    assert (counts.completed, counts.webhook_errors) == (1, 1)
 
 
 def test_every_event_is_delivered_and_acked_in_order(hooks: Hooks, mail: Mailbox) -> None:
