@@ -7,7 +7,6 @@ from dataclasses import astuple, dataclass, replace
 from datetime import datetime
 from typing import Any
 
-import orjson
 from sqlalchemy import ColumnElement, Select, func, select
 from sqlalchemy.orm import Session
 
@@ -16,7 +15,7 @@ from restante.accounts.names import derive_unknown_id, resolve_agent_id
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox import indexes
-from restante.inbox.envelope import format_timestamp
+from restante.inbox.envelope import format_timestamp, has_field
 from restante.inbox.reports import SERVER_PRODUCER
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import PENDING_STATES, Status
@@ -43,6 +42,7 @@ class WaitingFilter:
     Attributes:
         recipient: The name or public id of an agent.
         producer: The name or public id of an agent, service or source.
+        sender: The name that the producer had when it published, as in the event list.
         project: A project's slug.
         type: An exact event type.
         status: Pending or scheduled, to select only that one.
@@ -55,6 +55,7 @@ class WaitingFilter:
 
     recipient: str | None = None
     producer: str | None = None
+    sender: str | None = None
     project: str | None = None
     type: str | None = None
     correlation_id: str | None = None
@@ -170,9 +171,11 @@ def _build_conditions(
         conditions.append(project_id == wanted)
     if filters.producer:
         producer_id = _resolve_producer(session, tenant_id, filters.producer)
-        conditions.append(_has_field(envelope, "id", producer_id))
+        conditions.append(has_field(envelope, "id", producer_id))
+    if filters.sender:
+        conditions.append(has_field(envelope, "name", filters.sender))
     conditions += [
-        _has_field(envelope, name, value)
+        has_field(envelope, name, value)
         for name in ("type", "correlation_id", "ordering_key")
         if (value := getattr(filters, name))
     ]
@@ -182,11 +185,6 @@ def _build_conditions(
         created_at = func.substr(envelope, func.instr(envelope, key) + len(key), len(latest))
         conditions.append(created_at <= latest)
     return conditions
-
-
-def _has_field(envelope: Any, name: str, value: str) -> ColumnElement[bool]:
-    """Match a field in the stored JSON. Quotes in values are escaped, so no value can imitate one."""
-    return func.instr(envelope, orjson.dumps({name: value})[1:-1]) > 0
 
 
 def _resolve_producer(session: Session, tenant_id: bytes, address: str) -> str:

@@ -12,7 +12,7 @@
         all.checked = count > 0 && count === boxes.length;
         all.indeterminate = count > 0 && count < boxes.length;
       }
-      form.querySelectorAll(".selection-bar button").forEach((button) => { button.disabled = !count; });
+      form.querySelectorAll(".selection-bar > button").forEach((button) => { button.disabled = !count; });
     }
   };
   document.addEventListener("change", ({ target }) => {

@@ -24,6 +24,7 @@ from blueprints.console.forms import (
     parse_datetime,
 )
 from blueprints.console.guard import CSRF_FIELD, permission_required
+from blueprints.console.inboxes.event_filter import MAX_VALUE_LENGTH, VERBATIM_FIELDS
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import (
     COUNTED_AT_FIELD,
@@ -50,6 +51,7 @@ blueprint = Blueprint("bulk_cancel", __name__)
 TEXT_FILTERS = {
     "recipient": "Inbox",
     "producer": "Sender",
+    "sender": "Sender name",
     "project": "Project",
     "type": "Type",
     "correlation_id": "Correlation ID",
@@ -57,11 +59,8 @@ TEXT_FILTERS = {
 }
 TIME_FILTERS = {"since": "From (UTC)", "until": "Until (UTC)"}
 STATES = (Status.PENDING, Status.SCHEDULED)
-MAX_FILTER_LENGTH = 256
 MAX_LISTED_INBOXES = 10
 _FILTERS = (*TEXT_FILTERS, *TIME_FILTERS, "state", "hours")
-_EVENT_LIST_NAMES = {"inbox": "recipient", "sender": "producer"}
-"""The names that the event list has for two filters, so that its query string works here."""
 _OTHER_FIELDS = ("event", "selected", "why", COUNTED_AT_FIELD, CSRF_FIELD, FORM_KEY_FIELD)
 
 
@@ -94,7 +93,7 @@ def _read_filters(fields: MultiDict[str, str]) -> dict[str, str]:
     """Return the filters that are set. Raise InvalidInput for one that is unknown or repeated."""
     filters: dict[str, str] = {}
     for given, text in fields.items(multi=True):
-        name = _EVENT_LIST_NAMES.get(given, given)
+        name = "recipient" if given == "inbox" else given  # The event list calls it inbox.
         if name in _OTHER_FIELDS or not text.strip():
             continue
         if name not in _FILTERS:
@@ -104,9 +103,9 @@ def _read_filters(fields: MultiDict[str, str]) -> dict[str, str]:
             )
         if name in filters:
             raise _invalid(given, "This filter appears more than once. Keep one value")
-        if len(text) > MAX_FILTER_LENGTH:
-            raise _invalid(given, f"Enter up to {MAX_FILTER_LENGTH} characters")
-        filters[name] = text.strip()
+        if len(text) > MAX_VALUE_LENGTH:
+            raise _invalid(given, f"Enter up to {MAX_VALUE_LENGTH} characters")
+        filters[name] = text if name in VERBATIM_FIELDS else text.strip()
     return filters
 
 
@@ -134,8 +133,11 @@ def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -
     since = _parse_time(filters, "since")
     if "hours" in filters and filters["hours"] not in TIME_RANGES:
         raise ValidationFailed.at("/hours", INVALID_CHOICE)
-    if "hours" in filters and since is None:
+    if "hours" in filters and not filters.keys() & TIME_FILTERS.keys():
         since = counted_at - timedelta(hours=int(filters["hours"]))
+    if sender := filters.get("sender"):
+        names = display_names(session, current_user.admin.tenant_id, [sender])
+        filters["sender"] = names.get(sender, sender)
     chosen = WaitingFilter(
         **{name: filters.get(name) for name in TEXT_FILTERS},
         status=state,
@@ -202,6 +204,6 @@ def _render_form(
         names=display_names(session, admin.tenant_id, [agent_id for agent_id, _ in inboxes]),
         reason=request.form.get("why", "")[:MAX_REASON_LENGTH],
         max_reason_length=MAX_REASON_LENGTH,
-        max_filter_length=MAX_FILTER_LENGTH,
+        max_filter_length=MAX_VALUE_LENGTH,
         form_key=new_form_key(),
     )

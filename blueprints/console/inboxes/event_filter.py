@@ -22,7 +22,7 @@ FILTER_FIELDS = (
     *("hours", "since", "until"),
 )
 MAX_VALUE_LENGTH = 320
-_VERBATIM_FIELDS = ("correlation_id", "ordering_key")
+VERBATIM_FIELDS = ("correlation_id", "ordering_key")
 """These may start or end with a space."""
 
 
@@ -45,7 +45,7 @@ class ParsedFilter:
 def parse_event_filter(session: Session, tenant_id: bytes, args: Mapping[str, str]) -> ParsedFilter:
     """Parse query parameters. An unknown inbox, project or sender matches no event."""
     fields = {
-        name: (text if name in _VERBATIM_FIELDS else text.strip())[:MAX_VALUE_LENGTH]
+        name: (text if name in VERBATIM_FIELDS else text.strip())[:MAX_VALUE_LENGTH]
         for name in FILTER_FIELDS
         if (text := args.get(name, "")).strip()
     }

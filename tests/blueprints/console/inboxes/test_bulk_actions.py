@@ -77,7 +77,7 @@ def test_job_cancels_exactly_the_events_of_the_dry_run(
     [
         "payload=x",
         "type=a&type=b",
-        "sender=bob&producer=alice",
+        "recipient=bob",
         "selected=yes",
         "event=x",
         "state=claimed",
@@ -138,3 +138,19 @@ def test_export_applies_the_project_filter_and_escapes_formulas(world: World) ->
     assert actions(world)[-1] == ("agent.export", "done")
     browser.get("/inboxes?project=%C3%A9")
     assert "No agents match" in browser.page.text
+
+
+def test_event_list_cancels_only_what_it_shows(world: World, alice: Caller, bob: Caller) -> None:
+    (shown,) = bob.publish(alice, correlation_id=" c")
+    hidden = bob.publish(alice, correlation_id=" c", delay_seconds=60)
+    hidden += bob.publish(alice, correlation_id="c")
+    browser = signed_in(world)
+    browser.get(f"/events?correlation_id=+c&sender={bob.id}")
+    assert browser.page.one("input", name="event").attributes["value"] == shown["event_id"]
+    (link,) = [a for a in browser.page.all("a") if a.text == "Cancel all pending that match…"]
+    browser.get(link.attributes["href"])
+    start_cancel(browser)
+    statuses = [status_of(bob, event) for event in (shown, *hidden)]
+    assert statuses == ["cancelled", "scheduled", "pending"]
+    browser.post("/events/payloads", {"csrf": browser.token(), "text": "{"})
+    assert "Cancel all" not in browser.page.text
