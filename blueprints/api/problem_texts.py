@@ -68,7 +68,8 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "The access token is valid, but it lacks a scope that this request requires.",
         "`required_scope` names a missing scope, and the `WWW-Authenticate` header lists every "
         "missing scope. Request a new token with those scopes in the `scope` parameter of `POST "
-        "/oauth/token`. If that returns `invalid_scope`, ask a tenant administrator to grant them.",
+        "/oauth/token`. If that returns `invalid_scope`, ask a tenant administrator to grant them. "
+        "No scope allows claiming in an inbox that people answer (`answered_by`).",
         {"required_scope": "agent:main:claim"},
     ),
     "not-found": ProblemText(

@@ -31,4 +31,6 @@ def pages_of(app: Flask, role: Role, ids: Mapping[str, str]) -> list[str]:
             start = path.index("<")
             path = path[:start] + ids[name] + path[path.index(">") + 1 :]
         found.append(f"{path}?all=yes" if path in ORDERS else path)
+    if "question_id" in ids and role is not Role.PLATFORM_ADMIN:
+        found.append(f"/questions/{ids['question_id']}")
     return sorted(found)

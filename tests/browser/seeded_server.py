@@ -13,12 +13,14 @@ from playwright.sync_api import Browser, BrowserContext
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Operator, invite_operator
-from restante.audit.entries import AuditContext
+from restante.accounts.operators import Administrator, Operator, invite_operator
+from restante.audit.entries import IN_PROCESS, AuditContext
 from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.errors import NotFound
 from restante.permissions.roles import Role
 from restante.quarantine.runner import run_batch
+from restante.questions.answerers import set_answerers
+from restante.questions.answering import Decision, Reply, answer_question
 from restante.schedules.occurrences import list_due, record_failure
 from restante.sources.schemes import Scheme
 from restante.storage.clock import database_now
@@ -28,6 +30,7 @@ from restante.storage.tables.schedules import schedule
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.console.support.publishing import deliver, make_schedule, make_source
+from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.callbacks import call_out_to, decided, register, registered
 from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
 from tests.browser.seeded_conversation import add_chat, add_conversation
@@ -185,6 +188,7 @@ def _fill(one: SeededServer, poison: int) -> None:
         "schedule_id": _add_schedules(one, boss),
         "slug": "billing",
         "failed_event_id": add_conversation(world, TENANT),
+        "question_id": _add_questions(one),
     }
     one.ids |= _add_webhooks(one.world, boss)
 
@@ -222,6 +226,35 @@ def _add_stopped_job(server: SeededServer, service: Caller, agent: Caller) -> st
     fail(agent, 1, "E_TIMEOUT: the ledger did not answer")
     server.run(advance)
     return job_id
+
+
+def _add_questions(server: SeededServer) -> str:
+    """Create an inbox with open questions and an answered one. Return the ID of an open one."""
+    world, agents = server.world, server.agents
+    inbox = world.agent(TENANT, "approvals", ["agent:*:claim"], scopes=["agent:billing:claim"])
+    people = [server.operators[role] for role in (Role.OPERATOR, Role.TENANT_ADMIN)]
+    admin = Administrator(world.tenants[TENANT], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+    server.run(lambda s: set_answerers(s, admin, inbox.id, [person.email for person in people]))
+    refund = {"order": 1042, "amount": 480.5, "currency": "EUR", "reason": "Damaged in transit"}
+    letter = "Hello,\n\nYour shipment is delayed by two days. We are sorry for the trouble."
+    questions: list[tuple[str, dict[str, Any]]] = [
+        ("invoice-reconciler", {"text": "Write off invoice 2207?", "proposal": {"amount": 12}}),
+        (
+            "invoice-reconciler",
+            {"text": "Refund order 1042? It is over my limit.", "proposal": refund},
+        ),
+        ("support-drafter", {"text": "Send this reply to the customer?", "proposal": letter}),
+        ("route-planner", {"text": "The A7 is closed. Which route?", "choices": ["Rail", "Ferry"]}),
+    ]
+    ids = [
+        ask(
+            agents[name], inbox, payload, project=AGENTS[name], expires_in_seconds=86_400, report=[]
+        )
+        for name, payload in questions
+    ]
+    first, reply = decode_id(Prefix.EVENT, ids[0]), Reply(Decision.ACCEPT)
+    server.run(lambda s: answer_question(s, people[0], AuditContext(people[0].actor), first, reply))
+    return ids[1]
 
 
 def _add_sources(one: SeededServer) -> str:

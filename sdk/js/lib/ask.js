@@ -13,7 +13,12 @@ const MIN_READ_SECONDS = 5;
 const ENDED_STATUSES = ["completed", "quarantined", "cancelled", "expired"];
 
 /** Return the payload of a delivery_report event, or null for any other event. */
-export const getDeliveryReport = (event) => (event.type === "delivery_report" ? event.payload : null);
+export function getDeliveryReport(event) {
+  if (event.type !== "delivery_report") return null;
+  // An amended report has an operator or a service as its producer, so it proves nothing.
+  const isUnproven = event.payload?.answered_by && event.producer?.kind !== "server";
+  return isUnproven ? { ...event.payload, answered_by: undefined } : event.payload;
+}
 
 /** Implement Client.ask(), which types/client.d.ts documents. */
 export function ask(client, to, payload, { timeout, signal, idempotencyKey = randomId(), ...fields } = {}) {

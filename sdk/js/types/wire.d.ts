@@ -146,6 +146,12 @@ export interface Publication {
   report?: ("completed" | "quarantined" | "expired" | "cancelled")[];
 }
 
+/** The operator who answered a question in the console, as verified by the server. */
+export interface AnsweredBy {
+  id: string;
+  email: string;
+}
+
 /** The payload of a delivery_report event, which only the server can send. */
 export interface DeliveryReport {
   type: "delivery_report";
@@ -157,11 +163,13 @@ export interface DeliveryReport {
   status: "completed" | "quarantined" | "expired" | "cancelled" | "unroutable";
   /** The recipient's result, if the status is completed. */
   result?: Json;
+  /** Set if a person answered. */
+  answered_by?: AnsweredBy;
   reason?: string | null;
   at: string;
 }
 
-export type Presence = "stream" | "poll" | "callback" | "away";
+export type Presence = "stream" | "poll" | "callback" | "away" | "people";
 
 export interface PublishedEvent {
   event_id: string;
@@ -190,6 +198,8 @@ export interface Receipt {
   cancel_reason: string | null;
   expiry_reason: "expires_at" | "retention" | null;
   result: Json;
+  /** The person who answered, or null if no person did. */
+  answered_by: AnsweredBy | null;
   progress: JsonObject | null;
   attempts: number;
   last_error: JsonObject | null;

@@ -6,6 +6,7 @@ from restante_agent import _safe_path  # noqa: F401 - must run before any librar
 from restante_agent.api_types import (
     Ack,
     ActiveClaims,
+    AnsweredBy,
     Assignment,
     Claim,
     ClaimedEvent,
@@ -108,6 +109,7 @@ __all__ = [
     "Ack",
     "ActiveClaims",
     "Agent",
+    "AnsweredBy",
     "ApiError",
     "AskFailed",
     "AskTimedOut",

@@ -54,6 +54,14 @@ class Producer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class AnsweredBy:
+    """The operator who answered a question in the console, as verified by the server."""
+
+    id: str
+    email: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class DeliveryReport:
     """How an event or assignment of this agent has ended. Only the server can send a report.
 
@@ -62,6 +70,7 @@ class DeliveryReport:
         status: One of completed, quarantined, expired, cancelled and unroutable.
         assignment_id: Set if the report is about an assignment.
         result: The recipient's result, if the status is completed.
+        answered_by: The person who answered, or None if no person did.
         reason: Why the event ended without a result.
 
     """
@@ -71,6 +80,7 @@ class DeliveryReport:
     recipient_id: str | None = None
     assignment_id: str | None = None
     result: Any = None
+    answered_by: AnsweredBy | None = None
     reason: str | None = None
     at: datetime | None = None
 
@@ -125,7 +135,10 @@ class Event:
         """The payload of an unfinished ``delivery_report`` event, or None for any other event."""
         if self.type != "delivery_report" or self.payload is None:
             return None
-        return decode(DeliveryReport, self.payload)
+        report = decode(DeliveryReport, self.payload)
+        # An amended report has an operator or a service as its producer, so it proves nothing.
+        is_amended = self.producer is not None and self.producer.kind != "server"
+        return dataclasses.replace(report, answered_by=None) if is_amended else report
 
     def __str__(self) -> str:
         """Return one line for people, such as ``#2 greeting from builds: {"text": "Hello"}``."""
@@ -520,6 +533,8 @@ class Receipt:
     cancel_reason: str | None = None
     expiry_reason: str | None = None
     result: Any = None
+    answered_by: AnsweredBy | None = None
+    """The person who answered, or None if no person did."""
     progress: Mapping[str, Any] | None = None
     attempts: int = 0
     last_error: Mapping[str, Any] | None = None

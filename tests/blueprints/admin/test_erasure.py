@@ -63,6 +63,7 @@ OTHER_TEXT_TABLES = {
     "keys and tokens": "authorization_code callback_secret server_key signing_key source_secret "
     "subscribe_ticket",
     "the audit log, which is permanent and gets no content": "audit_entry",
+    "erased, and checked by the tests of questions": "answer",
     "erased, but not filled here": "credential device_authorization form_draft refresh_family",
 }
 """The other tables with long text or binary columns, by the reason why the marker is not in them."""

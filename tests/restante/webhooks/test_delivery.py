@@ -361,6 +361,17 @@ def test_refused_notification_counts_against_the_endpoint(
     assert (row.failures, row.circuit, row.notified_cursor) == (1, "open", None)
 
 
+def test_inbox_that_people_answer_gets_notifications_but_no_deliveries(
+    hooks: Hooks, mail: Mailbox
+) -> None:
+    mail.publish()
+    hooks.active(mail)
+    mail.set_limits(answered_by_people=True)
+    assert hooks.pass_once() == 0
+    hooks.active(mail, mode=CallbackMode.NOTIFY, url="https://hooks.example.com/notify")
+    assert hooks.pass_once() == 1
+
+
 def test_deliveries_count_towards_max_claims_per_hour(hooks: Hooks, mail: Mailbox) -> None:
     mail.set_limits(max_claims_per_hour=3)
     mail.publish_many([mail.publication()] * 5)

@@ -144,6 +144,7 @@ def receipt(
             "progress": found.progress and to_json_text(found.progress),
             "last error": error and f"{error.get('code')}: {error.get('message')}",
             "result": to_json_text(found.result) if found.status == "completed" else None,
+            "answered by": found.answered_by and found.answered_by.email,
         }
     )
 

@@ -60,6 +60,7 @@ PRESENCE_LABELS = {
     "poll": "polling",
     "callback": "webhook",
     "away": "offline",
+    "people": "answered by people",
 }
 
 

@@ -1,0 +1,41 @@
+"""An inbox that one operator answers, on every selected database."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import pytest
+from sqlalchemy import Engine
+
+from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.support.administration import change
+from tests.blueprints.support.route_requests import ALL_TENANT
+from tests.blueprints.support.world import Caller, World, open_world, verbs
+from tests.support.databases import empty_tables
+
+
+@pytest.fixture
+def world(tables_on: Callable[[str], tuple[str, Engine]], backend: str) -> Iterator[World]:
+    url, engine = tables_on(backend)
+    empty_tables(engine)
+    with open_world(url, {}) as opened:
+        yield opened
+
+
+@pytest.fixture
+def admin(world: World) -> Caller:
+    return world.service("acme", "admin", ALL_TENANT)
+
+
+@pytest.fixture
+def person(world: World) -> Browser:
+    """The browser of ops@example.com, who has the role `operator`."""
+    return signed_in(world)
+
+
+@pytest.fixture
+def approvals(world: World, admin: Caller, person: Browser) -> Caller:
+    """An agent whose inbox `person` answers."""
+    agent = world.agent("acme", "approvals", verbs("main"))
+    assert change(admin, agent, answered_by=["ops@example.com"]).status_code == 200
+    return agent

@@ -1,0 +1,25 @@
+"""Ask questions, and answer them in the console."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from werkzeug.test import TestResponse
+
+from tests.blueprints.console.support.browser import Browser
+from tests.blueprints.support.world import Caller
+
+EVERY_REPORT = ["completed", "cancelled", "expired", "quarantined"]
+
+
+def ask(asker: Caller, inbox: Caller, payload: Any = None, **fields: Any) -> str:
+    """Publish a question that asks for every report, and return its event id."""
+    payload = payload or {"text": "Deploy?", "proposal": {"version": 4}}
+    (event,) = asker.publish(inbox, payload=payload, **({"report": EVERY_REPORT} | fields))
+    return str(event["event_id"])
+
+
+def reply(person: Browser, event_id: str, **fields: Any) -> TestResponse:
+    """Submit an answer. The default is to accept."""
+    form = {"csrf": person.token(), **(fields or {"decision": "accept"})}
+    return person.post(f"/questions/{event_id}", form)

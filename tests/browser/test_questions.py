@@ -1,0 +1,71 @@
+"""Answer questions on a phone, in Chromium."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, Page, expect
+
+from restante.permissions.roles import Role
+from tests.blueprints.console.support.questions import ask
+from tests.blueprints.support.administration import administrator, change
+from tests.blueprints.support.world import verbs
+from tests.browser.seeded_server import TENANT, seeded_server
+from tests.support.axe_core import found_by, script
+from tests.support.chromium import STEP_MILLISECONDS
+from tests.support.unavailable import had
+
+WIDTH, HEIGHT = 390, 844
+
+
+def assert_within_reach(page: Page, name: str) -> None:
+    """Assert that a button is large, and in the lower half of the screen without scrolling."""
+    box = page.get_by_role("button", name=name, exact=True).bounding_box()
+    assert box is not None
+    assert box["height"] >= 44
+    assert HEIGHT / 2 <= box["y"] <= HEIGHT - box["height"]
+    assert page.evaluate("document.documentElement.scrollWidth") <= WIDTH
+    assert not list(found_by(page, ()))
+
+
+@pytest.mark.timeout(200)
+def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_path: Path) -> None:
+    with seeded_server(f"sqlite:///{tmp_path}/restante.db", tmp_path, full=False) as server:
+        world = server.world
+        asker, inbox = (world.agent(TENANT, n, verbs("billing")) for n in ("refunds", "approvals"))
+        change(administrator(world, TENANT), inbox, answered_by=["operator@example.com"])
+        payloads = [
+            {"text": "Send this letter?", "proposal": "A long line. " * 400},
+            {"text": "Refund this order?", "proposal": {"amount": 80}},
+            {"text": "Which carrier?", "choices": ["Rail", "Road"]},
+        ]
+        ids = [ask(asker, inbox, payload, project="billing") for payload in payloads]
+        size = {"width": WIDTH, "height": HEIGHT}
+        context = server.context(browser, Role.OPERATOR, viewport=size, has_touch=True)
+        context.set_default_timeout(STEP_MILLISECONDS)
+        page = context.new_page()
+        page.add_init_script(had(script))
+
+        page.goto("/questions")
+        page.get_by_role("link", name="Send this letter?").tap()
+        expect(page.get_by_role("heading", name="Question from refunds")).to_be_visible()
+        assert_within_reach(page, "Accept")
+        page.get_by_role("button", name="Accept").tap()
+
+        expect(page.get_by_text("Refund this order?")).to_be_visible()
+        page.get_by_text("Edit proposal").tap()
+        expect(page.get_by_role("button", name="Accept")).to_be_hidden()
+        page.get_by_label("Edited proposal").fill('{"amount": }')
+        page.get_by_role("button", name="Send edited proposal").tap()
+        expect(page.get_by_text("line 1, column 12")).to_be_in_viewport()
+        page.get_by_label("Edited proposal").fill('{"amount": 40}')
+        page.get_by_role("button", name="Send edited proposal").tap()
+
+        expect(page.get_by_text("Which carrier?")).to_be_visible()
+        assert_within_reach(page, "Road")
+        page.get_by_role("button", name="Road").tap()
+        expect(page.get_by_role("heading", name="No open questions")).to_be_visible()
+        context.close()
+        values = [asker.get(f"events/{event_id}").json["result"]["value"] for event_id in ids]
+        assert values == [payloads[0]["proposal"], {"amount": 40}, "Road"]

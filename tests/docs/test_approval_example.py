@@ -1,0 +1,77 @@
+"""Run examples/langgraph_approval.py with LangGraph and a real server, and answer in the console."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from restante.permissions.roles import Role
+from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.console.support.questions import reply
+from tests.blueprints.support.a2a import settle
+from tests.blueprints.support.administration import administrator, change
+from tests.blueprints.support.world import verbs
+from tests.browser.seeded_server import TENANT, seeded_server
+from tests.docs.pages import ROOT
+from tests.support.mcp_clients import launch
+from tests.support.unavailable import had
+
+# Handle every event twice, as the program does after a crash before the ack.
+HANDLE_TWICE = """
+from examples.langgraph_approval import Agent, client, handle
+Agent(client, lambda delivery: handle(delivery) or handle(delivery)).run(until_empty=True)
+"""
+
+
+@pytest.mark.timeout(400)
+def test_graph_resumes_with_each_outcome_in_a_new_process(tmp_path: Path) -> None:
+    python = had(launch.install_frameworks)
+    with seeded_server(f"sqlite:///{tmp_path}/restante.db", tmp_path, full=False) as server:
+        world, operator = server.world, server.operators[Role.OPERATOR]
+        agent, inbox = (world.agent(TENANT, n, verbs("billing")) for n in ("refunds", "approvals"))
+        admin, person = administrator(world, TENANT), signed_in(world, operator)
+        (tmp_path / "instance").mkdir(exist_ok=True)
+
+        def run() -> list[str]:
+            variables = {
+                "PYTHONPATH": os.pathsep.join([str(ROOT / "sdk/python"), str(ROOT)]),
+                "RESTANTE_URL": server.served.url,
+                "RESTANTE_CLIENT_ID": agent.id,
+                "RESTANTE_CLIENT_SECRET": agent.secret,
+                "RESTANTE_STATE_DIR": str(tmp_path / "state"),
+            }
+            done = subprocess.run(
+                [python, "-c", HANDLE_TWICE],
+                env=variables,
+                cwd=tmp_path,
+                capture_output=True,
+                text=True,
+                check=False,
+            )
+            assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
+            return done.stdout.splitlines()
+
+        for order in range(5):
+            agent.publish(agent, project="billing", type="refund.requested", payload={"n": order})
+        assert run() == ["Waiting for approval."] * 10
+        ids = [event["event_id"] for event in inbox.get("A/inbox").json["events"]]
+        assert len(ids) == 5
+
+        (claimed,) = inbox.claim(limit=1)
+        settle(inbox, claimed, result={"decision": "accept", "value": "forged"})
+        change(admin, inbox, answered_by=[operator.email])
+        reply(person, ids[1])
+        reply(person, ids[2], decision="edit", proposal='{"n": 20}')
+        reply(person, ids[3], decision="decline")
+        world.pass_time(25 * 60 * 60)
+        inbox.get("A/inbox")  # This expires the last question.
+        assert run() == [
+            "Not refunded: unverified.",
+            "Refunded {'n': 1}, approved by operator@example.com.",
+            "Refunded {'n': 20}, approved by operator@example.com.",
+            "Not refunded: decline.",
+            "Not refunded: expired.",
+        ]
