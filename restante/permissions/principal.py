@@ -46,17 +46,15 @@ class ActionNotAllowed(NoSingleScope):
         self.action = action
 
 
-class AnsweredByPeople(ActionNotAllowed):
+class AnsweredByPeople(NoSingleScope):
     """People answer the agent's inbox, so no scope allows it to claim, settle or commit."""
 
     def __init__(self) -> None:
-        NoSingleScope.__init__(
-            self,
+        super().__init__(
             "People answer this inbox in the console, so tokens and webhooks cannot claim, settle "
             "or commit its events. To change this, ask an administrator to empty the agent's "
-            "answered_by list.",
+            "answered_by list."
         )
-        self.action = ScopeAction.CLAIM
 
 
 class PrincipalKind(StrEnum):
@@ -166,7 +164,7 @@ class Principal:
 
     def build_action_error(
         self, action: ScopeAction, tenant_scope: TenantScope | None = None
-    ) -> ActionNotAllowed:
+    ) -> NoSingleScope:
         """Return the error for an action that the token allows in no project.
 
         The error suggests only projects that the token already names, so it reveals no others. To a

@@ -51,7 +51,7 @@ def list_answerers(session: Session, agent: Client) -> list[str]:
     return sorted(_load_answerers(session, agent.id)) if agent.answered_by_people else []
 
 
-def is_answerer(session: Session, operator_id: bytes, agent_id: bytes) -> bool:
+def is_answerer(session: Session, operator_id: bytes, agent_id: bytes | None) -> bool:
     """Return whether an operator answers an agent's inbox."""
     query = select(answerer).filter_by(agent_id=agent_id, operator_id=operator_id)
     return session.connection().execute(query).first() is not None

@@ -24,6 +24,8 @@ from restante.lifecycle import FINAL_STATUSES, Status
 from restante.permissions.roles import Permission, PermissionDenied
 from restante.quarantine.listing import COUNT_CAP, count_by_cause
 from restante.quarantine.republish import republish
+from restante.questions.answerers import is_answerer
+from restante.questions.answering import load_answer
 from restante.reporting.escalations import list_unread
 from restante.reporting.event_chain import load_chain
 from restante.reporting.event_detail import (
@@ -213,6 +215,11 @@ def _render_event(
         names=display_names(session, admin.tenant_id, ids),
         unredacted=unredacted,
         may_redrive=current_user.can(Permission.EVENTS_REDRIVE),
+        may_answer=event.status is Status.PENDING
+        and is_answerer(
+            session, current_user.operator.id, decode_id(Prefix.AGENT, event.recipient_id)
+        ),
+        answer=load_answer(session, raw_id) if raw_id and event.result_bytes else None,
         may_erase=current_user.can(Permission.DATA_ERASE) and not event.erased,
         may_discard=current_user.can(Permission.EVENTS_DISCARD),
         may_cancel=current_user.can(Permission.EVENTS_CANCEL)

@@ -59,7 +59,8 @@ def test_each_decision_reaches_the_receipt_and_the_report(
     ]
     for payload, form, decision, value in cases:
         event_id = ask(alice, approvals, payload)
-        assert person.get(f"/questions/{event_id}").status_code == 200
+        assert "Answer question" in person.get(f"/events/{event_id}").text
+        assert "only the first" not in person.get(f"/questions/{event_id}").text
         assert reply(person, event_id, **form).status_code == 303
         receipt, report = alice.get(f"events/{event_id}").json, answer(alice, None)["payload"]
         assert (receipt["status"], receipt["attempts"]) == ("completed", 1)
@@ -68,6 +69,7 @@ def test_each_decision_reaches_the_receipt_and_the_report(
         assert receipt["answered_by"]["email"] == "ops@example.com"
         assert receipt["answered_by"]["id"].startswith("opr_")
         assert "answered this question" in person.get(f"/questions/{event_id}").text
+    assert "Answered by" in person.get(f"/events/{event_id}").text
     assert len(list_ids(person, "/questions/answered")) == len(cases)
 
 
@@ -211,6 +213,7 @@ def test_only_those_who_answer_see_the_payload_and_that_is_audited(
     assert reads == [(event_id, "question preview"), (event_id, "question")]
 
     assert MARKER not in other.get("/questions").text
+    assert "Answer question" not in other.get(f"/events/{event_id}").text
     assert other.get(path).headers["Location"] == f"/events/{event_id}"
     for decision in ("decline", "invalid"):
         assert reply(other, event_id, decision=decision).status_code == 403
