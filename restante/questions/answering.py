@@ -180,7 +180,7 @@ def read_question(session: Session, person: Operator, event_id: bytes | None) ->
         # An erased scheduled event has the payload `null`.
         content=None if payload in (None, b"null") else parse_question(payload),
         answer=recorded,
-        answer_value=recorded and row.result.partition(b',"value":')[2][:-1],
+        answer_value=row.result.partition(b',"value":')[2][:-1] if recorded else None,
     )
 
 

@@ -54,6 +54,7 @@ def test_created_agent_can_publish_and_claim(world: World, admin: Caller) -> Non
         "max_in_flight": None,
         "max_claims_per_hour": None,
         "a2a": False,
+        "answered_by": [],
         "max_pending": None,
         "created_at": shown["created_at"],
         "last_seen_at": shown["last_seen_at"],

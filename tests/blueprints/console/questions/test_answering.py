@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from restante.permissions.roles import Role
+from restante_agent.api_types import Event, Receipt, decode
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
@@ -269,3 +270,17 @@ def test_a2a_task_names_the_person_in_its_metadata(
     task = client.post("GetTask", id=task_id).json["result"]
     assert task["artifacts"][0]["parts"] == [{"data": {"decision": "decline", "value": None}}]
     assert task["metadata"]["answered_by"]["email"] == "ops@example.com"
+
+
+def test_python_sdk_trusts_answered_by_only_in_the_servers_own_report(
+    alice: Caller, approvals: Caller, person: Browser
+) -> None:
+    event_id = ask(alice, approvals)
+    reply(person, event_id)
+    proof = decode(Receipt, alice.get(f"events/{event_id}").json).answered_by
+    assert proof is not None
+    (event,) = alice.claim()
+    for kind, expected in (("server", proof), ("operator", None)):
+        report = decode(Event, event | {"producer": {"kind": kind}}).delivery_report
+        assert report is not None
+        assert report.answered_by == expected
