@@ -41,7 +41,7 @@ class JsonView:
         tree: The HTML of the tree.
         raw: The JSON text. A redacted value is the string `[redacted: RULE]`, and an invisible
             character is a JSON escape, so a copy is valid JSON.
-        can_fold: The tree contains an object or array that is not empty.
+        can_fold: The tree has nested objects or arrays.
         is_tree_complete: The tree shows all of `raw`.
         is_raw_complete: `raw` is the whole text.
     """
@@ -83,7 +83,7 @@ def view_json(value: Any, error: str | None = None, max_bytes: int = MAX_RAW_BYT
     return JsonView(
         tree=Markup("").join(_render(root, 0, comma="", fold=fold) for root in roots),
         raw=_format_raw(_decode_start(value, max_bytes)),
-        can_fold=any(root.children for root in roots),
+        can_fold=any(child.children for root in roots for child in root.children),
         is_tree_complete=next(tokens, None) is None
         and min(len(value), max_bytes) <= MAX_TREE_BYTES,
         is_raw_complete=len(value) <= max_bytes,
