@@ -127,7 +127,7 @@ BUCKET_BOUNDS: dict[str, tuple[float, ...]] = {
 HISTOGRAMS = {
     EngineMetric.DELIVERED_MS: Histogram(
         "delivery_latency_ms",
-        "Milliseconds from when an event became available until it was acknowledged.",
+        "Milliseconds from when an event became available until it was completed.",
         buckets=_DELIVERY_BUCKETS_MS,
         registry=_REGISTRY,
     ),

@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.console.access.callback_urls import callback_host
-from blueprints.console.charts import sparkline
 from blueprints.console.guard import login_required
 from blueprints.console.history_charts import ChartSet, find_obstacle, load_charts
 from blueprints.console.layout import load_badges, render_page
 from blueprints.console.responses import redirect
+from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
 from restante.accounts.operators import Administrator
 from restante.inbox.publishing.reachability import POLLING_WINDOW

@@ -283,7 +283,7 @@
         setCursor({ chart: this, time: next });
         this.announcer.textContent = [...this.tooltip.children].map((line) => line.textContent).join(". ");
       } else if (event.key in factors) {
-        const scale = (length) => Math.ceil(length * factors[event.key] / step) * step;
+        const scale = (length) => Math.max(Math.ceil(length * factors[event.key] / step), 1) * step;
         const range = [time - scale(time - from), time + scale(until - time)];
         setZoom(range[0] <= this.times[0] && range[1] >= this.times.at(-1) ? null : range);
       } else if (event.key === "0") setZoom(null);

@@ -11,7 +11,6 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import build_cell
-from blueprints.console.charts import sparkline
 from blueprints.console.filter_bar import with_query
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
@@ -21,6 +20,7 @@ from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.quarantine.redrive import parse_count
 from blueprints.console.responses import redirect
+from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agent
 from restante.accounts.clients import ClientStatus, set_status

@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from blueprints.console.charts import sparkline
 from blueprints.console.filters import format_seconds
+from blueprints.console.sparklines import sparkline
 from restante.notifications.presence import write_presence
 from restante.stats.series import RANGES
 from restante.storage.ids import Prefix, decode_id
