@@ -76,8 +76,8 @@ def test_device_can_be_approved_on_phone_without_javascript(served: Served, page
     page.get_by_role("button", name="Continue").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Select an agent")
     assert_fits_screen(page)
-    page.get_by_label("Name").fill("DOCK")
-    page.get_by_label("Name").press("Enter")
+    page.get_by_label("Name", exact=True).fill("DOCK")
+    page.get_by_label("Name", exact=True).press("Enter")
     page.get_by_role("button", name="dock-tablet").click()
     expect(page.get_by_role("heading", level=1)).to_have_text(
         "Approve this device for dock-tablet?"

@@ -134,7 +134,7 @@ def test_wu_030_device_description_is_truncated(world: World) -> None:
     browser.get("/device")
     browser.send("/device", user_code=waiting.user_code)
     assert browser.answer.status_code == 200
-    assert len(browser.answer.data) < 10_000
+    assert len(browser.answer.data.partition(b"<main")[2]) < 10_000
 
 
 def test_wu_032_untrusted_text_cannot_inject_headers(world: World) -> None:

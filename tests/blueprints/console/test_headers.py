@@ -74,16 +74,19 @@ def test_wu_018_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
         if not response.data or response.mimetype != "text/html":
             continue
         page = parse(response.text)
-        assert not page.all("script"), name
+        has_sidebar = bool(page.all("nav", id="main-nav"))  # Device approval has the full layout.
+        for script in page.all("script"):
+            assert has_sidebar, name
+            assert (script.raw, script.attributes["src"][:8]) == ("", "/static/"), name
         assert not page.all("style"), name
         for element in page:
             for attribute, value in element.attributes.items():
                 assert attribute != "style", (name, element)
                 assert not attribute.startswith(("on", "hx-", "data-hx")), (name, element)
                 if attribute in ("href", "src", "action", "formaction"):
-                    assert re.match(r"/(?!/)|http://127\.0\.0\.1:8000$", value), (name, value)
+                    assert re.match(r"/(?!/)|#|http://127\.0\.0\.1:8000$", value), (name, value)
         sheets = [link.attributes["href"] for link in page.all("link", rel="stylesheet")]
-        assert sheets == ["/static/css/base.css", "/static/css/standalone.css"], name
+        assert has_sidebar or sheets == ["/static/css/base.css", "/static/css/standalone.css"], name
         assert [html.attributes["lang"] for html in page.all("html")] == ["en"]
         assert len(page.all("h1")) == 1, name
         named = {label.attributes.get("for") for label in page.all("label")}
