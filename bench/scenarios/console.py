@@ -17,7 +17,7 @@ from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
 
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.seed import without_fsync
-from bench.scenarios.console_data import AGENTS, SPIKE_SIGNATURE, seed_tenant
+from bench.scenarios.console_data import AGENTS, SEARCHES, SPIKE_SIGNATURE, seed_tenant
 from blueprints.api.auth import get_access
 from restante.permissions.roles import Role
 from restante.stats.samples import latest_samples
@@ -148,7 +148,7 @@ def _discover_pages(console: Console) -> dict[str, str]:
         if url.startswith("/platform") is (role is Role.PLATFORM_ADMIN)
     }
     del pages[DRAFT_PAGE.replace("<", "{").replace(">", "}")]
-    urls: dict[str, str] = {}
+    urls = {template: _first_page_url(template, console.ids) for template in SEARCHES}
     for template, url in pages.items():
         browser = console.browser_for(url)
         status = browser.get(url).status_code

@@ -1,6 +1,6 @@
 """Seed a realistic tenant for the console scenario: events in every state, and related rows.
 
-One million events take about two minutes. Agents beyond the first 300 are clones with 20 events each.
+One million events take about four minutes. Agents beyond the first 300 are clones with 20 events each.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from hashlib import sha256
 from itertools import islice
 from typing import Any
 
+import orjson
 from sqlalchemy import Connection, Table, insert, select, text, update
 
 from bench.harness.seed import EVENTS_PER_CLONE, clone_agent
@@ -31,6 +32,7 @@ from tests.blueprints.support.route_requests import ALL_VERBS
 from tests.blueprints.support.world import World, verbs
 from tests.support.entries import insert_missing_entries
 from tests.support.sample_history import write_sample_history
+from tests.support.search_entries import index_with_sql
 
 AGENTS = 300
 INSERT_BATCH = 5_000
@@ -51,6 +53,21 @@ _STATE = (
 _MESSAGE = (
     "ELT(cause, 'E_SCHEMA: no currency', 'E_TIMEOUT: no answer', 'E_LIMIT', 'E_MODEL', 'E_X')"
 )
+_IS_RARE = ":agent = 0 AND sequence_number BETWEEN 40 AND 69"
+_ENVELOPE = (
+    "REPLACE(REPLACE(REPLACE(REPLACE(:e, '@type', IF({rare}, 'rare.type', CONCAT('type.', {n} % 8))),"
+    " '@sender', IF({rare}, 'rare-sender', CONCAT('sender-', {n} % 3))), '@correlation',"
+    " IF({rare}, 'rare-thread', CONCAT('order-', :agent, '-', {n} DIV 4))), '@key',"
+    " IF({rare}, 'rare-key', CONCAT('account-', {n} % 1000)))"
+).format(rare=_IS_RARE, n="sequence_number")
+"""Fills the placeholders of an envelope. Thirty old events have rare values, in a tenant of any size."""
+SEARCHES = (
+    *("/events?type=rare.type", "/events?sender=rare-sender", "/events?type=none"),
+    *("/events?correlation_id=rare-thread", "/events?ordering_key=rare-key"),
+    *("/events?type=rare.type&state=completed&project=main", "/events?inbox={agent_id}"),
+    *(f"/search?q={text}" for text in ("worker-1", "rare", "order-", "e_schema", "nothing")),
+)
+"""Searches that no page links to."""
 
 
 def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGENTS) -> None:
@@ -78,6 +95,7 @@ def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGE
         connection.execute(text("DROP TABLE numbers"))
         connection.commit()
         clone_agent(connection, first, clones)
+        index_with_sql(connection)
     engine.dispose()
     _insert(run, callback_attempt, _attempt_rows(run(database_now), home, counts["attempts"]))
     _insert(run, assignment, _assignment_rows(run, home, counts["assignments"]))
@@ -119,6 +137,10 @@ def _insert_events(
         .order_by(event_content.c.sequence_number)
         .limit(1)
     ).one()
+    fields = orjson.loads(envelope)
+    fields |= {"type": "@type", "correlation_id": "@correlation", "ordering_key": "@key"}
+    fields["producer"]["name"] = "@sender"
+    envelope = orjson.dumps(fields)
     values = {"r": recipient_id, "e": envelope, "y": payload, "agent": number, "count": count}
     connection.execute(
         text(
@@ -145,7 +167,8 @@ def _insert_events(
     connection.execute(
         text(
             f"INSERT INTO {CONTENT} (recipient_id, sequence_number, envelope, payload)"
-            f" SELECT recipient_id, sequence_number, :e, IF(state = 6, NULL, :y) FROM {EVENTS}"
+            f" SELECT recipient_id, sequence_number, {_ENVELOPE}, IF(state = 6, NULL, :y)"
+            f" FROM {EVENTS}"
             f" WHERE recipient_id = :r AND sequence_number > {head}"
         ),
         values,

@@ -50,13 +50,15 @@ _PAGES = {
     Prefix.SERVICE: _Page("Services", "services.show", "service_id", Permission.AGENTS_READ),
     Prefix.PROJECT: _Page("Projects", "projects.show", "slug", Permission.AGENTS_READ),
     Prefix.ROOM: _Page("Rooms", "rooms.show", "room_id"),
-    Prefix.SOURCE: _Page("Sources", "sources.show", "source_id", Permission.SOURCES_READ),
+    Prefix.SOURCE: _Page("Inbound webhooks", "sources.show", "source_id", Permission.SOURCES_READ),
     Prefix.SCHEDULE: _Page("Schedules", "schedules.show", "schedule_id", Permission.SCHEDULES_READ),
     Prefix.OPERATOR: _Page("Members", "members.show", "operator_id", Permission.OPERATORS_READ),
     Prefix.TEMPLATE: _Page(
         "Scope templates", "scope_templates.show", "template_id", Permission.AGENTS_READ
     ),
-    Prefix.CALLBACK: _Page("Webhooks", "callbacks.show", "callback_id", Permission.CALLBACKS_READ),
+    Prefix.CALLBACK: _Page(
+        "Outbound webhooks", "callbacks.show", "callback_id", Permission.CALLBACKS_READ
+    ),
     Prefix.ATTEMPT: _Page(
         "Webhook deliveries", "callback_attempts.show", "attempt_id", Permission.CALLBACKS_READ
     ),

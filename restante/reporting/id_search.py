@@ -21,6 +21,7 @@ from restante.storage.tables.accounts import (
     credential,
     operator,
     operator_session,
+    passkey,
     principal,
     project,
     scope_template,
@@ -120,6 +121,7 @@ _LOOKUPS: dict[Prefix, Sequence[_Lookup]] = {
     Prefix.SESSION: [
         _lookup(Prefix.OPERATOR, operator.c.operator_id, operator_session.c.session_id)
     ],
+    Prefix.PASSKEY: [_lookup(Prefix.OPERATOR, operator.c.operator_id, passkey.c.passkey_id)],
     Prefix.TASK: [_TASK],
     Prefix.CONTEXT: [_TASK],  # A context that the server created has the id of its first task.
 }
@@ -130,8 +132,8 @@ def locate(
 ) -> Location | None:
     """Return the tenant's resource with this id, or None. Another tenant's id is unknown.
 
-    A credential leads to its owner, a post to its room, a session to its member, and an A2A task to
-    its latest event. The caller must check that the administrator may open the resource.
+    A credential leads to its owner, a post to its room, a session or passkey to its member, and an
+    A2A task to its latest event. The caller must check that the administrator may open the resource.
     """
     administrator.require(Permission.EVENTS_READ)
     if prefix is Prefix.EVENT:

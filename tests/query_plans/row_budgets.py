@@ -29,7 +29,7 @@ from restante.lifecycle import Status
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.alerts import SCAN_LIMIT, list_stalled_events
-from restante.reporting.events import COMPLETED_SCAN_LIMIT, list_events
+from restante.reporting.inbox_events import COMPLETED_SCAN_LIMIT, list_events
 from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
 from tests.factories import Mailbox, pass_time
 from tests.query_plans.large_inbox import Large

@@ -40,6 +40,7 @@ from tests.query_plans.history import add_history
 from tests.query_plans.large_inbox import Amounts, fill
 from tests.query_plans.plans import Cost, cost_of_transactions
 from tests.support.databases import TestDatabase
+from tests.support.search_entries import index_with_sql
 
 pytestmark = pytest.mark.servers_only
 
@@ -86,6 +87,7 @@ def grow_history(mail: Mailbox, numbers: range) -> None:
     with mail.database.engine.connect() as connection:
         amounts = Amounts(len(numbers), 0, 0, 0, 0, 0)
         fill(connection, mail.id, amounts, project_id=project_id, elsewhere_id=project_id)
+        index_with_sql(connection)
         add_history(connection, mail, numbers, now - timedelta(minutes=1))
         old = -numbers.start
         add_history(connection, mail, range(old, old + 1), now - timedelta(days=400))
