@@ -29,6 +29,7 @@ from restante.storage.tables.accounts import operator
 from restante.storage.tables.schedules import schedule
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.operators import make_template
+from tests.blueprints.console.support.passkeys import make_passkey
 from tests.blueprints.console.support.publishing import deliver, make_schedule, make_source
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.callbacks import call_out_to, decided, register, registered
@@ -173,7 +174,10 @@ def _fill(one: SeededServer, poison: int) -> None:
     assert decided(boss, active, "approve").status_code == 200
     one.run(lambda s: write_sample_history(s, world.tenants[TENANT]))
     group = boss.get("admin/quarantine").json["groups"][0]
+    admin = one.operators[Role.TENANT_ADMIN]
     one.ids |= {
+        "operator_id": admin.public_id,
+        "passkey_id": make_passkey(world, admin, "Work laptop"),
         "agent_id": clerk.id,
         "event_id": group["sample"]["event_id"] if "sample" in group else held[1]["event_id"],
         "signature": group["failure_signature"],

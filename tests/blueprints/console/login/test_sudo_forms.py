@@ -164,3 +164,4 @@ def test_every_sudo_form_has_a_label(world: World) -> None:
     # A consent is not saved. The admin returns to the page that names the client and its hosts.
     taking.remove("/consent/<draft_id>")
     assert taking <= labelled
+    assert {"/account/passkeys/<passkey_id>/remove", "/scopes/apply"} <= labelled

@@ -1,0 +1,98 @@
+"""Race passkey sign-ins and registrations against replays and recoveries."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import pytest
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Operator, invite_operator
+from restante.audit.entries import IN_PROCESS
+from restante.auth.login.links import LinkPurpose, create_link, sign_in_by_link
+from restante.auth.login.passkeys import list_passkeys
+from restante.auth.login.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
+from restante.auth.login.sessions import SignedIn, resume_session
+from restante.errors import NotFound
+from restante.permissions.roles import Role
+from tests.blueprints.console.support.passkeys import ORIGIN, Authenticator
+from tests.factories import make_tenant
+from tests.races.players import Player
+from tests.support.databases import TestDatabase
+
+pytestmark = pytest.mark.servers_only
+PARTY = RelyingParty(ORIGIN, ["a-secret-key"])
+
+
+@dataclass
+class Account:
+    """A signed-in operator with one authenticator."""
+
+    database: TestDatabase
+    login: SignedIn
+    cookie: str
+    key: Authenticator
+
+    def register(self, session: Session, key: Authenticator) -> PasskeyFailure | None:
+        options = PARTY.start_registration(session, self.login.operator, self.cookie)
+        response = PasskeyResponse(key.create(options), self.cookie)
+        return PARTY.register(session, self.login, response, name="Laptop", audit=IN_PROCESS)
+
+    def answer_sign_in(self) -> PasskeyResponse:
+        options = self.database.run(lambda s: PARTY.start_authentication(s, None, "visitor"))
+        return PasskeyResponse(self.key.get(options), "visitor")
+
+
+def use_link(session: Session, operator: Operator, purpose: LinkPurpose) -> str:
+    cookie = sign_in_by_link(session, create_link(session, operator, purpose), audit=IN_PROCESS)
+    assert isinstance(cookie, str)
+    return cookie
+
+
+@pytest.fixture
+def account(database: TestDatabase) -> Account:
+    tenant = make_tenant(database)
+    operator = database.run(
+        lambda s: invite_operator(s, tenant.id, email="ops@example.com", role=Role.OPERATOR)
+    )
+    cookie = database.run(lambda s: use_link(s, operator, LinkPurpose.SIGN_IN))
+    login = database.run(lambda s: resume_session(s, cookie))
+    assert login is not None
+    account = Account(database, login, cookie, Authenticator())
+    assert database.run(lambda s: account.register(s, account.key)) is None
+    return account
+
+
+def start_recovery(database: TestDatabase, account: Account) -> Player:
+    operator = account.login.operator
+    return Player(database, lambda s: use_link(s, operator, LinkPurpose.RECOVERY), holding=True)
+
+
+def test_concurrent_replay_signs_in_once(database: TestDatabase, account: Account) -> None:
+    response = account.answer_sign_in()
+    first = Player(database, lambda s: PARTY.sign_in(s, response, audit=IN_PROCESS), holding=True)
+    second = Player(database, lambda s: PARTY.sign_in(s, response, audit=IN_PROCESS))
+    second.wait_until_blocked()
+    assert not isinstance(first.commit(), PasskeyFailure)
+    assert second.answer() is PasskeyFailure.CHALLENGE
+
+
+def test_sign_in_during_a_recovery_is_refused(database: TestDatabase, account: Account) -> None:
+    response = account.answer_sign_in()
+    recovery = start_recovery(database, account)
+    sign_in = Player(database, lambda s: PARTY.sign_in(s, response, audit=IN_PROCESS))
+    sign_in.wait_until_blocked()
+    recovery.commit()
+    assert sign_in.answer() is PasskeyFailure.UNKNOWN
+
+
+def test_registration_during_a_recovery_leaves_no_passkey(
+    database: TestDatabase, account: Account
+) -> None:
+    recovery = start_recovery(database, account)
+    registration = Player(database, lambda s: account.register(s, Authenticator()))
+    registration.wait_until_blocked()
+    recovery.commit()
+    with pytest.raises(NotFound):
+        registration.answer()
+    assert database.run(lambda s: list_passkeys(s, account.login.operator)) == []
