@@ -72,21 +72,21 @@ _CHALLENGE_SUMMARIES = {
 }
 _STYLES = {
     Condition.VERIFYING: ("Verifying", "clock", ""),
-    Condition.CHALLENGE_FAILED: ("Challenge failed", "failed", "red"),
+    Condition.CHALLENGE_FAILED: ("Challenge failed", "quarantined", "red"),
     Condition.PENDING_APPROVAL: ("Pending approval", "clock", "amber"),
     Condition.REJECTED: ("Rejected", "refused", ""),
     Condition.SUSPENDED: ("Suspended", "paused", "amber"),
     Condition.AGENT_INACTIVE: ("Not delivering", "disabled", "amber"),
     Condition.AGENT_PAUSED: ("Agent paused", "paused", "amber"),
     Condition.MISSING_SCOPES: ("Not delivering", "warning", "amber"),
-    Condition.FAILING: ("Failing", "failed", "red"),
+    Condition.FAILING: ("Failing", "quarantined", "red"),
     Condition.RESUMED: ("Resumed", "info", ""),
     Condition.NEVER_DELIVERED: ("Never delivered", "info", ""),
     Condition.HEALTHY: ("Healthy", "completed", "green"),
 }
 _FIXED_TEXTS = {
     Condition.VERIFYING: "a challenge is in progress.",
-    Condition.PENDING_APPROVAL: "the challenge passed. Deliveries start after approval.",
+    Condition.PENDING_APPROVAL: "the challenge passed.",
     Condition.AGENT_INACTIVE: "the agent is disabled or removed.",
     Condition.AGENT_PAUSED: "events stay in the inbox until the agent is resumed.",
     Condition.MISSING_SCOPES: "the agent lacks the required scopes.",

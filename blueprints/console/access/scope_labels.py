@@ -24,12 +24,12 @@ SHORTCUT_KEYS = {
     ScopeAction.PEER_MEMORY: "e",
 }
 _ACTION_LABELS = {
-    ScopeAction.READ: ("rd", "Read", "its events in"),
-    ScopeAction.CLAIM: ("cl", "Claim and acknowledge", "its events in"),
-    ScopeAction.PUBLISH: ("pu", "Publish", "events to agents in"),
-    ScopeAction.MEMORY: ("me", "Write", "its own memory in"),
-    ScopeAction.CALLBACK: ("cb", "Register", "webhooks for"),
-    ScopeAction.PEER_MEMORY: ("pm", "Write", "the memory of other agents in"),
+    ScopeAction.READ: ("Read", "its events in"),
+    ScopeAction.CLAIM: ("Claim and acknowledge", "its events in"),
+    ScopeAction.PUBLISH: ("Publish", "events to agents in"),
+    ScopeAction.MEMORY: ("Write", "its own memory in"),
+    ScopeAction.CALLBACK: ("Register", "webhooks for"),
+    ScopeAction.PEER_MEMORY: ("Write", "the memory of other agents in"),
 }
 
 
@@ -75,7 +75,6 @@ def build_cell(agent: AgentGrants, project: str) -> MatrixCell:
 class ScopeLabel:
     """A scope in words, such as `action` "Read", `target` "its events in" and a project."""
 
-    abbreviation: str
     action: str
     target: str
     project: str
@@ -85,9 +84,9 @@ class ScopeLabel:
 def describe_scope(scope: Scope) -> ScopeLabel:
     """Return the label of a scope."""
     if not isinstance(scope, ProjectScope):
-        return ScopeLabel("te", "Use", str(scope), "", str(scope))
-    abbreviation, action, target = _ACTION_LABELS[scope.action]
-    return ScopeLabel(abbreviation, action, target, scope.project, str(scope))
+        return ScopeLabel("Use", str(scope), "", str(scope))
+    action, target = _ACTION_LABELS[scope.action]
+    return ScopeLabel(action, target, scope.project, str(scope))
 
 
 @dataclass(frozen=True, slots=True)

@@ -102,7 +102,6 @@ def index(session: Session) -> Response:
         name_prefix=name_prefix,
         project=project,
         verb=verb,
-        verbs=list(ScopeAction),
         page_token=token,
         is_first_page="page" not in args,
         applied=int(applied) if applied.isascii() and applied.isdigit() else None,
@@ -177,6 +176,7 @@ def _common_context() -> dict[str, Any]:
     may_change = current_user.can(Permission.GRANTS_WRITE)
     return {
         "templates": BUILTIN_TEMPLATES,
+        "verbs": list(ScopeAction),
         "abbreviations": ABBREVIATIONS,
         "shortcut_keys": SHORTCUT_KEYS,
         "may_change": may_change,
@@ -254,7 +254,6 @@ def render_preview(
         count_cap=COUNT_CAP,
         max_agents=AGENT_COUNT_CAP,
         max_reason_length=MAX_REASON_LENGTH,
-        abbreviations=ABBREVIATIONS,
     )
 
 

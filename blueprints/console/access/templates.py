@@ -7,7 +7,7 @@ from typing import Any
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.access.scope_labels import ABBREVIATIONS, BUILTIN_TEMPLATES
+from blueprints.console.access.scope_labels import BUILTIN_TEMPLATES
 from blueprints.console.access.scopes import render_preview
 from blueprints.console.forms import field_errors
 from blueprints.console.guard import permission_required
@@ -218,6 +218,6 @@ def _agent_names() -> str:
 def _common_context() -> dict[str, Any]:
     may_change = current_user.can(Permission.GRANTS_WRITE)
     return {
-        "abbreviations": ABBREVIATIONS,
+        "verbs": list(ScopeAction),
         "may_change": may_change,
     }

@@ -89,6 +89,18 @@ test("a challenge is signed with the newest secret, and other text is never sign
   }
 });
 
+test("a test delivery is verified and answered, but an event of the same type is delivered", async () => {
+  const receive = (message, key = "secret") => {
+    const body = JSON.stringify(message);
+    const mac = createHmac("sha256", key).update(`att_1.${SIGNED.now}.${body}`).digest("base64");
+    const headers = { "webhook-id": "att_1", "webhook-timestamp": SIGNED.now, "webhook-signature": `v1,${mac}` };
+    return deliver(createReceiver({ jwks: null }, ["secret"]), { url: DELIVERY.url, headers, body });
+  };
+  assert.equal((await receive({ type: "callback_test" })).kind, "challenge");
+  assert.equal((await receive({ type: "callback_test", event_id: "evt_1" })).kind, "delivery");
+  await assert.rejects(receive({ type: "callback_test" }, "forged"), VerificationError);
+});
+
 test("the key set is cached, and fetched again when it is old or lacks a key", async () => {
   let now = SIGNED.now - 25;
   const sets = [{ keys: [] }, SIGNED.jwks, { keys: [] }];

@@ -11,6 +11,7 @@ from restante.egress.errors import FailureCause
 from restante.storage.tables.webhooks import callback_response
 from restante.webhooks.excerpts import build_excerpt
 from restante_server.jobs.cleanup import CleanupJob
+from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.agents.test_callback_attempts import run_relay_once
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
@@ -77,6 +78,18 @@ def test_excerpt_is_erased_with_its_event(setup: CallbackSetup) -> None:
     assert count_excerpts(setup.world) == 1
     erase_event(setup.world, event_id)
     assert count_excerpts(setup.world) == 0
+
+
+def test_excerpt_of_a_test_delivery_is_erased_with_its_agent(setup: CallbackSetup) -> None:
+    callback_id, world = setup.approve_new(), setup.world
+    setup.respond_with(200, BODY)
+    setup.does(callback_id, "test")
+    assert count_excerpts(world) == 1
+    service = administrator(world, "acme", "privacy", "tenant:data:erase", "tenant:agents:write")
+    service.post(f"admin/agents/{setup.agent.id}/remove")
+    service.post(f"admin/agents/{setup.agent.id}/erase", {"reason": "Requested"})
+    run_triage_jobs(world)
+    assert count_excerpts(world) == 0
 
 
 def test_excerpt_is_not_stored_if_the_event_is_erased_during_the_request(
