@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import update
-
-from restante.storage.tables.accounts import project
 from tests.blueprints.support.world import Caller, World, verbs
 
 CORRELATION_ID = "shipment-4711"
@@ -27,8 +24,9 @@ _SHIPMENT = {
 
 def add_conversation(world: World, tenant: str) -> str:
     """Create the conversation in the project `dispatch`. Return the ID of the event that failed."""
-    keep = update(project).where(project.c.slug == "dispatch").values(keep_payload_seconds=86_400)
-    world.state.database.run(lambda session: session.connection().execute(keep))
+    admin = world.service(tenant, "provisioner", ["tenant:agents:write"])
+    changed = admin.call("PATCH", "admin/projects/dispatch", json={"keep_payload_seconds": 86_400})
+    assert changed.status_code == 200, changed.text
     booker, quoter = (
         world.agent(tenant, name, verbs("dispatch")) for name in ("booking-agent", "quote-agent")
     )

@@ -80,8 +80,11 @@ def test_exception_of_a_command_reaches_the_console(
     account.run("listen", "--until-empty", "--exec", command, state=tmp_path)
     page.goto("/quarantine")
     for summary in ("KeyError: 'currency'", "ValueError: Invalid amount"):
-        expect(page.locator("tbody tr", has_text=summary)).to_have_count(1)
+        expect(page.locator("#causes li", has_text=summary)).to_have_count(1)
     expect(page.locator("main")).not_to_contain_text("Traceback")
+    page.locator("#causes li", has_text="KeyError").get_by_role("link", name="Redrive").click()
+    page.get_by_text("Full error").click()
+    expect(page.locator("mark")).to_have_text("KeyError: 'currency'")
     page.goto(f"/events/{event['event_id']}")
     expect(page.locator("#banner")).to_contain_text("KeyError: 'currency'")
     trace = copy_from(page, "Last error")
