@@ -34,6 +34,7 @@ MAX_SLOWDOWN = 1.5
 SMALL_EVENTS = 1_000
 PAGINATION_PARAMETERS = {"page", "before", "from"}
 UNBOUNDED_PAGES = {
+    "/events/cancel",
     "/quarantine/redrive",
     "/quarantine/discard",
     "/quarantine/amend",

@@ -106,7 +106,9 @@ def continue_job(
         total=total,
     )
     items = select(literal(new_id, Id), triage_item.c.ordinal - first, triage_item.c.event_id)
-    connection.execute(insert(triage_item).from_select(triage_item.c, items.where(is_remaining)))
+    connection.execute(
+        insert(triage_item).from_select(list(triage_item.c), items.where(is_remaining))
+    )
     _drop_remaining(session, job.job_id, continued_as=new_id)
     reason = f"Remaining events: {total}. New job: {encode_id(Prefix.JOB, new_id)}"
     _audit(session, administrator, Action.JOB_CONTINUE, job, reason)

@@ -123,7 +123,7 @@ def list_events(
     page = _Page(agent.id, newest_first, limit + 1)
     numbered: Sequence[Any] = []
     unnumbered: Sequence[Any] = []
-    next_position = None
+    next_position: Any = None
     if not isinstance(after, list) or newest_first:
         part = page._replace(after=after if isinstance(after, int) else None)
         if status is Status.COMPLETED:
@@ -280,14 +280,15 @@ def _find_completed(session: Session, page: _Page) -> tuple[Sequence[int], int |
 
     def find_next(after: int | None) -> int | None:
         query = events if after is None else events.where(page.follows(_NUMBER, after))
-        return connection.scalar(page.read(query, _NUMBER).limit(1))
+        number: int | None = connection.scalar(page.read(query, _NUMBER).limit(1))
+        return number
 
     start = find_next(page.after)
     if start is None:
         return [], None
     end = start + (COMPLETED_SCAN_LIMIT - 1) * (-1 if page.descending else 1)
     completed = events.filter_by(state=State.COMPLETED).where(
-        _NUMBER.between(*sorted((start, end)))
+        _NUMBER.between(min(start, end), max(start, end))
     )
     numbers = connection.scalars(page.read(completed, _NUMBER)).all()
     return numbers, None if find_next(end) is None else end

@@ -133,7 +133,7 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool, as_json: boo
 @json_option
 @handle_errors
 def cancel_events(
-    tenant: str, *, reason: str, dry_run: bool, as_json: bool, **filters: str | None
+    tenant: str, *, reason: str, dry_run: bool, as_json: bool, **filters: Any
 ) -> None:
     """Cancel the pending and scheduled events that match.
 

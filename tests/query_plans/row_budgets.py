@@ -29,7 +29,12 @@ from restante.lifecycle import Status
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.alerts import SCAN_LIMIT, list_stalled_events
-from restante.reporting.inbox_events import COMPLETED_SCAN_LIMIT, list_events
+from restante.reporting.inbox_events import (
+    COMPLETED_SCAN_LIMIT,
+    FINAL_COUNT_CAP,
+    count_finished,
+    list_events,
+)
 from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
 from tests.factories import Mailbox, pass_time
 from tests.query_plans.large_inbox import Large
@@ -161,9 +166,13 @@ def states(large: Large) -> Iterator[Guard]:
     """Return budgets for the console's list of one inbox's events, for each status."""
     mail = large.mail
     who = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    agent = mail.run(lambda s: read_inbox(s, who, mail.agent.public_id)).agent
-    for status in Status:
-        work = partial(list_events, administrator=who, agent=agent, status=status, limit=25)
+    overview = mail.run(lambda s: read_inbox(s, who, mail.agent.public_id))
+    counts = partial(count_finished, overview=overview)
+    yield Guard("finished events", counts, 12 * FINAL_COUNT_CAP, sorts=True)
+    for status in (None, *Status):
+        work = partial(
+            list_events, administrator=who, agent=overview.agent, status=status, limit=25
+        )
         scanned = 2 * COMPLETED_SCAN_LIMIT if status is Status.COMPLETED else 0
         yield Guard(f"{status} events", work, 1_000 + scanned, sorts=True)
 

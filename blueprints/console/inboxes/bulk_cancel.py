@@ -6,8 +6,8 @@ A parameter that the job cannot apply is an error. Ignoring it would cancel more
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 from datetime import datetime, timedelta
+from typing import Any
 
 from flask import Blueprint, Response, request, url_for
 from werkzeug.datastructures import MultiDict
@@ -138,15 +138,16 @@ def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -
     if sender := filters.get("sender"):
         names = display_names(session, current_user.admin.tenant_id, [sender])
         filters["sender"] = names.get(sender, sender)
+    texts: dict[str, Any] = {name: filters.get(name) for name in TEXT_FILTERS}
     chosen = WaitingFilter(
-        **{name: filters.get(name) for name in TEXT_FILTERS},
+        **texts,
         status=state,
         since=since,
         until=_parse_time(filters, "until", timedelta(days=1)),
         event_ids=_read_event_ids(fields),
+        published_by=counted_at,
     )
     check_names(session, current_user.admin.tenant_id, chosen)
-    chosen = replace(chosen, published_by=counted_at)
     return TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=reason)
 
 
