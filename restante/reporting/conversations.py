@@ -166,7 +166,7 @@ def _subject(correlation_id: str) -> str:
     return f"conversation {hash_key(correlation_id).hex()}"
 
 
-def _select_ids(administrator: Administrator, correlation_id: str) -> Select[tuple[bytes]]:
+def _select_ids(administrator: Administrator, correlation_id: str) -> Select[bytes]:
     return select(event_correlation.c.event_id).where(
         event_correlation.c.tenant_id == administrator.tenant_id,
         event_correlation.c.correlation_hash == hash_key(correlation_id),

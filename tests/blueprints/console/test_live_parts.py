@@ -17,8 +17,8 @@ TEMPLATES = Path(__file__).parents[3] / "templates" / "console"
 FIXED_BY_URL = {
     "is_first_page",
     "payload is none",
-    "not with_content",
-    "not with_content and not before",
+    "result is none",
+    "progress is none",
     "group",
 }
 """Template conditions that cannot change while the page's URL still returns 200."""
