@@ -214,7 +214,7 @@ def show_agent(tenant: str, agent: str, *, as_json: bool) -> None:
 @json_option
 @handle_errors
 def update_agent(tenant: str, agent: str, *, as_json: bool, **options: Any) -> None:
-    """Change an agent's settings, such as its A2A endpoint or who answers it.
+    """Change an agent's settings.
 
     AGENT is the agent's name or ID. Settings that you omit stay unchanged.
     """
