@@ -25,7 +25,7 @@ from restante.storage.ids import not_self_test
 from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 from restante.storage.tables.search import KEY_BYTES, search_entry, search_mark, search_term
-from restante.storage.tenant_status import not_suspended
+from restante.storage.tenant_status import TenantStatus, load_tenant_status, not_suspended
 
 OPEN_STATES = (State.CLAIMABLE, State.CLAIMED, State.QUARANTINED)
 """The indexed states that an event can still leave."""
@@ -108,6 +108,8 @@ def index_events(session: Session, unindexed: UnindexedRange, *, limit: int) -> 
         The number of events that were indexed, and whether the range is now complete.
     """
     connection, recipient_id = session.connection(), unindexed.recipient_id
+    if load_tenant_status(session, unindexed.tenant_id) is not TenantStatus.ACTIVE:
+        return 0, True  # The tenant may have been deleted since the range was listed.
     mark, event = _lock_mark(session, recipient_id), agent_inbox.c
     if mark >= unindexed.head:
         return 0, True
