@@ -78,6 +78,8 @@ def escape_invisible(text: str) -> str:
     """Replace control characters and excess combining marks with Unicode escapes."""
     if text.isascii() and text.isprintable():
         return text
+    if text.isascii() and text.isprintable():
+        return text
     parts, marks = [], 0
     for character in text:
         kind = unicodedata.category(character)

@@ -28,6 +28,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import credential, granted_scope, principal
 from restante.storage.tables.inbox import presence
+from restante.storage.text import contains_text
 
 PREFIXES = {PrincipalKind.AGENT: Prefix.AGENT, PrincipalKind.SERVICE: Prefix.SERVICE}
 
@@ -117,14 +118,14 @@ def list_clients(
     token: str | None = None,
     status: ClientStatus | None = None,
     name: str | None = None,
-    prefix: str | None = None,
+    name_part: str | None = None,
 ) -> ClientPage:
     """Return a page of the tenant's agents or services, ordered by name.
 
     Args:
         status: Return only clients with this status. By default, removed clients are left out.
         name: Return only the client with exactly this name.
-        prefix: Return only clients whose name starts with this text.
+        name_part: Return only clients whose name contains this text, in any case.
 
     Raises:
         PageTokenInvalid: `token` does not belong to this query.
@@ -136,7 +137,7 @@ def list_clients(
         kind.value,
         status or "",
         name or "",
-        prefix or "",
+        name_part or "",
     )
     after = pagination.decode(session, query_key, token)
     query = select_clients().where(
@@ -148,8 +149,8 @@ def list_clients(
     )
     if name is not None:
         query = query.where(principal.c.name == name)
-    if prefix:
-        query = query.where(principal.c.name.startswith(prefix, autoescape=True))
+    if name_part:
+        query = query.where(contains_text(principal.c.name, name_part))
     is_rare = status not in (None, ClientStatus.ACTIVE) and name is None
     query = query.with_hint(principal, STATUS_INDEX_HINT if is_rare else NAME_INDEX_HINT, "mysql")
     if after is not None:

@@ -34,6 +34,7 @@ from restante.permissions.scopes import (
 from restante.storage import pagination
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import granted_scope, principal
+from restante.storage.text import contains_text
 
 MAX_GRANTS = 200
 
@@ -303,7 +304,7 @@ def list_agent_grants(
     *,
     limit: int,
     token: str | None = None,
-    prefix: str = "",
+    name_part: str = "",
     project: str | None = None,
     verb: ScopeAction | None = None,
 ) -> tuple[list[AgentGrants], str | None]:
@@ -312,7 +313,7 @@ def list_agent_grants(
     Removed agents are left out. The `project` and `verb` filters also match grants for `*`.
 
     Args:
-        prefix: Return only agents whose name starts with this text.
+        name_part: Return only agents whose name contains this text, in any case.
         project: Return only agents with a grant in this project.
         verb: Return only agents that are granted this action.
 
@@ -320,15 +321,15 @@ def list_agent_grants(
         PageTokenInvalid: `token` does not belong to this query.
     """
     admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
-    query_key = ("granted", admin.tenant_id.hex(), prefix, project or "", verb or "")
+    query_key = ("granted", admin.tenant_id.hex(), name_part, project or "", verb or "")
     after = pagination.decode(session, query_key, token)
     query = select(principal.c.principal_id, principal.c.name, principal.c.status).where(
         principal.c.tenant_id == admin.tenant_id,
         principal.c.kind == PrincipalKind.AGENT.value,
         principal.c.status != ClientStatus.REMOVED.value,
     )
-    if prefix:
-        query = query.where(principal.c.name.startswith(prefix, autoescape=True))
+    if name_part:
+        query = query.where(contains_text(principal.c.name, name_part))
     if project or verb:
         slugs = [project] if project else list(load_projects(session, admin.tenant_id))
         query = _filter_by_grant(

@@ -73,7 +73,7 @@ def index(session: Session) -> Response:
     """Show the matrix for one page of agents and as many projects as fit."""
     admin, args = current_user.admin, request.args
     slugs = sorted(load_projects(session, admin.tenant_id))
-    name_prefix = args.get("name", "").strip()[:190]
+    name_part = args.get("name", "").strip()[:190]
     project = args["project"] if args.get("project") in slugs else None
     verb = args.get("verb", type=ScopeAction)
     agents, token = list_agent_grants(
@@ -81,7 +81,7 @@ def index(session: Session) -> Response:
         admin,
         limit=AGENTS_PER_PAGE,
         token=args.get("page"),
-        prefix=name_prefix,
+        name_part=name_part,
         project=project,
         verb=verb,
     )
@@ -99,7 +99,7 @@ def index(session: Session) -> Response:
         first_column=not start_slug or project is not None,
         start_slug=start_slug,
         slugs=slugs,
-        name_prefix=name_prefix,
+        name_part=name_part,
         project=project,
         verb=verb,
         page_token=token,

@@ -77,7 +77,7 @@ PRIVILEGED_SCOPES = (TenantScope.AGENTS_WRITE, TenantScope.GRANTS_WRITE)
 def index(session: Session) -> Response:
     """List one page of services, sorted by name."""
     args = request.args
-    name_prefix, status = args.get("name", "").strip()[:190], args.get("state", type=ClientStatus)
+    name_part, status = args.get("name", "").strip()[:190], args.get("state", type=ClientStatus)
     page = list_clients(
         session,
         current_user.admin,
@@ -85,7 +85,7 @@ def index(session: Session) -> Response:
         limit=PAGE_SIZE,
         token=args.get("page"),
         status=status,
-        prefix=name_prefix,
+        name_part=name_part,
     )
     return render_page(
         "access/services.html",
@@ -94,7 +94,7 @@ def index(session: Session) -> Response:
         services=page.clients,
         page_token=page.next_page_token,
         is_first_page="page" not in args,
-        name_prefix=name_prefix,
+        name_part=name_part,
         selected_status=status,
         statuses=list(ClientStatus),
         may_create=current_user.can(Permission.GRANTS_WRITE),

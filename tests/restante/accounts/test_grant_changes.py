@@ -177,4 +177,4 @@ def test_agents_are_listed_by_name_with_grants(tenant: Tenant) -> None:
     assert listed(verb=ScopeAction.CLAIM) == [both.id]
     assert listed(project="p") == [both.id]
     assert listed(project="p", verb=ScopeAction.MEMORY) == []
-    assert listed(prefix=narrow.agent.name) == [narrow.id]
+    assert listed(name_part=narrow.agent.name) == [narrow.id]

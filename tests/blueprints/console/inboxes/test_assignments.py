@@ -158,7 +158,8 @@ def test_wu_039_assignments_of_other_tenants_return_404(
     assert rival.page.all("b", **{"class": "assignments"}) == []
     form = {"csrf": rival.token(), "why": "theirs"}
     for named in (assignment_id, nobody, unknown_id("asg"), "x"):
-        assert "No results for" in rival.get("/search", query_string={"q": named}).text
+        results = rival.get("/search", query_string={"q": named})
+        assert (results.status_code, 'href="/assignments/' in results.text) == (200, False)
         assert rival.get(f"/assignments/{named}").status_code == 404
         assert rival.post(f"/assignments/{named}/cancel", form).status_code == 404
     assert len(alice.claim()) == 1

@@ -174,8 +174,9 @@ def test_wu_030_large_payload_is_truncated(world: World, alice: Caller, bob: Cal
 def test_wu_027_event_fields_are_escaped(world: World, attack: str) -> None:
     """Hostile and harmless field values must produce the same elements."""
     shapes = []
+    agents = {name: world.agent("acme", name, verbs("main")) for name in ("harmless", "hostile")}
     for name, text in (("harmless", "harmless"), ("hostile", attack)):
-        agent = world.agent("acme", name, verbs("main"))
+        agent = agents[name]
         fields = {
             "type": text[:100],
             "payload": {"type": text[:100], "note": text},

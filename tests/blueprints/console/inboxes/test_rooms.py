@@ -124,7 +124,8 @@ def test_wu_039_rooms_of_other_tenants_return_404(world: World, alice: Caller, b
     assert "No rooms yet" in rival.page.text
     form = {"csrf": rival.token()}
     for named in (room, unknown_id("room"), "x"):
-        assert "No results for" in rival.get("/search", query_string={"q": named}).text
+        results = rival.get("/search", query_string={"q": named})
+        assert (results.status_code, 'href="/rooms/' in results.text) == (200, False)
         assert rival.get(f"/rooms/{named}").status_code == 404
         assert rival.post(f"/rooms/{named}/posts", form).status_code == 404
         assert rival.post(f"/rooms/{named}/messages", form | {"message": "Hi"}).status_code == 404

@@ -33,7 +33,7 @@ def test_empty_quarantine_shows_an_explanation(world: World) -> None:
     assert "fails too many times" in browser.page.text
     assert links(browser, REDRIVE) == []
     browser.get("/quarantine?code=E_NONE")
-    assert "No events match error code “E_NONE”" in browser.page.text
+    assert "No events match error “E_NONE”" in browser.page.text
     assert "/quarantine" in links(browser, "/quarantine")
 
 

@@ -1,0 +1,35 @@
+"""Test the search box and the filter chips in Chromium."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from playwright.sync_api import Browser, expect
+
+from tests.blueprints.support.world import verbs
+from tests.browser.seeded_server import TENANT, seeded_server
+from tests.support.chromium import STEP_MILLISECONDS
+
+
+def test_suggestions_and_chips_lead_to_the_event(browser: Browser, tmp_path: Path) -> None:
+    with seeded_server(f"sqlite:///{tmp_path}/search.db", tmp_path, full=False) as server:
+        agent = server.world.agent(TENANT, "night-batch", verbs("billing"))
+        for key in ("first", "second"):
+            agent.publish(agent, project="billing", type="invoice.paid", ordering_key=key)
+        with server.context(browser) as context:
+            context.set_default_timeout(STEP_MILLISECONDS)
+            page = context.new_page()
+            page.goto("/search")
+            box = page.get_by_role("combobox")
+            box.fill("PAID")
+            page.get_by_role("option", name="invoice.paid").wait_for()
+            box.press("ArrowDown")
+            box.press("Enter")
+            page.wait_for_url("**/events?type=invoice.paid")
+            page.locator("#chip-ordering_key").click()
+            page.locator("#filter-ordering_key").fill(" first ")
+            page.keyboard.press("Enter")
+            page.wait_for_url("**/events?type=invoice.paid&ordering_key=first")
+            expect(page.locator("tbody tr")).to_have_count(1)
+            page.get_by_role("link", name="Remove filter: Type").click()
+            page.wait_for_url("**/events?ordering_key=first")
