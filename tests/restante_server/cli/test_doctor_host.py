@@ -14,6 +14,7 @@ from restante_server.cli.doctor import (
     check_database_grants,
     check_host,
     check_max_connections,
+    check_passkeys,
     check_settings,
     check_sqlite_size,
     check_timer_lag,
@@ -140,3 +141,16 @@ def test_warns_about_overdue_timers(lag: int | None, told: int) -> None:
         findings = list(check_timer_lag(settings(maintenance=maintenance), due_at, NOW))
         assert levels_and_subjects(findings) == [("warning", "maintenance")] * told
         assert all(remedy in finding.message for finding in findings)
+
+
+@pytest.mark.parametrize(
+    ("url", "levels"),
+    [
+        ("http://127.0.0.1:8000", ["note"]),
+        ("https://[2001:db8::1]", ["warning"]),
+        ("http://localhost:8000", []),
+    ],
+)
+def test_reports_that_passkeys_need_a_host_name(url: str, levels: list[str]) -> None:
+    findings = check_passkeys(settings(public_url=url))
+    assert levels_and_subjects(findings) == [(level, "passkeys") for level in levels]

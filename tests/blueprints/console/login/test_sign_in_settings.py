@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from restante_server.cli.doctor import check_passkeys
 from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
 from tests.blueprints.console.support.passkeys import ORIGIN
 from tests.blueprints.support.world import World
@@ -26,13 +25,11 @@ PROVIDER = {
 DEMO = {"local_demo": "on"}
 
 
-def test_pages_and_doctor_give_the_remedy_for_an_ip_address(world: World) -> None:
+def test_pages_give_the_remedy_for_an_ip_address(world: World) -> None:
     browser = signed_in(world)
     for path in ("/sign-in", "/sign-in/again", "/account", "/account/passkeys/new"):
         assert "RESTANTE_PUBLIC_URL=http://localhost:8000" in browser.get(path).text
         assert "data-passkey" not in browser.answer.text
-    (finding,) = check_passkeys(world.state.settings)
-    assert "Set RESTANTE_PUBLIC_URL to http://localhost:8000" in finding.message
 
 
 @pytest.mark.parametrize("settings", [PROVIDER])
