@@ -14,7 +14,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import Insert, Select, Table, delete, func, insert, select, update
+from sqlalchemy import ColumnElement, Insert, Select, Table, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.cooperation import cooperative
@@ -152,7 +152,7 @@ def refresh_states(
     """
     connection, entry = session.connection(), search_entry.c
     states = [state.value for state in OPEN_STATES if after is None or state > after.state]
-    ranges = [entry.state.in_(states)] if states else []
+    ranges: list[ColumnElement[bool]] = [entry.state.in_(states)] if states else []
     if after is not None:  # Separate ranges are index seeks in every database.
         in_state, at = entry.state == after.state, after.available_at
         later = (entry.available_at >= at) & (

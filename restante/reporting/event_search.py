@@ -135,7 +135,8 @@ def iter_event_ids(
 ) -> Iterator[bytes]:
     """Yield the ids of all events that the list shows for a filter, in the same order.
 
-    The work is not bounded, so the caller must stop at its own limit.
+    The work is not bounded, so the caller must stop at its own limit. Like the list, it can miss
+    recent events while the index is far behind.
     """
     after = None
     while True:
@@ -320,10 +321,11 @@ class _Search:
             choices["state"] = in_tenant & (entry.state == state.value)
         if len(choices) < 2:
             return next(iter(choices.items()), ("time", in_tenant))
-        return min(
-            choices.items(),
-            key=lambda choice: self._count(self._select_entries(*choice, self.after, COUNT_CAP)),
-        )
+        counts = {
+            name: self._count(self._select_entries(name, condition, self.after, COUNT_CAP))
+            for name, condition in choices.items()
+        }
+        return min(choices.items(), key=lambda choice: counts[choice[0]])
 
     def _indexed_state(self) -> State | None:
         status = self.filters.status if self.filters.cause is None else Status.QUARANTINED

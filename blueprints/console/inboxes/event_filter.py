@@ -67,7 +67,7 @@ def parse_event_filter(session: Session, tenant_id: bytes, args: Mapping[str, st
         for name in ("since", "until")
         if name in fields
     }
-    errors = {name: INVALID_DATETIME for name, at in times.items() if at is None}
+    errors: dict[str, str] = {name: INVALID_DATETIME for name, at in times.items() if at is None}
     since, until = times.get("since"), times.get("until")
     if since and until and until <= since:
         errors["until"] = "The end of the time range must be later than its start"

@@ -41,7 +41,10 @@ def find(mail: Mailbox, **filters: Any) -> list[bytes | None]:
         )
         found += [decode_id(Prefix.EVENT, event.event_id) for event in page.events]
         if (token := page.next_page_token) is None:
-            return found
+            break
+    wanted = EventFilter(**filters)
+    assert mail.run(lambda s: list(event_search.iter_event_ids(s, administrator, wanted))) == found
+    return found
 
 
 def read_column(mail: Mailbox, column: Any) -> list[Any]:

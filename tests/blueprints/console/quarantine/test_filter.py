@@ -87,5 +87,4 @@ def test_list_and_bulk_actions_match_the_displayed_error(
         browser.get(f"/quarantine/events?{query}")
         assert len(browser.page.all("th", scope="row")) == count, query
         browser.get(f"/quarantine/discard?{query}")
-        buttons = [text for text in browser.page.buttons() if text.startswith("Discard")]
-        assert [text.split()[1] for text in buttons] == ([str(count)] if count else []), query
+        assert browser.heading.startswith(f"Discard {count} event"), query
