@@ -158,7 +158,7 @@
         axes: [
           { ...axis, size: 24, space: 64, incrs: TIME_STEPS, grid: { show: false }, values: (_, ticks) => ticks.map(formatTimeTick) },
           {
-            ...axis, size: 52, space: 1, grid: { stroke: () => this.theme.grid, width: 1 },
+            ...axis, size: 56, space: 1, grid: { stroke: () => this.theme.grid, width: 1 },
             splits: () => this.ticks, filter: (_, ticks) => ticks,
             values: (_, ticks) => ticks.map((tick) => (isDuration ? formatDuration(tick) : tick < 1e5 ? tick.toLocaleString("en") : formatCount(tick))),
           },
