@@ -1,4 +1,4 @@
-"""Prepare the charts of a tenant or an agent for `templates/console/macros/charts.html`.
+"""Prepare the charts of a tenant or an agent for the templates in `templates/console/charts/`.
 
 The server renders each chart as a table, and `static/js/charts.js` draws that table with uPlot.
 """
@@ -175,11 +175,12 @@ def build_charts(points: Sequence[ChartPoint]) -> dict[str, Chart]:
     total = sum_counts(points)
 
     def sampled(label: str, style: str, attribute: str) -> Series:
-        values = [point.sample and attrgetter(attribute)(point.sample) for point in points]
+        values = [attrgetter(attribute)(p.sample) if p.sample else None for p in points]
         return Series(label, style, values, values[-1] if values else None)
 
     def counted(label: str, style: str, read: Callable[[ActivityCounts], float | None]) -> Series:
-        return Series(label, style, [p.counts and read(p.counts) for p in points], read(total))
+        values = [read(p.counts) if p.counts else None for p in points]
+        return Series(label, style, values, read(total))
 
     depth = [
         sampled("Pending", "pending", "depth.pending"),

@@ -1,4 +1,4 @@
-/* Draws the table of each chart panel with uPlot (see templates/console/macros/charts.html).
+/* Draws the table of each chart panel with uPlot (see templates/console/charts/_panel.html).
    A plot is created once. Live updates replace only its table, from which it then reads new data.
    All charts of a page share one cursor and one zoom, which is kept in the URL's fragment. */
 "use strict";

@@ -74,7 +74,7 @@ def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[
         _LOCK, {"recipient": agent.id, "numbers": [row.sequence_number for row in candidates]}
     )
     now = database_now(session)
-    completed = [
+    completed: list[Any] = [
         row
         for row in rows
         if row.state in _PENDING_VALUES

@@ -13,7 +13,7 @@ from restante.permissions.roles import Role
 from restante.quarantine.jobs import list_jobs
 from restante.quarantine.listing import count_quarantined
 from restante.reporting import inboxes
-from restante.reporting.alerts import load_alerts
+from restante.reporting.alerts import OFFLINE_WAIT, load_alerts
 from restante.reporting.event_detail import inspect_event, list_correlated_events, read_payload
 from restante.reporting.inbox_events import (
     InboxEvent,
@@ -167,6 +167,7 @@ def test_alerts_use_each_inboxs_pending_bound(mail: Mailbox) -> None:
     paused, idle = mail.tenant.agent(), mail.tenant.agent()
     paused.publish()
     paused.set_limits(paused=True)
+    pass_time(mail.database, OFFLINE_WAIT.total_seconds())
     who = operator(mail.tenant.id)
     found = mail.run(lambda s: load_alerts(s, who))
     assert [group.count for group in found.causes] == [2]

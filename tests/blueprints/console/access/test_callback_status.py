@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
 
 from tests.blueprints.console.support.browser import signed_in
@@ -40,7 +42,7 @@ def test_approval_reminder_is_shown_only_to_admins(hooked: CallbackSetup, world:
 
 
 def test_agent_with_active_callback_is_not_shown_as_away(
-    hooked: CallbackSetup, world: World
+    hooked: CallbackSetup, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     callback_id = registered(hooked.agent)
     hooked.does(callback_id, "approve")
@@ -49,5 +51,6 @@ def test_agent_with_active_callback_is_not_shown_as_away(
     assert hooked.admin.page.one("h1").text.split() == ["classifier", "Webhook"]
     hooked.admin.get("/inboxes?state=away")
     assert "classifier" not in hooked.admin.page.one("main").text
+    monkeypatch.setattr("restante.reporting.alerts.OFFLINE_WAIT", timedelta(0))
     hooked.admin.get("/overview")
     assert "is offline and has pending events" not in hooked.admin.page.text

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -77,7 +78,7 @@ def test_existing_token_and_lease_stop_working_at_once(
 
 
 def test_inbox_is_shown_as_answered_by_people_and_gets_no_assignments(
-    alice: Caller, approvals: Caller, person: Browser
+    alice: Caller, approvals: Caller, person: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ask(alice, approvals)
     directory = alice.get("agents")
@@ -85,6 +86,7 @@ def test_inbox_is_shown_as_answered_by_people_and_gets_no_assignments(
     assert modes["approvals"] == "people"
     assert "@" not in directory.text
     assert "Answered by people" in person.get("/inboxes").text
+    monkeypatch.setattr("restante.reporting.alerts.OFFLINE_WAIT", timedelta(0))
     assert "offline and has" not in person.get("/overview").text
     work = {"project": "main", "candidates": ["approvals"], "payload": {}}
     assert alice.post("assignments", work).json["state"] == "unroutable"
