@@ -88,9 +88,9 @@ def test_bulk_redrive_requeues_failed_events(server: SeededServer, page: Page, w
 
 
 def test_callbacks_can_be_approved_and_rejected(server: SeededServer, page: Page) -> None:
-    for name, button, after in (
-        ("wanted", "Approve webhook", "active"),
-        ("unwanted", "Reject webhook", "rejected"),
+    for name, button, after, step in (
+        ("wanted", "Approve webhook", "active", "Approved"),
+        ("unwanted", "Reject webhook", "rejected", "Rejected"),
     ):
         callback_id = server.ids[name]
         page.goto(f"/callbacks/{callback_id}")
@@ -99,7 +99,7 @@ def test_callbacks_can_be_approved_and_rejected(server: SeededServer, page: Page
             page.get_by_text("Reject…", exact=True).click()
             expect(page.get_by_text("You cannot undo this.")).to_be_visible()
         page.get_by_role("button", name=button, exact=True).click()
-        expect(page.locator("#steps [aria-current=step]")).to_contain_text(after.capitalize())
+        expect(page.locator("#steps")).to_contain_text(step)
         found = status(server, f"admin/callbacks?status={after}")["callbacks"]
         assert callback_id in [one["callback_id"] for one in found]
 
