@@ -5,12 +5,13 @@ The server renders each chart as a table, and `static/js/charts.js` draws that t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from operator import attrgetter, methodcaller
 
 from flask import request
+from markupsafe import Markup
 
 from blueprints.console.filters import format_seconds
 from blueprints.console.forms import InvalidInput
@@ -79,6 +80,12 @@ class Chart:
         is_number = value is not None and self.kind in ("depth", "count")
         return f"{value:,}" if is_number else format_seconds(value)
 
+    def render_cell(self, value: float | None) -> Markup:
+        """Return a table cell. The text of a duration is rounded, so its seconds are added."""
+        if value is None or self.kind in ("depth", "count"):
+            return Markup("<td>{}</td>").format(self.format(value))
+        return Markup('<td data-value="{:g}">{}</td>').format(round(value, 3), self.format(value))
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChartSet:
@@ -106,13 +113,16 @@ class ChartSet:
         """The range that is shown."""
         return RANGES[self.range_name]
 
-    def list_rows(self, name: str) -> Iterator[tuple[datetime, list[tuple[float | str, str]]]]:
-        """Yield a chart's table rows, newest first: a time, and each line's number and text."""
+    def render_rows(self, name: str) -> Markup:
+        """Return a chart's table rows, newest first. A page has hundreds, so they are kept short."""
         chart = self.charts[name]
-        for index in reversed(range(len(self.points))):
-            values = [series.values[index] for series in chart.series]
-            cells = [("" if v is None else round(v, 3), chart.format(v)) for v in values]
-            yield self.points[index].at, cells
+        rows = [
+            Markup("<tr><th>{} {:%b %H:%M}</th>{}</tr>").format(
+                point.at.day, point.at, Markup().join(map(chart.render_cell, values))
+            )
+            for point, *values in zip(self.points, *(s.values for s in chart.series), strict=True)
+        ]
+        return Markup().join(reversed(rows))
 
 
 def load_charts(

@@ -37,12 +37,13 @@
   const toSeconds = (text) => Date.parse(text) / 1000;
   const readTable = (table) => {
     const rows = [...table.tBodies[0].rows].reverse();
-    const columns = [...table.tHead.rows[0].cells].map((_, column) => rows.map((row) => {
-      if (!column) return toSeconds(row.querySelector("time").dateTime);
-      const { value } = row.cells[column].dataset;
-      return value === "" ? null : Number(value);
+    const { start, step, now, spike } = table.dataset;
+    const columns = [...table.tHead.rows[0].cells].map((_, column) => rows.map((row, index) => {
+      if (!column) return toSeconds(start) + index * step;
+      const { dataset, textContent } = row.cells[column];
+      const value = Number(dataset.value ?? textContent.replaceAll(",", ""));
+      return Number.isNaN(value) ? null : value;
     }));
-    const { step, now, spike } = table.dataset;
     return { rows, columns, step: Number(step), now: toSeconds(now), spike: toSeconds(spike) };
   };
 
@@ -83,6 +84,7 @@
       }
       if (this.tableScroll) table.parentElement.scrollTop = this.tableScroll;
       this.data = readTable(table);
+      this.renderRowTimes();
       this.renderLegend();
       this.readTheme();
       this.plot ??= this.createPlot();
@@ -101,6 +103,10 @@
           return { color, dashes: (strokeDasharray.match(/[\d.]+/g) ?? []).map((n) => n * devicePixelRatio) };
         }),
       };
+    }
+
+    renderRowTimes() {
+      this.data.rows.forEach((row, index) => { row.cells[0].textContent = formatTime(this.times[index], "minute"); });
     }
 
     renderLegend() {
@@ -315,7 +321,11 @@
     history.replaceState(history.state, "", range ? `#zoom=${range.join("-")}` : location.pathname + location.search);
     charts.forEach((chart) => chart.render());
   };
-  const redraw = () => charts.filter((chart) => chart.plot).forEach((chart) => { chart.readTheme(); chart.plot.redraw(true, true); });
+  const redraw = () => charts.filter((chart) => chart.plot).forEach((chart) => {
+    chart.renderRowTimes();
+    chart.readTheme();
+    chart.plot.redraw(true, true);
+  });
 
   charts.push(...[...document.querySelectorAll("[data-chart]")].map((panel) => new Chart(panel)));
   const update = () => charts.forEach((chart) => chart.update());
