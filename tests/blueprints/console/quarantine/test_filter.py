@@ -87,4 +87,5 @@ def test_list_and_bulk_actions_match_the_displayed_error(
         browser.get(f"/quarantine/events?{query}")
         assert len(browser.page.all("th", scope="row")) == count, query
         browser.get(f"/quarantine/discard?{query}")
-        assert browser.heading.startswith(f"Discard {count} event"), query
+        expected = f"Discard {count} event" if count else "No matching events"
+        assert browser.heading.startswith(expected), query
