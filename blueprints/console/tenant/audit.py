@@ -48,6 +48,8 @@ FILTER_LABELS = {
     "until": "end date",
 }
 _MAX_FILTER_LENGTH = 190
+_NAMED_IDS = ("opr_", "agt_", "svc_")
+"""The kinds of id that a filter also accepts by name."""
 ACTOR_LABELS = {
     "application": "Application",
     "client": "Unknown client",
@@ -87,6 +89,7 @@ def index(session: Session) -> Response:
             session, admin.tenant_id, limit=PAGE_SIZE, token=token, **audit_filter.filters
         )
     ids = [id_ for entry in page.entries for id_ in (entry.actor_id, entry.target)]
+    names = display_names(session, admin.tenant_id, ids)
     return render_page(
         "tenant/audit.html",
         session,
@@ -97,7 +100,8 @@ def index(session: Session) -> Response:
         page_token=page.next_page_token,
         is_first_page="page" not in request.args,
         actions=list(Action),
-        names=display_names(session, admin.tenant_id, ids),
+        names=names,
+        actor_names=sorted({name for id_, name in names.items() if id_.startswith(_NAMED_IDS)}),
         describe_entry=describe_entry,
         actor_labels=ACTOR_LABELS,
     )
