@@ -311,3 +311,15 @@ def test_long_words_do_not_overflow_on_phones(server: SeededServer, page: Page) 
         page.goto(path)
         page.locator(where).first.evaluate("one => { one.textContent = 'w'.repeat(900); }")
         assert page.evaluate("document.documentElement.scrollWidth") == 360
+
+
+def test_all_rows_of_a_page_are_selected_and_cancelled(server: SeededServer, page: Page) -> None:
+    page.goto(f"/inboxes/{server.agents['night-batch'].id}?state=pending")
+    cancel = page.get_by_role("button", name="Cancel selected")
+    expect(cancel).to_be_disabled()
+    page.get_by_label("Select all rows").check()
+    count = page.locator("#events tbody tr").count()
+    cancel.click()
+    page.get_by_label("Reason").fill("The batch was sent twice")
+    page.get_by_role("button", name=f"Cancel {count} events").click()
+    expect(page.locator("#progress")).to_contain_text(f"{count} of {count}")
