@@ -69,7 +69,7 @@ def _append_scheduled(session: Session, event: rows.LocatedEvent) -> bool:
     if due_at is None or due_at <= now:
         return False
     connection.execute(update(scheduled_event).where(is_event).values(available_at=now, due_at=now))
-    timers.append_scheduled(session, event.recipient_id, nowait=False)
+    timers.run_due(session, event.recipient_id)
     return True
 
 

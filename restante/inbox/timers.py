@@ -47,7 +47,7 @@ def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> i
     """
     moved = 0
     for _ in range(MAX_ROUNDS):
-        appended, has_more = append_scheduled(session, recipient_id, nowait=nowait)
+        appended, has_more = _append_scheduled(session, recipient_id, nowait=nowait)
         count = appended + _run_batch(session, recipient_id)
         moved += count
         if count < BATCH_SIZE and not has_more:
@@ -149,7 +149,7 @@ def oldest_due(session: Session) -> datetime | None:
     return min(session.connection().execute(earliest).scalars(), default=None)
 
 
-def append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int, bool]:
+def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int, bool]:
     """Append the scheduled events that are due, in order of due time and event id.
 
     Returns:
