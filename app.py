@@ -62,12 +62,17 @@ class StripIndentation(Extension):
         return self._INDENTATION.sub(r"\1", source)
 
 
-def create_app(settings: Settings | None = None) -> Flask:
-    """Create the application. Without `settings`, load them from the environment."""
+def create_app(settings: Settings | None = None, *, local_demo: bool = False) -> Flask:
+    """Create the application. Without `settings`, load them from the environment.
+
+    With `local_demo`, browsers on this machine skip re-authentication. It is not a setting, so that
+    no environment variable can turn it on.
+    """
     settings = settings or load_settings()
     app = Flask("restante", root_path=str(APP_ROOT), static_folder=None)
     # Ignore FLASK_DEBUG, because a production server must never expose the debugger.
     app.debug = False
+    app.config["LOCAL_DEMO"] = local_demo
     # This applies to routes that do not declare their own limit.
     app.config["MAX_CONTENT_LENGTH"] = SMALL_BODY_BYTES
     app.config["PROVIDE_AUTOMATIC_OPTIONS"] = False

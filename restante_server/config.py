@@ -125,7 +125,6 @@ class Settings(BaseSettings):
     session_idle_seconds: int = Field(default=1_800, ge=120, le=MAX_SESSION_SECONDS)
     session_lifetime_seconds: int = Field(default=43_200, ge=120, le=MAX_SESSION_SECONDS)
     reauthentication_seconds: int = Field(default=600, ge=60, le=MAX_SESSION_SECONDS)
-    local_demo: Literal["on", "off"] = "off"  # `restante serve` always overwrites this.
 
     oidc_issuer: str = ""
     oidc_client_id: str = ""

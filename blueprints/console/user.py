@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import fields, replace
 
 import flask_login
-from flask import Request, g, request
+from flask import Request, current_app, g, request
 
 from blueprints.api.call import request_id
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
@@ -20,7 +20,8 @@ from restante.permissions.roles import Permission, role_allows
 from restante_server.config import is_loopback
 from restante_server.extensions import app_state, db, login_manager
 
-_PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-IP")
+_PROXY_HEADERS = ("forwarded", "via", "x-forwarded-", "x-real-ip")
+"""The beginnings of the names of the headers that proxies add."""
 
 
 class ConsoleUser(SignedIn):
@@ -67,11 +68,11 @@ def is_local_demo() -> bool:
     """
     settings = app_state().settings
     return (
-        settings.local_demo == "on"
+        current_app.config["LOCAL_DEMO"]
         and settings.localhost_url is not None
         and not settings.trusted_proxies
         and is_loopback(request.remote_addr or "")
-        and not any(name in request.headers for name in _PROXY_HEADERS)
+        and not any(name.lower().startswith(_PROXY_HEADERS) for name, _ in request.headers)
     )
 
 

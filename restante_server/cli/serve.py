@@ -190,10 +190,13 @@ def start_server(
     finally:
         engine.dispose()
     save_public_url(settings)
-    is_local_demo = demo and settings.embedded and is_loopback(host)
-    settings = settings.model_copy(update={"local_demo": "on" if is_local_demo else "off"})
     exec_gunicorn(
-        settings, host=host, port=port, workers=workers, banner=format_banner(banner_data, text)
+        settings,
+        host=host,
+        port=port,
+        workers=workers,
+        banner=format_banner(banner_data, text),
+        local_demo=demo and settings.embedded and is_loopback(host),
     )
 
 
@@ -226,11 +229,13 @@ def _count_workers(settings: Settings, requested: int | None) -> int:
     return 1
 
 
-def exec_gunicorn(settings: Settings, *, host: str, port: int, workers: int, banner: str) -> None:
+def exec_gunicorn(
+    settings: Settings, *, host: str, port: int, workers: int, banner: str, local_demo: bool
+) -> None:
     """Replace this process with gunicorn. This function does not return.
 
     The caller has checked the settings and, for SQLite, taken the lock that allows only one server.
-    `banner` is printed once the server is ready.
+    `banner` is printed once the server is ready. `local_demo` is passed on to `create_app`.
     """
     try:
         folder = run_folder(settings.database_url)
@@ -238,13 +243,14 @@ def exec_gunicorn(settings: Settings, *, host: str, port: int, workers: int, ban
         raise SettingsError([str(error)]) from None
     options = ["--host", host, "--port", str(port), "--workers", str(workers)]
     options += ["--banner-fd", str(_write_banner_file(banner, folder))]
+    options += ["--local-demo"] if local_demo else []
     # These belong to some other gunicorn application, and gunicorn would act on them.
     ignored_prefixes = ("GUNICORN_", "WEB_CONCURRENCY", "FORWARDED_ALLOW_IPS", "SCRIPT_NAME")
     environment = {
         name: text for name, text in os.environ.items() if not name.startswith(ignored_prefixes)
     }
     # These values depend on the options and on the database, so the workers cannot derive them.
-    for name in ("public_url", "database_slots", "database_job_slots", "local_demo"):
+    for name in ("public_url", "database_slots", "database_job_slots"):
         environment.pop(f"{PREFIX}{name.upper()}{FILE_SUFFIX}", None)
         environment[PREFIX + name.upper()] = str(getattr(settings, name))
     # -P keeps the current directory, which may hold a config.py or app.py, out of sys.path.

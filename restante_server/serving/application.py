@@ -64,8 +64,9 @@ class GunicornLogger(Logger):
 class GunicornApplication(BaseApplication):
     """The gunicorn application. Each worker uses it to create its Flask application and jobs."""
 
-    def __init__(self, options: dict[str, Any]) -> None:
+    def __init__(self, options: dict[str, Any], *, local_demo: bool) -> None:
         self._options = options
+        self._local_demo = local_demo
         self._flask: Any = None
         self._mark = SharedMark()
         super().__init__()
@@ -75,7 +76,7 @@ class GunicornApplication(BaseApplication):
             self.cfg.set(name, value)
 
     def load(self) -> Any:
-        self._flask = app.create_app(settings)
+        self._flask = app.create_app(settings, local_demo=self._local_demo)
         return self._flask
 
     def render_parse_error(self, status: int) -> bytes:
@@ -162,6 +163,7 @@ def main() -> None:
         required=True,
         help="a file descriptor from which to read the startup message",
     )
+    parser.add_argument("--local-demo", action="store_true")
     args = parser.parse_args()
     configure_logging(settings.log_format)
     raise_file_limit()
@@ -171,7 +173,8 @@ def main() -> None:
     code = 1
     try:
         GunicornApplication(
-            gunicorn_options(args.host, args.port, args.workers, read_banner(args.banner_fd))
+            gunicorn_options(args.host, args.port, args.workers, read_banner(args.banner_fd)),
+            local_demo=args.local_demo,
         ).run()
         code = 0
     except SystemExit as exit_error:

@@ -22,7 +22,6 @@ PROVIDER = {
     "oidc_client_id": "restante",
     "oidc_client_secret": "a-client-secret",
 }
-DEMO = {"local_demo": "on"}
 
 
 def test_pages_give_the_remedy_for_an_ip_address(world: World) -> None:
@@ -49,21 +48,29 @@ def test_identity_provider_turns_off_passkeys_and_recovery_links(world: World) -
 @pytest.mark.parametrize(
     ("settings", "address", "headers", "status"),
     [
-        (DEMO, "127.0.0.1", {}, 200),
-        ({}, "127.0.0.1", {}, 303),
-        (DEMO, "192.0.2.9", {}, 303),
-        (DEMO, "127.0.0.1", {"X-Forwarded-For": "192.0.2.9"}, 303),
-        (DEMO | {"trusted_proxies": 1}, "127.0.0.1", {}, 303),
-        (DEMO | {"public_url": "https://restante.example.com"}, "127.0.0.1", {}, 303),
+        ({}, "127.0.0.1", {}, 200),
+        ({}, "192.0.2.9", {}, 303),
+        ({}, "127.0.0.1", {"X-Forwarded-For": "192.0.2.9"}, 303),
+        ({}, "127.0.0.1", {"X-Forwarded-Proto": "https"}, 303),
+        ({"trusted_proxies": 1}, "127.0.0.1", {}, 303),
+        ({"public_url": "https://restante.example.com"}, "127.0.0.1", {}, 303),
     ],
 )
 def test_only_a_demo_on_loopback_skips_reauthentication(
     world: World, address: str, headers: dict[str, str], status: int
 ) -> None:
+    world.app.config["LOCAL_DEMO"] = True
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.address = address
     world.pass_time(601)
     assert browser.get(SENSITIVE_PAGE, headers=headers).status_code == status
+
+
+def test_other_servers_on_loopback_require_reauthentication(world: World) -> None:
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.address = "127.0.0.1"
+    world.pass_time(601)
+    assert browser.get(SENSITIVE_PAGE).status_code == 303
 
 
 @pytest.mark.parametrize(
