@@ -20,7 +20,8 @@ from restante.storage.types import Instant
 
 WRITE_INTERVAL_SECONDS = 10.0
 """The minimum time between one process's writes to an agent's row."""
-MAX_ROWS = 500
+MAX_ROWS = 250
+"""The rows per pass. A pass runs every second, so this caps the load that many agents cause."""
 
 
 class PresenceBuffer:
@@ -40,7 +41,7 @@ class PresenceBuffer:
             self._seen[recipient_id] = None
 
     def take(self) -> list[bytes]:
-        """Remove and return up to 500 agents that are due to be written."""
+        """Remove and return up to `MAX_ROWS` agents that are due to be written."""
         now = self._clock()
         with self._lock:
             self._written = {
