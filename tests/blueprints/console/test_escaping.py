@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from blueprints.console.filters import untrusted
@@ -134,7 +136,7 @@ def test_wu_030_device_description_is_truncated(world: World) -> None:
     browser.get("/device")
     browser.send("/device", user_code=waiting.user_code)
     assert browser.answer.status_code == 200
-    assert len(browser.answer.data.partition(b"<main")[2]) < 10_000
+    assert [len(run) for run in re.findall("h{20,}|u{20,}", browser.answer.text)] == [80, 120]
 
 
 def test_wu_032_untrusted_text_cannot_inject_headers(world: World) -> None:

@@ -20,6 +20,8 @@ from tests.blueprints.console.support.html import parse
 from tests.blueprints.support.world import World, verbs
 
 HTML = {"Accept": "text/html"}
+DEVICE_PAGES = ("/device", "review", "choice", "decided", "unknown code")
+"""The samples that have the console's full layout, with its scripts."""
 
 
 def sample_responses(world: World) -> Iterator[tuple[str, TestResponse]]:
@@ -74,9 +76,9 @@ def test_wu_018_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
         if not response.data or response.mimetype != "text/html":
             continue
         page = parse(response.text)
-        has_sidebar = bool(page.all("nav", id="main-nav"))  # Device approval has the full layout.
+        has_sidebar = name in DEVICE_PAGES
+        assert bool(page.all("script")) == has_sidebar, name
         for script in page.all("script"):
-            assert has_sidebar, name
             assert (script.raw, script.attributes["src"][:8]) == ("", "/static/"), name
         assert not page.all("style"), name
         for element in page:
@@ -86,7 +88,10 @@ def test_wu_018_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
                 if attribute in ("href", "src", "action", "formaction"):
                     assert re.match(r"/(?!/)|#|http://127\.0\.0\.1:8000$", value), (name, value)
         sheets = [link.attributes["href"] for link in page.all("link", rel="stylesheet")]
-        assert has_sidebar or sheets == ["/static/css/base.css", "/static/css/standalone.css"], name
+        assert (sheets[0], sheets[-1]) == ("/static/css/base.css", "/static/css/standalone.css"), (
+            name
+        )
+        assert has_sidebar or len(sheets) == 2, name
         assert [html.attributes["lang"] for html in page.all("html")] == ["en"]
         assert len(page.all("h1")) == 1, name
         named = {label.attributes.get("for") for label in page.all("label")}

@@ -40,6 +40,7 @@ PAGES = {
     "/sign-in/<secret>",
     "/sign-in/oidc",
     "/sign-in/oidc/return",
+    "/sign-in/passkey/options",
     "/signed-out",
 }
 

@@ -27,6 +27,15 @@ from tests.blueprints.support.world import World, verbs
 # ruff: noqa: F811 - fixtures are arguments
 
 INVITE = "/members/invite"
+OTHER_SAVED_FORMS = {
+    "/account/passkeys/<passkey_id>/remove",
+    "/callbacks/<callback_id>/reject",
+    "/callbacks/<callback_id>/suspend",
+    "/scopes/apply",
+    "/scopes/preview",
+    "/scopes/templates/<template_id>/apply",
+}
+"""The forms that can be saved and resumed, although their permission requires no sudo mode."""
 
 
 @pytest.fixture
@@ -148,7 +157,7 @@ def test_form_is_restored_after_oidc_reauthentication(visitor: Visitor, world: W
 
 
 def test_every_sudo_form_has_a_label(world: World) -> None:
-    taking = {
+    sensitive = {
         rule.rule
         for rule in world.app.url_map.iter_rules()
         if rule.endpoint.startswith(CONSOLE)
@@ -162,6 +171,5 @@ def test_every_sudo_form_has_a_label(world: World) -> None:
             rule.rule for rule, _ in routes(world, "POST") if find_sudo_form(placeholder_url(rule))
         }
     # A consent is not saved. The admin returns to the page that names the client and its hosts.
-    taking.remove("/consent/<draft_id>")
-    assert taking <= labelled
-    assert {"/account/passkeys/<passkey_id>/remove", "/scopes/apply"} <= labelled
+    sensitive.remove("/consent/<draft_id>")
+    assert labelled == sensitive | OTHER_SAVED_FORMS
