@@ -195,6 +195,7 @@ def create_account_tables() -> None:
         sa.Column("link_hash", HASH, primary_key=True),
         sa.Column("purpose", ascii_text(8), nullable=False),
         sa.Column("operator_id", ID, nullable=False),
+        sa.Column("issuer_id", ID, nullable=True),
         sa.Column("created_at", INSTANT, nullable=False),
         sa.Column("expires_at", INSTANT, nullable=False),
         sa.Column("used_at", INSTANT),

@@ -19,6 +19,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import (
     Operator,
     OperatorStatus,
+    get_operator,
     lock_operator,
     mark_signed_in,
     operator_from_row,
@@ -37,6 +38,7 @@ from restante.auth.login.sessions import (
 )
 from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
 from restante.errors import RestanteError
+from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, sign_in_link
 
@@ -80,9 +82,17 @@ class OperatorDisabled(RestanteError):
 
 
 def create_link(
-    session: Session, user: Operator, purpose: LinkPurpose, *, audit: AuditContext = IN_PROCESS
+    session: Session,
+    user: Operator,
+    purpose: LinkPurpose,
+    *,
+    issuer_id: bytes | None = None,
+    audit: AuditContext = IN_PROCESS,
 ) -> str:
-    """Create a link and return its secret, which cannot be read again. Raises OperatorDisabled."""
+    """Create a link and return its secret, which cannot be read again. Raises OperatorDisabled.
+
+    A link with an `issuer_id` works only while that operator is an active tenant admin.
+    """
     if user.status is OperatorStatus.DISABLED:
         raise OperatorDisabled
     secret = _LINK_PREFIX + secrets.token_urlsafe(32)
@@ -92,6 +102,7 @@ def create_link(
             link_hash=_hash_secret(secret),
             purpose=purpose.value,
             operator_id=user.id,
+            issuer_id=issuer_id,
             created_at=now,
             expires_at=now + LINK_LIFETIMES[purpose],
         )
@@ -123,7 +134,9 @@ def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
     row = (
         session.connection()
         .execute(
-            select_operators(sign_in_link.c.used_at, sign_in_link.c.expires_at)
+            select_operators(
+                sign_in_link.c.used_at, sign_in_link.c.expires_at, sign_in_link.c.issuer_id
+            )
             .join(sign_in_link, sign_in_link.c.operator_id == operator.c.operator_id)
             .where(sign_in_link.c.link_hash == _hash_secret(secret))
         )
@@ -133,6 +146,10 @@ def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
         return LinkRejected(LinkRejectionReason.UNKNOWN)
     user = operator_from_row(row)
     reason = _find_rejection_reason(user, row.used_at, row.expires_at, database_now(session))
+    if reason is None and row.issuer_id is not None:
+        issuer = get_operator(session, row.issuer_id)
+        if issuer.is_locked_out or issuer.role is not Role.TENANT_ADMIN:
+            reason = LinkRejectionReason.EXPIRED
     return user if reason is None else LinkRejected(reason, user)
 
 

@@ -174,7 +174,7 @@ def invite_member(
     invited = invite_operator(
         session, admin.tenant_id, email=email.strip(), role=_parse_role(role), audit=admin.audit
     )
-    return invited, create_link(session, invited, LinkPurpose.INVITE, audit=admin.audit)
+    return invited, _issue_link(session, admin, invited, LinkPurpose.INVITE)
 
 
 def reinvite_member(session: Session, admin: Administrator, public_id: str) -> tuple[Operator, str]:
@@ -186,7 +186,7 @@ def reinvite_member(session: Session, admin: Administrator, public_id: str) -> t
     if target.status is not OperatorStatus.INVITED:
         raise NotFound(f"{target.email} has no pending invitation.")
     delete_unused_links(session, target)
-    return target, create_link(session, target, LinkPurpose.INVITE, audit=admin.audit)
+    return target, _issue_link(session, admin, target, LinkPurpose.INVITE)
 
 
 def create_recovery_link(
@@ -202,7 +202,7 @@ def create_recovery_link(
     target = _lock_for_change(session, admin, public_id).operator
     if target.status is not OperatorStatus.DISABLED:
         delete_unused_links(session, target)
-    return target, create_link(session, target, LinkPurpose.RECOVERY, audit=admin.audit)
+    return target, _issue_link(session, admin, target, LinkPurpose.RECOVERY)
 
 
 def revoke_member_passkeys(session: Session, admin: Administrator, public_id: str) -> None:
@@ -264,6 +264,14 @@ def end_member_sessions(session: Session, admin: Administrator, public_id: str) 
     target = _lock_for_revocation(session, admin, public_id).operator
     revoke_all_sessions(session, target, audit=admin.audit)
     return target
+
+
+def _issue_link(
+    session: Session, admin: Administrator, target: Operator, purpose: LinkPurpose
+) -> str:
+    """Create a link that ends with the admin's access, because the admin could use it too."""
+    issuer_id = decode_id(Prefix.OPERATOR, admin.audit.actor.id or "")
+    return create_link(session, target, purpose, issuer_id=issuer_id, audit=admin.audit)
 
 
 def _lock_for_change(session: Session, admin: Administrator, public_id: str) -> Member:

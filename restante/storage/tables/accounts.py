@@ -239,6 +239,8 @@ sign_in_link = Table(
     Column("link_hash", Hash, primary_key=True),
     Column("purpose", ascii_text(8), nullable=False),
     Column("operator_id", Id, nullable=False),
+    # The tenant admin who created the link in the console. The link ends when their access does.
+    Column("issuer_id", Id, nullable=True),
     Column("created_at", Instant, nullable=False),
     Column("expires_at", Instant, nullable=False),
     # Set by an update with the condition "used_at IS NULL", so that only one request wins.

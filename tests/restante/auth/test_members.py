@@ -17,7 +17,14 @@ from restante.accounts.operators import (
 from restante.accounts.tenants import create_tenant
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
-from restante.auth.login.links import LinkRejected, LinkRejectionReason, consume_link, inspect_link
+from restante.auth.login.links import (
+    LinkPurpose,
+    LinkRejected,
+    LinkRejectionReason,
+    consume_link,
+    create_link,
+    inspect_link,
+)
 from restante.auth.login.members import (
     LastAdministrator,
     disable_member,
@@ -60,7 +67,7 @@ def active(
         created = invite_operator(session, tenant_id, email=email, role=role)
         if tenant_id is None:
             return created
-        _, secret = reinvite_member(session, administrator(created), created.public_id)
+        secret = create_link(session, created, LinkPurpose.INVITE)
         assert isinstance(consume_link(session, secret), Operator)
         return get_operator(session, created.id)
 

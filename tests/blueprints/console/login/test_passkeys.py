@@ -379,6 +379,23 @@ def test_recovery_link_is_shown_once_and_expires(world: World, browser: Browser)
     assert Browser(world).get(link).status_code == 410
 
 
+@pytest.mark.parametrize("action", ["disable", "role"])
+def test_links_end_with_their_creators_access(world: World, browser: Browser, action: str) -> None:
+    member, _, _ = add_member(world)
+    creator = make_operator(world, role=Role.TENANT_ADMIN, email="former-admin@example.com")
+    creator_browser, visitor = signed_in(world, creator), Browser(world)
+    creator_browser.get("/members/invite")
+    creator_browser.send("/members/invite", email="new@example.com", role="tenant_admin")
+    invitation = creator_browser.page.one("p", id="link").text.removeprefix(ORIGIN)
+    links = (invitation, create_recovery_link(creator_browser, member))
+    assert [visitor.get(link).status_code for link in links] == [200, 200]
+    token = visitor.page.one("input", name="csrf").attributes["value"]
+    form = {"csrf": browser.token(), "role": "operator"}
+    assert browser.post(f"/members/{creator.public_id}/{action}", form).status_code == 303
+    assert [visitor.post(link, {"csrf": token}).status_code for link in links] == [410, 410]
+    assert stored(world, member)
+
+
 def test_no_recovery_link_for_platform_admins_or_disabled_members(
     world: World, browser: Browser
 ) -> None:
