@@ -22,6 +22,7 @@ HASH = sa.BINARY(32)
 INSTANT = sa.DateTime().with_variant(mysql.DATETIME(fsp=6), "mysql", "mariadb")
 BLOB = sa.LargeBinary().with_variant(mysql.MEDIUMBLOB(), "mysql", "mariadb")
 SERIAL = sa.BigInteger().with_variant(sa.Integer, "sqlite")
+SEARCH_KEY = sa.VARBINARY(128).with_variant(sa.LargeBinary(), "sqlite")
 
 
 def upgrade() -> None:
@@ -685,8 +686,8 @@ def create_search_tables() -> None:
         sa.Column("state", sa.SmallInteger, nullable=False),
         sa.Column("type_hash", sa.BINARY(8), nullable=False),
         sa.Column("sender_hash", sa.BINARY(8), nullable=False),
-        sa.Column("correlation_id", sa.VARBINARY(128)),
-        sa.Column("ordering_key", sa.VARBINARY(128)),
+        sa.Column("correlation_id", SEARCH_KEY),
+        sa.Column("ordering_key", SEARCH_KEY),
         *(
             sa.Index(f"ix_restante_search_entry_by_{name}", *columns, "available_at", "event_id")
             for name, columns in (

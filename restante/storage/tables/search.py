@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Column, Index, SmallInteger, String, Table
+from sqlalchemy import Column, Index, LargeBinary, SmallInteger, String, Table
 from sqlalchemy.types import BINARY, VARBINARY
 
 from restante.storage.types import TABLE_OPTIONS, Id, Instant, Number, ascii_text, metadata
 
 KEY_BYTES = 128
+_Key = VARBINARY(KEY_BYTES).with_variant(LargeBinary(), "sqlite")
 
 # One event of agent_inbox. The row only leads to the event: every search checks the event itself.
 search_entry = Table(
@@ -25,8 +26,8 @@ search_entry = Table(
     Column("type_hash", BINARY(8), nullable=False),
     Column("sender_hash", BINARY(8), nullable=False),
     # The start of the value, case-folded, as UTF-8.
-    Column("correlation_id", VARBINARY(KEY_BYTES), nullable=True),
-    Column("ordering_key", VARBINARY(KEY_BYTES), nullable=True),
+    Column("correlation_id", _Key, nullable=True),
+    Column("ordering_key", _Key, nullable=True),
     # Each index lists the events of one filter in time order.
     *(
         Index(f"ix_restante_search_entry_by_{name}", *columns, "available_at", "event_id")
