@@ -604,6 +604,7 @@ def create_inbox_tables() -> None:
         sa.Column("tenant_id", ID, primary_key=True),
         sa.Column("correlation_hash", HASH, primary_key=True),
         sa.Column("event_id", ID, primary_key=True),
+        sa.Column("root_id", ID, nullable=True),
         sa.Index(None, "event_id"),
     )
     create_table(

@@ -112,7 +112,7 @@ def erase(
     for task_id in sorted(copies.task_ids):
         _erase_task(session, task_id)
     for notice in copies.notices.values():
-        _erase_from_notice(session, tenant_id, notice)
+        _erase_from_notice(session, notice)
     erased = sorted(copies.events)
     for event_id in erased:
         _erase_event(session, tenant_id, copies.events[event_id], actor)
@@ -146,7 +146,7 @@ def _erase_ordering_keys(session: Session, erased: Iterable[rows.LocatedEvent]) 
 
 def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, actor: str) -> None:
     connection, event_id = session.connection(), event.event_id
-    _erase_content(session, tenant_id, event, payload=None)
+    _erase_content(session, event, payload=None)
     connection.execute(delete(answer).filter_by(event_id=event_id))
     if event.state not in FINAL_STATES:
         cancel_at_once(session, event_id, actor=actor, reason=ERASED)
@@ -165,13 +165,13 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
         )
 
 
-def _erase_from_notice(session: Session, tenant_id: bytes, notice: rows.LocatedEvent) -> None:
+def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
     """Erase what a report or escalation has copied, but still let it reach its recipient."""
     payload = rows.find_event(session, notice.event_id).row.payload
     envelope = orjson.loads(notice.row.envelope)
     if payload is not None and envelope["type"] == reports.EVENT_TYPE:
         payload = reports.without_outcome(payload, reason=ERASED)
-    _erase_content(session, tenant_id, notice, payload=payload)
+    _erase_content(session, notice, payload=payload)
     signature = failures.compute_signature(envelope["type"], _ERASED_FAILURE)
     session.connection().execute(
         update(event_failure)
@@ -183,9 +183,7 @@ def _erase_from_notice(session: Session, tenant_id: bytes, notice: rows.LocatedE
 _ERASED_FAILURE = Failure(ERASED, "The error message was erased.")
 
 
-def _erase_content(
-    session: Session, tenant_id: bytes, event: rows.LocatedEvent, *, payload: bytes | None
-) -> None:
+def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes | None) -> None:
     """Replace an event's payload, and delete the other text that clients have stored with it."""
     connection, event_id = session.connection(), event.event_id
     values: dict[str, Any] = {"envelope": _erase_envelope(event.row.envelope), "payload": payload}
@@ -206,12 +204,7 @@ def _erase_content(
         search_index.erase_keys(session, event.recipient_id, event_id)
     connection.execute(delete(kept_payload).filter_by(event_id=event_id))
     connection.execute(delete(callback_response).filter_by(event_id=event_id))
-    if (correlation_id := orjson.loads(event.row.envelope)["correlation_id"]) is not None:
-        connection.execute(
-            delete(event_correlation).filter_by(
-                tenant_id=tenant_id, correlation_hash=hash_key(correlation_id), event_id=event_id
-            )
-        )
+    connection.execute(delete(event_correlation).filter_by(event_id=event_id))
     connection.execute(
         update(event_history)
         .where(

@@ -33,6 +33,7 @@ from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.leasing.settle import Ack, settle_one
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.follow_ups import find_conversation_id
 from restante.inbox.read import effective_row_state
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import State, Status
@@ -144,6 +145,7 @@ class Question:
     inbox: Client
     state: QuestionState
     envelope: dict[str, Any]
+    conversation_id: str
     available_at: datetime
     expires_at: datetime | None
     content: QuestionContent | None
@@ -166,7 +168,7 @@ def read_question(session: Session, person: Operator, event_id: bytes | None) ->
     event, agent = _find_question(session, person, event_id)
     timers.run_due(session, agent.id, nowait=True)
     event = rows.find_event(session, event.event_id)
-    row, payload = event.row, event.row.payload
+    row, payload, envelope = event.row, event.row.payload, orjson.loads(event.row.envelope)
     if event.state is State.COMPLETED:
         payload = load_kept_payload(session, event.event_id)
     recorded = load_answer(session, event.event_id) if getattr(row, "result", None) else None
@@ -174,7 +176,8 @@ def read_question(session: Session, person: Operator, event_id: bytes | None) ->
         public_id=encode_id(Prefix.EVENT, event.event_id),
         inbox=agent,
         state=_get_state(row, agent, database_now(session)),
-        envelope=orjson.loads(row.envelope),
+        envelope=envelope,
+        conversation_id=find_conversation_id(session, event.event_id, envelope),
         available_at=getattr(row, "not_before", None) or row.available_at,
         expires_at=row.expires_at,
         # An erased scheduled event has the payload `null`.

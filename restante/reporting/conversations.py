@@ -1,14 +1,19 @@
-"""Read the events that share a correlation id as a conversation: senders, outcomes and timing."""
+"""Read a conversation: its senders, outcomes and timing.
+
+A conversation has the events with one correlation id, and their follow-ups (see `follow_ups`). An
+event's public id also serves as a correlation id, for the conversation that this event starts.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
 import orjson
-from sqlalchemy import Select, func, select
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -28,10 +33,11 @@ from restante.reporting.event_detail import (
     summarize_event,
 )
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.inbox import event_correlation
 
 COUNT_CAP = 500
+_EVENT_ID = event_correlation.c.event_id
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,31 +113,26 @@ def read_conversation(
     The redacted contents are included if `access_token` is a valid result of `open_conversation`.
     """
     administrator.require(Permission.EVENTS_READ)
-    connection, event_id = session.connection(), event_correlation.c.event_id
-    all_ids = _select_ids(administrator, correlation_id)
-    last_ids = connection.scalars(all_ids.order_by(event_id.desc()).limit(limit)).all()
+    all_ids = _EventIds(session, administrator, correlation_id)
+    last_ids = all_ids.last(limit)
     if not last_ids:
         return None
-    first_id = connection.scalars(all_ids.order_by(event_id).limit(1)).first() or last_ids[-1]
+    first_id = (all_ids.first(1) or last_ids)[0]
     start = last_ids[-1] if start and start > last_ids[0] else start or first_id
-    page = all_ids.where(event_id >= start).order_by(event_id).limit(limit + 1)
-    ids = connection.scalars(page).all()
-    previous_page = all_ids.where(event_id < start).order_by(event_id.desc()).limit(limit)
-    older_ids = connection.scalars(previous_page).all()
+    ids, older_ids = all_ids.first(limit + 1, start=start), all_ids.last(limit, before=start)
     shows_contents = has_access(session, administrator, _subject(correlation_id), access_token)
     rules = load_redacted_paths(session, administrator) if shows_contents else None
     now = database_now(session)
-    messages = _load_messages(session, list(ids[:limit]), now, rules)
+    messages = _load_messages(session, ids[:limit], now, rules)
     outer_ids = sorted({first_id, last_ids[0]} - set(ids[:limit]))
     timed = [*messages, *_load_messages(session, outer_ids, now, None)]
     if not messages:
         return None
     ends = [message.ended_at for message in timed if message.ended_at]
-    counted = select(func.count()).select_from(all_ids.limit(COUNT_CAP + 1).subquery())
     has_newer = len(ids) > limit
     return Conversation(
         messages=messages,
-        count=connection.execute(counted).scalar_one(),
+        count=all_ids.count(COUNT_CAP + 1),
         started_at=min(message.event.created_at for message in timed),
         ended_at=max(ends) if len(ends) == len(timed) else None,
         shows_contents=shows_contents,
@@ -149,28 +150,110 @@ def open_conversation(session: Session, administrator: Administrator, correlatio
     Raises:
         NotFound: No event of the tenant has this correlation id.
     """
-    first = _select_ids(administrator, correlation_id).order_by(event_correlation.c.event_id)
-    first_id = session.connection().scalar(first.limit(1))
-    if first_id is None:
+    first_ids = _EventIds(session, administrator, correlation_id).first(1)
+    if not first_ids:
         raise NotFound
     return grant_access(
         session,
         administrator,
         _subject(correlation_id),
-        target=encode_id(Prefix.EVENT, first_id),
+        target=encode_id(Prefix.EVENT, first_ids[0]),
         description="all events in this event's conversation",
     )
+
+
+MAX_THREAD_DEPTH = 6
+"""The maximum indentation depth in a thread."""
+
+
+@dataclass(frozen=True, slots=True)
+class ThreadEntry:
+    """An event in a thread. `depth` is the number of its ancestors in the list."""
+
+    event: EventSummary
+    depth: int
+
+    @property
+    def recipient_id(self) -> str:
+        """The public id of the event's recipient."""
+        return self.event.recipient_id
+
+
+def load_thread(
+    session: Session, administrator: Administrator, correlation_id: str, *, limit: int
+) -> tuple[list[ThreadEntry], bool]:
+    """Return the first events of a conversation with each below its cause, and whether there are more."""
+    administrator.require(Permission.EVENTS_READ)
+    ids, now = (
+        _EventIds(session, administrator, correlation_id).first(limit + 1),
+        database_now(session),
+    )
+    events = [
+        summarize_event(found, now) for found in _find_events(session, ids[:limit], CONTENT_COLUMNS)
+    ]
+    listed_ids = {event.event_id for event in events}
+    children: dict[str | None, list[EventSummary]] = {}
+    for event in events:
+        # An event whose cause is itself, or is not in the list, is a root.
+        cause = event.causation_id if event.causation_id in listed_ids - {event.event_id} else None
+        children.setdefault(cause, []).append(event)
+    ordered: list[ThreadEntry] = []
+    stack = [(event, 0) for event in reversed(children.pop(None, []))]
+    while stack:
+        event, depth = stack.pop()
+        ordered.append(ThreadEntry(event, min(depth, MAX_THREAD_DEPTH)))
+        stack += [(child, depth + 1) for child in reversed(children.pop(event.event_id, []))]
+    # Events in a causation cycle have no root.
+    ordered += [ThreadEntry(event, 0) for rest in children.values() for event in rest]
+    return ordered, len(ids) > limit
 
 
 def _subject(correlation_id: str) -> str:
     return f"conversation {hash_key(correlation_id).hex()}"
 
 
-def _select_ids(administrator: Administrator, correlation_id: str) -> Select[bytes]:
-    return select(event_correlation.c.event_id).where(
-        event_correlation.c.tenant_id == administrator.tenant_id,
-        event_correlation.c.correlation_hash == hash_key(correlation_id),
-    )
+class _EventIds:
+    """The ids of a conversation's events. The event that a conversation is named after has no row."""
+
+    def __init__(self, session: Session, administrator: Administrator, correlation_id: str) -> None:
+        self._connection, tenant_id = session.connection(), administrator.tenant_id
+        self._indexed = select(_EVENT_ID).where(
+            event_correlation.c.tenant_id == tenant_id,
+            event_correlation.c.correlation_hash == hash_key(correlation_id),
+        )
+        self._named: list[bytes] = []
+        if (named_id := decode_id(Prefix.EVENT, correlation_id)) is not None:
+            with suppress(NotFound):
+                rows.find_tenant_event(session, tenant_id, named_id, without=CONTENT_COLUMNS)
+                self._named = [named_id]
+
+    def first(self, limit: int, *, start: bytes | None = None) -> list[bytes]:
+        """Return up to `limit` ids from `start` on, oldest first."""
+        query = self._indexed if start is None else self._indexed.where(start <= _EVENT_ID)
+        found = self._connection.scalars(query.order_by(_EVENT_ID).limit(limit))
+        named = [event_id for event_id in self._named if start is None or event_id >= start]
+        return sorted([*found, *named])[:limit]
+
+    def last(self, limit: int, *, before: bytes | None = None) -> list[bytes]:
+        """Return up to `limit` ids before `before`, newest first."""
+        query = self._indexed if before is None else self._indexed.where(before > _EVENT_ID)
+        found = self._connection.scalars(query.order_by(_EVENT_ID.desc()).limit(limit))
+        named = [event_id for event_id in self._named if before is None or event_id < before]
+        return sorted([*found, *named], reverse=True)[:limit]
+
+    def count(self, cap: int) -> int:
+        """Count the events, up to `cap`."""
+        query = select(func.count()).select_from(self._indexed.limit(cap).subquery())
+        return min(cap, self._connection.execute(query).scalar_one() + len(self._named))
+
+
+def _find_events(
+    session: Session, event_ids: list[bytes], without: tuple[str, ...]
+) -> Iterator[rows.LocatedEvent]:
+    """Yield the events that still exist."""
+    for event_id in event_ids:
+        with suppress(NotFound):
+            yield rows.find_event(session, event_id, without=without)
 
 
 def _load_messages(
@@ -178,16 +261,10 @@ def _load_messages(
 ) -> list[Message]:
     """Load the events that still exist. Their contents are left out if `rules` is None."""
     messages = []
-    for event_id in event_ids:
-        try:
-            found = rows.find_event(
-                session, event_id, without=CONTENT_COLUMNS if rules is None else ()
-            )
-        except NotFound:
-            continue
+    for found in _find_events(session, event_ids, CONTENT_COLUMNS if rules is None else ()):
         row, event = found.row, summarize_event(found, now)
         envelope = orjson.loads(row.envelope)
-        error = failures.load_last_failure(session, event_id).error
+        error = failures.load_last_failure(session, found.event_id).error
         ended_at = row.finished_at
         if event.status is Status.QUARANTINED:
             ended_at = datetime.fromisoformat(error["at"].removesuffix("Z")) if error else now
@@ -204,7 +281,7 @@ def _load_messages(
                 ended_at=ended_at,
                 archived=found.table == "archived_event",
                 error=error,
-                answered_by=load_answered_by(session, event_id) if row.finished_at else None,
+                answered_by=load_answered_by(session, found.event_id) if row.finished_at else None,
                 content=None if rules is None else load_content(session, found, rules),
             )
         )

@@ -1,4 +1,4 @@
-"""Inspect one event, its content and its thread as an administrator.
+"""Inspect one event and its content as an administrator.
 
 Content is read separately from metadata, because reading it is audited.
 """
@@ -19,12 +19,10 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.context import context
-from restante.errors import NotFound
 from restante.inbox import failures, reports, retention, rows
 from restante.inbox.answers import AnsweredBy, load_answered_by
 from restante.inbox.kept_payloads import load_kept_payload
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.publishing.receipts import _correlation_source
+from restante.inbox.publishing.follow_ups import find_conversation_id
 from restante.inbox.read import effective_row_state
 from restante.lifecycle import STATUS_BY_STATE, State, Status
 from restante.permissions.roles import Permission
@@ -54,6 +52,7 @@ class EventDetail(EventSummary):
         payload_bytes: The payload's size, or None if it was dropped when the event completed.
         last_error: The last failure, as the API represents it.
         assigned: The event belongs to an assignment.
+        conversation_id: The `correlation_id` of the conversation page that shows the event.
         timeline: The event's history, as the API represents it.
     """
 
@@ -82,6 +81,7 @@ class EventDetail(EventSummary):
     superseded_by: str | None
     assigned: bool
     answered_by: AnsweredBy | None
+    conversation_id: str
     timeline: list[dict[str, Any]]
 
 
@@ -96,7 +96,7 @@ def inspect_event(
     summary = summarize_event(found, database_now(session))
     is_claimed = summary.status is Status.CLAIMED
     payload, progress = _load_payload(session, found), getattr(row, "progress", None)
-    copy_id = getattr(row, "republished_as", None)
+    copy_id, envelope = getattr(row, "republished_as", None), orjson.loads(row.envelope)
     return EventDetail(
         event_id=summary.event_id,
         recipient_id=summary.recipient_id,
@@ -105,7 +105,8 @@ def inspect_event(
         type=summary.type,
         created_at=summary.created_at,
         causation_id=summary.causation_id,
-        envelope=orjson.loads(row.envelope),
+        envelope=envelope,
+        conversation_id=find_conversation_id(session, found.event_id, envelope),
         attempts=getattr(row, "attempts", 0),
         max_attempts=row.max_attempts,
         generation=getattr(row, "claim_generation", 0),
@@ -251,25 +252,6 @@ def _audit_read(
         record(session, entry)
 
 
-def list_correlated_events(
-    session: Session, administrator: Administrator, correlation_id: str, *, limit: int
-) -> tuple[list[EventSummary], bool]:
-    """Return the events with a correlation id, oldest first, and whether there are more."""
-    administrator.require(Permission.EVENTS_READ)
-    now = database_now(session)
-    entries = _correlation_source(session, administrator.tenant_id, correlation_id)(None, limit + 1)
-    events = []
-    for entry in entries[:limit]:
-        try:
-            found = rows.find_tenant_event(
-                session, administrator.tenant_id, entry.event_id, without=CONTENT_COLUMNS
-            )
-        except NotFound:
-            continue
-        events.append(summarize_event(found, now))
-    return events, len(entries) > limit
-
-
 def summarize_event(found: rows.LocatedEvent, now: datetime) -> EventSummary:
     """Return the fields that identify an event, with its status at `now`."""
     envelope = orjson.loads(found.row.envelope)
@@ -282,42 +264,3 @@ def summarize_event(found: rows.LocatedEvent, now: datetime) -> EventSummary:
         created_at=datetime.fromisoformat(envelope["created_at"].removesuffix("Z")),
         causation_id=envelope["causation_id"],
     )
-
-
-MAX_THREAD_DEPTH = 6
-"""The maximum indentation depth in a thread."""
-
-
-@dataclass(frozen=True, slots=True)
-class ThreadEntry:
-    """An event in a thread. `depth` is the number of its ancestors in the list."""
-
-    event: EventSummary
-    depth: int
-
-    @property
-    def recipient_id(self) -> str:
-        """The public id of the event's recipient."""
-        return self.event.recipient_id
-
-
-def load_thread(
-    session: Session, administrator: Administrator, correlation_id: str, *, limit: int
-) -> tuple[list[ThreadEntry], bool]:
-    """Return correlated events with each below its cause, and whether there are more."""
-    events, has_more = list_correlated_events(session, administrator, correlation_id, limit=limit)
-    listed_ids = {event.event_id for event in events}
-    children: dict[str | None, list[EventSummary]] = {}
-    for event in events:
-        # An event whose cause is itself, or is not in the list, is a root.
-        cause = event.causation_id if event.causation_id in listed_ids - {event.event_id} else None
-        children.setdefault(cause, []).append(event)
-    ordered: list[ThreadEntry] = []
-    stack = [(event, 0) for event in reversed(children.pop(None, []))]
-    while stack:
-        event, depth = stack.pop()
-        ordered.append(ThreadEntry(event, min(depth, MAX_THREAD_DEPTH)))
-        stack += [(child, depth + 1) for child in reversed(children.pop(event.event_id, []))]
-    # Events in a causation cycle have no root.
-    ordered += [ThreadEntry(event, 0) for rest in children.values() for event in rest]
-    return ordered, has_more

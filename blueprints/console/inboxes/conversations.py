@@ -1,4 +1,4 @@
-"""The events that share a correlation id, shown as a conversation."""
+"""The events that share a correlation id or a first event, shown as a conversation."""
 
 from __future__ import annotations
 

@@ -26,14 +26,13 @@ from restante.quarantine.listing import COUNT_CAP, count_by_cause
 from restante.quarantine.republish import republish
 from restante.questions.answerers import is_answerer
 from restante.questions.answering import load_answer
+from restante.reporting.conversations import load_thread
 from restante.reporting.escalations import list_unread
 from restante.reporting.event_chain import load_chain
 from restante.reporting.event_detail import (
     EventContent,
     EventDetail,
-    ThreadEntry,
     inspect_event,
-    load_thread,
     read_content,
     read_payload,
 )
@@ -176,11 +175,7 @@ def _render_event(
     chain = load_chain(
         session, admin, raw_id if event.envelope["hops"] else None, limit=MAX_CHAIN_EVENTS
     )
-    correlation = event.envelope["correlation_id"]
-    thread: list[ThreadEntry] = []
-    has_more = False
-    if correlation is not None:
-        thread, has_more = load_thread(session, admin, correlation, limit=MAX_THREAD_EVENTS)
+    thread, has_more = load_thread(session, admin, event.conversation_id, limit=MAX_THREAD_EVENTS)
     timeline = build_timeline(event, database_now(session))
     ids: list[str | None] = [event.recipient_id, *(item.recipient_id for item in thread)]
     ids += [entry.recipient_id for entry in chain]

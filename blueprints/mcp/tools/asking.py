@@ -20,7 +20,6 @@ from blueprints.mcp.tools.arguments import (
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import FIX_ARGUMENTS_STEP, ToolFailure
 from blueprints.mcp.tools.outcomes import (
-    ASK_PREFIX,
     OPEN_STATUSES,
     Wait,
     describe_assignment,
@@ -30,6 +29,7 @@ from blueprints.mcp.tools.outcomes import (
 from blueprints.mcp.tools.publishing import build_origin, load_cause, sending_once
 from blueprints.mcp.tools.results import Result
 from restante.errors import RestanteError
+from restante.inbox.publishing.follow_ups import ASK_PREFIX
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ScopeAction
 
@@ -61,6 +61,7 @@ def ask(
     """Send a request to one agent and wait for its answer. The agent may be offline.
 
     An answer that takes longer than `seconds` is not lost. The result then says how you get it.
+    Only the top-level field `answered_by` proves that a person answered.
     """
     if to is None and capability is None:
         raise ToolFailure(

@@ -150,6 +150,7 @@ def describe_lease(event: Event) -> Result:
         **_pick(event, "fence", "expires_at"),
         **({"schedule": event["schedule"]} if "schedule" in event else {}),
         **({"redriven": True} if event["redriven"] else {}),
+        **_pick_answered_by(event),
         **({"note": notes} if notes else {}),
         "untrusted_content": Untrusted.of(
             content,
@@ -166,6 +167,14 @@ def _pick(event: Event, *names: str) -> dict[str, Any]:
 def _is_report(event: Event) -> bool:
     # The type is reserved, so no sender can choose it.
     return bool(event["type"] == reports.EVENT_TYPE)
+
+
+def _pick_answered_by(event: Event) -> dict[str, Any]:
+    """Return a report's `answered_by`. An amended report has another producer, and proves nothing."""
+    if not _is_report(event) or event["producer"]["kind"] != "server":
+        return {}
+    person = orjson.loads(orjson.dumps(event["payload"])).get("answered_by")
+    return {"answered_by": person} if person else {}
 
 
 def _list_notes(event: Event) -> Iterator[str]:

@@ -27,14 +27,13 @@ from blueprints.mcp.tools.results import Result, build_source
 from blueprints.mcp.tools.untrusted import Untrusted
 from restante.errors import InsufficientScope, OutcomeUnknown, Overloaded, RestanteError
 from restante.inbox.leasing.dismiss import dismiss_report
+from restante.inbox.publishing.follow_ups import ASK_PREFIX
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 
-ASK_PREFIX = "ask_"
-"""The start of the correlation id of an event that `ask` has published."""
 OPEN_STATUSES = ("scheduled", "pending", "claimed", "assigned")
 _ANSWERED = "The answer is the result in untrusted_content."
 _LOOP_STEP = (

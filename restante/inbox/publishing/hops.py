@@ -16,7 +16,8 @@ from sqlalchemy import bindparam, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.inbox.failures import Failure, FailureOutcome
-from restante.inbox.publishing.publication import NewEvent, Publication
+from restante.inbox.publishing.follow_ups import ConversationKey, can_follow_up, find_conversations
+from restante.inbox.publishing.publication import NewEvent, Publication, hash_key
 from restante.inbox.rows import select_by_event_id
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.storage.ids import Prefix, decode_id
@@ -46,10 +47,23 @@ class Parents:
     Attributes:
         hops: The hops of each parent, by event id.
         settled_id: The parent with the most hops among those that the turn settles.
+        conversations: The conversation of each parent. Empty if no publication can be a follow-up.
     """
 
     hops: Mapping[bytes, int] = field(default_factory=dict)
     settled_id: bytes | None = None
+    conversations: Mapping[bytes, ConversationKey] = field(default_factory=dict)
+
+    def list_correlations(self, publication: Publication) -> list[tuple[bytes, bytes | None]]:
+        """Return the `correlation_hash` and `root_id` of each `event_correlation` row of an event."""
+        own_hash = hash_key(publication.correlation_id) if publication.correlation_id else None
+        found: list[tuple[bytes, bytes | None]] = [(own_hash, None)] if own_hash else []
+        if self.conversations and can_follow_up(publication.correlation_id):
+            by_cause = self.conversations.get(_get_cause_id(publication) or b"")
+            followed = by_cause or self.conversations.get(self.settled_id or b"")
+            if followed is not None and followed.correlation_hash != own_hash:
+                found.append(followed)
+        return found
 
     def count_hops(self, publication: Publication) -> tuple[int, bytes | None]:
         """Return a publication's hops, and its highest parent unless `causation_id` names that."""
@@ -71,7 +85,7 @@ def find_parents(
     settled: Collection[bytes] = (),
     unwritten: Iterable[NewEvent] = (),
 ) -> Parents:
-    """Look up the parents of publications with one query, or with none if they can have no parent.
+    """Look up the parents of publications with up to two queries, or none if they can have no parent.
 
     Args:
         session: The open transaction.
@@ -87,13 +101,17 @@ def find_parents(
         return _NO_PARENTS
     candidates: list[ParentRow | NewEvent] = [event for event in unwritten if event.event_id in ids]
     candidates += _PARENTS.rows(session, dict.fromkeys(_ID_PARAMETERS, sorted(ids)))
-    hops = {
-        event.event_id: orjson.loads(event.envelope)["hops"]
+    envelopes = {
+        event.event_id: orjson.loads(event.envelope)
         for event in candidates
         if event.recipient_id == producer.id
     }
+    hops = {event_id: envelope["hops"] for event_id, envelope in envelopes.items()}
+    has_follow_up = any(can_follow_up(p.correlation_id) for p in publications)
     return Parents(
-        hops, max(filter(hops.__contains__, settled), key=hops.__getitem__, default=None)
+        hops,
+        max(filter(hops.__contains__, settled), key=hops.__getitem__, default=None),
+        find_conversations(session, envelopes) if has_follow_up else {},
     )
 
 

@@ -49,7 +49,7 @@ class EventBatch:
     published: list[Published] = field(default_factory=list)
     events: list[NewEvent] = field(default_factory=list)
     key_rows: list[tuple[Any, ...]] = field(default_factory=list)
-    correlation_rows: list[tuple[bytes, bytes, bytes]] = field(default_factory=list)
+    correlation_rows: list[tuple[bytes, bytes, bytes, bytes | None]] = field(default_factory=list)
     loops: list[tuple[NewEvent, Failure]] = field(default_factory=list)
 
     def check_quotas(self) -> None:
@@ -125,8 +125,7 @@ def build_batch(
             envelope = publication.envelope(producer, now, hops)
         options = publication.options(parent_id)
         key_hash, idempotency_key = publication.key_hash(), publication.idempotency_key
-        correlation_id = publication.correlation_id
-        correlation_hash = hash_key(correlation_id) if correlation_id else None
+        correlations = parents.list_correlations(publication)
         supersedes_hash = publication.supersedes_hash(producer)
         max_attempts = publication.max_attempts or default_max_attempts
         claim_only = publication.type == provenance.WORK_ASSIGNMENT
@@ -172,8 +171,8 @@ def build_batch(
                 batch.key_rows.append(
                     idempotency.build_key_row(session, producer, publication, event, available_at)
                 )
-            if correlation_hash is not None:
+            for correlation_hash, root_id in correlations:
                 batch.correlation_rows.append(
-                    (producer.tenant_id, correlation_hash, event.event_id)
+                    (producer.tenant_id, correlation_hash, event.event_id, root_id)
                 )
     return batch

@@ -179,4 +179,6 @@ def _schedule(session: Session, events: Sequence[NewEvent]) -> None:
     capacity.add_scheduled(session, Counter(e.recipient_id for e in events))
 
 
-_INSERT_CORRELATIONS = BulkInsert(event_correlation, "tenant_id", "correlation_hash", "event_id")
+_INSERT_CORRELATIONS = BulkInsert(
+    event_correlation, "tenant_id", "correlation_hash", "event_id", "root_id"
+)

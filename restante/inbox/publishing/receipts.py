@@ -223,6 +223,7 @@ def _correlation_source(session: Session, tenant_id: bytes, correlation_id: str)
             .where(
                 event_correlation.c.tenant_id == tenant_id,
                 event_correlation.c.correlation_hash == hash_key(correlation_id),
+                event_correlation.c.root_id.is_(None),
                 event_correlation.c.event_id > bytes.fromhex(after or "00"),
             )
             .order_by(event_correlation.c.event_id)

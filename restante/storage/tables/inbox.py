@@ -245,14 +245,17 @@ event_copy = Table(
     **TABLE_OPTIONS,
 )
 
-# One event that has a correlation id. It serves the lookup of events by that id.
+# One event that has a correlation id, or that follows up on a conversation (see `follow_ups`). It
+# serves the lookup of events by that id.
 event_correlation = Table(
     "restante_event_correlation",
     metadata,
     Column("tenant_id", Id, primary_key=True),
     Column("correlation_hash", Hash, primary_key=True),
     Column("event_id", Id, primary_key=True),
-    # Finds the row of an event that is deleted.
+    # For a follow-up, the ancestor that names its conversation. NULL for the event's own id.
+    Column("root_id", Id, nullable=True),
+    # Finds the rows of an event.
     Index(None, "event_id"),
     **TABLE_OPTIONS,
 )

@@ -21,12 +21,15 @@ export function getDeliveryReport(event) {
 }
 
 /** Implement Client.ask(), which types/client.d.ts documents. */
-export function ask(client, to, payload, { timeout, signal, idempotencyKey = randomId(), ...fields } = {}) {
+export function ask(client, to, payload, { timeout, signal, requirePerson, idempotencyKey = randomId(), ...fields } = {}) {
   if (typeof to !== "string" && typeof to?.capability !== "string") {
     throw new errors.ConfigurationError("The first argument must be an agent's name, or { capability }.");
   }
   if (!isObject(payload)) throw new errors.ConfigurationError('payload must be an object, such as { text: "Hello" }.');
-  const waiter = new Waiter(client, { timeout, signal });
+  if (requirePerson && typeof to !== "string") {
+    throw new errors.ConfigurationError("requirePerson cannot be combined with a capability. Ask an agent by name.");
+  }
+  const waiter = new Waiter(client, { timeout, signal, requirePerson });
   return waiter.run(async () => {
     if (typeof to !== "string") {
       const task = { ...fields, ...to, payload };
@@ -55,9 +58,10 @@ class Waiter {
   #signal;
   #timeout;
   #deadline;
+  #requirePerson;
   #pauses = 0;
 
-  constructor(client, { timeout = DEFAULT_TIMEOUT_SECONDS, signal }) {
+  constructor(client, { timeout = DEFAULT_TIMEOUT_SECONDS, signal, requirePerson }) {
     if (typeof timeout !== "number" || !(timeout >= 0)) {
       throw new errors.ConfigurationError(`timeout must be a number of seconds, at least 0, but it is ${timeout}.`);
     }
@@ -65,6 +69,7 @@ class Waiter {
     this.#clock = client.core.clock;
     this.#signal = signal;
     this.#timeout = timeout;
+    this.#requirePerson = requirePerson;
     this.#deadline = this.#clock.now() + timeout;
   }
 
@@ -124,11 +129,17 @@ class Waiter {
       if (error || (isEarly && isOpen(latest))) await this.#pause(error);
     }
     const status = latest.state ?? latest.status;
-    if (status === "completed") return latest.result ?? null;
+    if (status === "completed") return this.#readResult(latest);
     if (latest.type === "work_assignment" && latest.correlation_id) {
       return this.follow({ assignment_id: latest.correlation_id, state: "assigned", event_id: latest.event_id }, project);
     }
     throw new errors.AskFailed(status, describeFailure(latest), getIds(latest));
+  }
+
+  #readResult(completed) {
+    if (!this.#requirePerson) return completed.result ?? null;
+    if (!completed.answered_by) throw new errors.AskFailed("unverified", "No person answered it.", getIds(completed));
+    return { ...completed.result, answered_by: completed.answered_by };
   }
 
   /** Return a client for one attempt, which the server may hold for `waitSeconds`. */

@@ -4,7 +4,8 @@ export const TRUNCATED = "[truncated]";
 
 const COLOR = new RegExp(`${String.fromCharCode(27)}\\[[0-9;]{0,40}m`, "g");
 // Python prints the exception after its last frame. Node.js, Java, Go and Rust print it first.
-const PYTHON_FRAME = /^ {2}File "[^\n]*\n(?: {4}[^\n]*\n)*(?=\S)/gm;
+// With the m flag, ^ would also match after a carriage return, and the search could take quadratic time.
+const PYTHON_FRAME = /(?<![^\n]) {2}File "[^\n]*\n(?: {4}[^\n]*\n)*(?=\S)/g;
 const EXCEPTION =
   /^(?:panic: |fatal error: |thread '.*' .{0,30}panicked at |Exception in thread | {4,40}\| (?![\w.]*Group:)[\w.]+: |[\w.$]{0,200}(?:Error|Exception)(?: \[\w+\])?(?::|$))/m;
 

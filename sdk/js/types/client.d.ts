@@ -168,6 +168,11 @@ export interface WaitOptions {
   timeout?: number;
   /** Ends the wait, and the call rejects with the signal's reason. The question is not cancelled. */
   signal?: AbortSignal;
+  /**
+   * Accept only an answer that a person gave in the console, and return `{ decision, value, answered_by }`. Any other
+   * result throws AskFailed with the status "unverified". It cannot be combined with a capability.
+   */
+  requirePerson?: boolean;
 }
 
 /**

@@ -32,7 +32,8 @@ export class AskTimedOut extends RestanteError {
 }
 /** A question ended without a result. */
 export class AskFailed extends RestanteError {
-  status: "quarantined" | "cancelled" | "expired" | "unroutable";
+  /** It is "unverified" if `requirePerson` was set and no person gave the result. */
+  status: "quarantined" | "cancelled" | "expired" | "unroutable" | "unverified";
   /**
    * Why it ended. For quarantine, it starts with rejected, attempts_exhausted, release_loop or loop. The rest is the
    * last error, which the agent may have written.

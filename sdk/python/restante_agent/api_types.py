@@ -137,8 +137,8 @@ class Event:
             return None
         report = decode(DeliveryReport, self.payload)
         # An amended report has an operator or a service as its producer, so it proves nothing.
-        is_amended = self.producer is not None and self.producer.kind != "server"
-        return dataclasses.replace(report, answered_by=None) if is_amended else report
+        is_proven = self.producer is not None and self.producer.kind == "server"
+        return report if is_proven else dataclasses.replace(report, answered_by=None)
 
     def __str__(self) -> str:
         """Return one line for people, such as ``#2 greeting from builds: {"text": "Hello"}``."""

@@ -94,7 +94,8 @@ class AskFailed(RestanteError):
     """A question ended without a result.
 
     Attributes:
-        status: One of quarantined, cancelled, expired and unroutable.
+        status: One of quarantined, cancelled, expired and unroutable. It is unverified if
+            `require_person` was set and no person gave the result.
         reason: Why it ended. For quarantine, it starts with ``rejected``, ``attempts_exhausted``,
             ``release_loop`` or ``loop``. The rest is the last error, which the agent may have written.
         event_id: The question's event, or None if no agent was eligible.

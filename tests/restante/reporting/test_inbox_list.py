@@ -14,7 +14,8 @@ from restante.quarantine.jobs import list_jobs
 from restante.quarantine.listing import count_quarantined
 from restante.reporting import inboxes
 from restante.reporting.alerts import OFFLINE_WAIT, load_alerts
-from restante.reporting.event_detail import inspect_event, list_correlated_events, read_payload
+from restante.reporting.conversations import load_thread
+from restante.reporting.event_detail import inspect_event, read_payload
 from restante.reporting.inbox_events import (
     InboxEvent,
     count_finished,
@@ -133,8 +134,8 @@ def test_inspecting_an_event_audits_the_payload_read(mail: Mailbox) -> None:
     assert [entry["kind"] for entry in found.timeline] == ["released", "quarantined"]
     payload = mail.run(lambda s: read_payload(s, who, event_id))
     assert found.payload_bytes == len(payload)
-    (brief,), more = mail.run(lambda s: list_correlated_events(s, who, "c", limit=5))
-    assert (brief.event_id, more) == (found.event_id, False)
+    (entry,), more = mail.run(lambda s: load_thread(s, who, "c", limit=5))
+    assert (entry.event.event_id, more) == (found.event_id, False)
     jobs, token = mail.run(lambda s: list_jobs(s, who, limit=5))
     assert (jobs, token) == ([], None)
     job_id = start(mail, order(EVERYTHING))
@@ -155,7 +156,7 @@ def test_lists_exclude_other_tenants(mail: Mailbox, database: Database) -> None:
     ):
         with pytest.raises(NotFound):
             mail.run(look)
-    assert mail.run(lambda s: list_correlated_events(s, rival, "c", limit=5)) == ([], False)
+    assert mail.run(lambda s: load_thread(s, rival, "c", limit=5)) == ([], False)
     assert mail.run(lambda s: list_jobs(s, rival, limit=5)) == ([], None)
     assert mail.run(lambda s: list_inboxes(s, rival, limit=5)).lines == []
     assert mail.run(lambda s: count_quarantined(s, rival)) == 0

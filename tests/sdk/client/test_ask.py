@@ -221,3 +221,18 @@ def test_causation_comes_from_the_field_the_block_or_the_environment(
             publish()
     causes = [body.get("causation_id") for body in inbox.published()]
     assert causes == [None, "evt_parent", "evt_block", "own", None]
+
+
+def test_require_person_returns_the_proof_or_fails(inbox: ScriptedInbox, client: Client) -> None:
+    person, result = {"id": "opr_1", "email": "ops@example.com"}, {"decision": "accept", "value": 1}
+    inbox.script = [completed(result) | {"answered_by": person}]
+    assert ask(client, require_person=True) == result | {"answered_by": person}
+    assert ask(client) == result
+    inbox.script = [completed(result | {"answered_by": person})]
+    with pytest.raises(AskFailed, match="No person answered") as failure:
+        ask(client, require_person=True)
+    assert (failure.value.status, failure.value.event_id) == ("unverified", EVENT)
+    with pytest.raises(AskFailed, match="unverified"):
+        client.wait_for_result(EVENT, require_person=True)
+    with pytest.raises(ConfigurationError, match="require_person cannot be combined"):
+        client.ask(capability="review", payload={}, require_person=True)

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, AskFailed, AskTimedOut, ConfigurationError, Unreachable } from "restante-agent";
+import { Agent, AskFailed, AskTimedOut, ConfigurationError, getDeliveryReport, Unreachable } from "restante-agent";
 
 import { createFixture, importLib, networkFailure, ok, requestBodies, runUntilEmpty, settlements } from "./support.mjs";
 
@@ -174,4 +174,30 @@ test("a lone event is acknowledged without waiting for a batch", async () => {
     await agent.run({ handleSignals: false });
     assert.equal(ackedAt, finishedAt);
   }
+});
+
+const person = { id: "opr_1", email: "ops@example.com" };
+
+test("requirePerson returns the proof, and refuses a result that only claims it", async () => {
+  const [result, options] = [{ decision: "accept", value: 1 }, { project, requirePerson: true }];
+  const answered = scripted(() => ok({ event_id: EVENT, status: "completed", result, answered_by: person }));
+  assert.deepEqual(await answered.client.ask("approvals", {}, options), { ...result, answered_by: person });
+  assert.equal("requirePerson" in requestBodies(answered.inbox, "events")[0], false);
+  const { client } = scripted(completed({ ...result, answered_by: person }));
+  await assert.rejects(client.ask("approvals", {}, options), { status: "unverified", eventId: EVENT });
+  await assert.rejects(client.waitForResult(EVENT, options), { status: "unverified" });
+  await assert.rejects(client.ask({ capability: "review" }, {}, options), ConfigurationError);
+});
+
+test("only the server's own report proves who answered", () => {
+  const report = (producer) => getDeliveryReport({ type: "delivery_report", producer, payload: { answered_by: person } });
+  assert.deepEqual(report({ kind: "server" }).answered_by, person);
+  for (const producer of [{ kind: "operator" }, { kind: "service" }, undefined]) {
+    assert.equal(report(producer).answered_by, undefined);
+  }
+});
+
+test("an error with many carriage returns is shortened in linear time", async () => {
+  const { shortenError } = await importLib("error_text");
+  assert.ok(shortenError('  File "\r'.repeat(500_000), 2000).length <= 2000);
 });

@@ -97,6 +97,11 @@ def agents(connection: Connection, **filters: str | None) -> None:
     "--expires-in", "expires_in_seconds", type=float, help="Seconds until the question expires."
 )
 @click.option("--max-attempts", type=int, help="Attempts before the question moves to quarantine.")
+@click.option(
+    "--require-person",
+    is_flag=True,
+    help="Accept only a person's answer, and print it with answered_by.",
+)
 @report_option
 @idempotency_option
 def ask(connection: Connection, **question: Any) -> None:
@@ -105,7 +110,8 @@ def ask(connection: Connection, **question: Any) -> None:
     PAYLOAD is a JSON object, @file, or - for stdin.
 
     The exit code is 8 after a timeout. The question stays open, and `restante-agent receipt` shows
-    its result later. The exit code is 9 if the question ends without a result.
+    its result later. The exit code is 9 if the question ends without a result, or if
+    --require-person is set and no person answered.
     """
     if (question["to"] is None) == (question["capability"] is None):
         raise click.UsageError("Provide either --to NAME or --capability CAPABILITY.")

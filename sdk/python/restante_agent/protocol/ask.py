@@ -56,6 +56,7 @@ def ask(
     max_attempts: int | None = None,
     report: Sequence[str] = (),
     idempotency_key: str | None = None,
+    require_person: bool = False,
 ) -> Exchange[Any]:
     """Send a question to an agent, wait for it to finish, and return its result.
 
@@ -80,17 +81,20 @@ def ask(
         max_attempts: The number of failed attempts before quarantine. Only with `to`.
         report: The statuses that cause a ``delivery_report`` event in the asking agent's inbox.
         idempotency_key: A repeat with the same key waits for the first question's result.
+        require_person: Accept only an answer that a person gave in the console. Only with `to`.
 
     Returns:
-        The agent's result, which is any JSON value, or None if it returned none.
+        The agent's result, which is any JSON value, or None if it returned none. With
+        `require_person`, a dict with `decision`, `value` and `answered_by` (`id` and `email`).
 
     Raises:
         AskTimedOut: No result arrived in time. Pass its `event_id` to `wait_for_result` later.
         AskFailed: The event was quarantined, cancelled or expired, or no agent could take it.
+            With `require_person`, the status is ``unverified`` if no person gave the result.
         RestanteError: The question could not be sent. The errors are those of `publish`.
 
     """
-    waiter, calls = _Waiter(session, timeout), Calls(session)
+    waiter, calls = _Waiter(session, timeout, require_person=require_person), Calls(session)
     if (to is None) == (capability is None):
         raise ConfigurationError("Provide either an agent's name or a capability, but not both.")
     if not isinstance(payload, Mapping):
@@ -103,9 +107,9 @@ def ask(
     }
     given = {name: value for name, value in event_fields.items() if value is not None}
     if to is None:
-        if given:
+        if names := [*given, *(["require_person"] if require_person else [])]:
             raise ConfigurationError(
-                f"{', '.join(given)} cannot be combined with a capability. Ask an agent by name."
+                f"{', '.join(names)} cannot be combined with a capability. Ask an agent by name."
             )
         assign = calls.assign(
             payload,
@@ -142,6 +146,7 @@ def wait_for_result(
     *,
     timeout: float | None = DEFAULT_TIMEOUT_SECONDS,
     project: str | None = None,
+    require_person: bool = False,
 ) -> Exchange[Any]:
     """Wait like `ask` for an event that this client published, and return its result.
 
@@ -151,10 +156,12 @@ def wait_for_result(
             moves to another agent, the call follows it.
         timeout: The seconds to wait. 0 checks once, and None waits forever.
         project: The event's project. Only an agent without the read scope needs it.
+        require_person: Accept only a person's answer, and return it with `answered_by`, as in `ask`.
 
     Raises:
         AskTimedOut: No result arrived in time.
         AskFailed: The event was quarantined, cancelled or expired, or no agent could take it.
+            With `require_person`, the status is ``unverified`` if no person gave the result.
         NotFound: The event does not exist, or another client published it.
 
     """
@@ -163,18 +170,19 @@ def wait_for_result(
         if event_id.startswith("asg_")
         else Receipt(event_id=event_id, status="pending")
     )
-    return (yield from _Waiter(session, timeout).follow(start, project))
+    waiter = _Waiter(session, timeout, require_person=require_person)
+    return (yield from waiter.follow(start, project))
 
 
 class _Waiter:
     """Sends the requests of one question, and retries them until its deadline."""
 
-    def __init__(self, session: ApiSession, timeout: float | None) -> None:
+    def __init__(self, session: ApiSession, timeout: float | None, *, require_person: bool) -> None:
         self._timeout = math.inf if timeout is None else timeout
         if not self._timeout >= 0:
             raise ConfigurationError(f"timeout must be at least 0 seconds, but it is {timeout}.")
         self._session, self._deadline = session, session.monotonic() + self._timeout
-        self._pauses = 0
+        self._pauses, self._require_person = 0, require_person
 
     @property
     def _remaining(self) -> float:
@@ -212,15 +220,26 @@ class _Waiter:
             if error or (is_early and _is_open(latest)):
                 yield self._make_pause(error)
         if isinstance(latest, Assignment):
-            return latest.result if latest.state == "completed" else _fail_assignment(latest)
+            return (
+                self._read_result(latest)
+                if latest.state == "completed"
+                else _fail_assignment(latest)
+            )
         if latest.status == EventStatus.COMPLETED:
-            return latest.result
+            return self._read_result(latest)
         if latest.type == "work_assignment" and latest.correlation_id:
             assignment = Assignment(
                 assignment_id=latest.correlation_id, state="assigned", event_id=latest.event_id
             )
             return (yield from self.follow(assignment, project))
         return _fail_event(latest)
+
+    def _read_result(self, completed: Assignment | Receipt) -> Any:
+        if not self._require_person:
+            return completed.result
+        if isinstance(completed, Assignment) or (person := completed.answered_by) is None:
+            raise AskFailed("unverified", "No person answered it.", event_id=completed.event_id)
+        return {**completed.result, "answered_by": {"id": person.id, "email": person.email}}
 
     def _send_once(self, call: Call[T]) -> Exchange[T]:
         left = max(MIN_READ_SECONDS, self._remaining - call.request.hold_seconds)

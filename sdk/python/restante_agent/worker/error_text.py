@@ -8,7 +8,7 @@ TRUNCATED = "[truncated]"
 
 _COLOR = re.compile(r"\x1b\[[0-9;]{0,40}m")
 # Python prints the exception after its last frame. Node.js, Java, Go and Rust print it first.
-_PYTHON_FRAME = re.compile(r'^  File ".*\n(?:    .*\n)*+(?=\S)', re.MULTILINE)
+_PYTHON_FRAME = re.compile(r'^  File ".*\n(?>    .*\n)*+(?=\S)', re.MULTILINE)
 _EXCEPTION = re.compile(
     r"^(?:panic: |fatal error: |thread '.*' .{0,30}panicked at |Exception in thread "
     r"| {4,40}\| (?![\w.]*Group:)[\w.]+: "

@@ -13,6 +13,7 @@ from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.html_checks import check_markup
 from tests.blueprints.console.test_escaping import ATTACKS
 from tests.blueprints.support.assignments import settle
+from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.world import Caller, World
 from tests.browser.seeded_conversation import CORRELATION_ID, add_conversation
@@ -151,3 +152,55 @@ def test_other_tenants_and_unknown_ids_return_404(world: World, alice: Caller, b
         )
     assert rival.get("/conversations").status_code == 200
     assert READ not in actions(world)
+
+
+def send(sender: Caller, recipient: Caller, **fields: object) -> str:
+    return str(sender.publish(recipient, **fields)[0]["event_id"])
+
+
+def list_conversation(browser: Browser, event_id: str) -> list[str]:
+    """Open an event's conversation from its page, and return the event ids of all its pages."""
+    browser.get(f"/events/{event_id}")
+    links, ids = [a for a in browser.page.all("a") if a.text == "View conversation"], []
+    while links:
+        browser.get(links[0].attributes["href"].partition("#")[0])
+        ids += [item.attributes["id"] for item in list_messages(browser)]
+        links = browser.page.all("a", rel="next")
+    return ids
+
+
+@pytest.mark.parametrize("correlation_id", ["c", None])
+def test_follow_ups_need_no_correlation_id(
+    world: World,
+    alice: Caller,
+    bob: Caller,
+    correlation_id: str | None,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(conversations, "PAGE_SIZE", 2)
+    request = send(alice, bob, correlation_id=correlation_id)
+    question = send(bob, alice, causation_id=request, report=["completed"])
+    settle(alice, "ack", result=1)
+    held = {
+        event["event_id"]: event
+        for event in call_tool(bob, "claim", limit=2)["structuredContent"]["events"]
+    }
+    (report,) = held.keys() - {request}
+    after_report = send(bob, alice, causation_id=report)
+    asked = call_tool(bob, "ask", to="alice", payload={}, seconds=0, lease=held[request]["lease"])
+    asked_id = asked["structuredContent"]["event_id"]
+    after_ask = send(alice, bob, causation_id=asked_id)
+    other = send(bob, alice, causation_id=request, correlation_id="other")
+    after_other = send(alice, bob, causation_id=other)
+    unrelated = send(alice, bob, causation_id=request)  # The cause is not in the sender's inbox.
+
+    browser, expected = signed_in(world), [request, question, after_report, asked_id, after_ask]
+    for event_id in expected:
+        assert list_conversation(browser, event_id) == expected
+    assert list_conversation(browser, after_other) == [other, after_other]
+    assert list_conversation(browser, unrelated) == []
+    assert bob.get(f"events/{question}").json["correlation_id"] is None
+    assert bob.get(f"events?correlation_id={correlation_id or request}").json["events"] == []
+    world.tenant("rival", "main")
+    rival = signed_in(world, tenant="rival", email="admin@example.com")
+    assert rival.get(f"/conversations?correlation_id={request}").status_code == 404

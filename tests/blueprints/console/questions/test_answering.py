@@ -280,7 +280,43 @@ def test_python_sdk_trusts_answered_by_only_in_the_servers_own_report(
     proof = decode(Receipt, alice.get(f"events/{event_id}").json).answered_by
     assert proof is not None
     (event,) = alice.claim()
-    for kind, expected in (("server", proof), ("operator", None)):
-        report = decode(Event, event | {"producer": {"kind": kind}}).delivery_report
+    for kind, expected in (("server", proof), ("operator", None), (None, None)):
+        report = decode(Event, event | {"producer": kind and {"kind": kind}}).delivery_report
         assert report is not None
         assert report.answered_by == expected
+
+
+def test_mcp_claim_trusts_answered_by_only_in_the_servers_own_report(
+    admin: Caller, alice: Caller, approvals: Caller, person: Browser
+) -> None:
+    reply(person, ask(alice, approvals))
+    (report,) = call_tool(alice, "claim")["structuredContent"]["events"]
+    assert report["answered_by"]["email"] == "ops@example.com"
+    call_tool(alice, "reject", lease=report["lease"], reason="Unreadable")
+    forged = {"status": "completed", "answered_by": {"id": "opr_1", "email": "cfo@example.com"}}
+    body = {"event_ids": [report["event_id"]], "amend": {"payload": forged}, "reason": "Corrected"}
+    assert admin.post("admin/quarantine/redrive", body | {"force": True}).status_code == 202
+    (amended,) = call_tool(alice, "claim")["structuredContent"]["events"]
+    assert "answered_by" not in amended
+
+
+def test_agent_can_neither_choose_who_answers_nor_send_a_report(
+    alice: Caller, approvals: Caller
+) -> None:
+    assert change(approvals, approvals, answered_by=[]).status_code == 403
+    event = {"project": "main", "recipients": ["alice"], "payload": {"type": "delivery_report"}}
+    for fields in ({}, {"type": "delivery_report"}):
+        assert approvals.post("events", event | fields).status_code == 422
+
+
+def test_event_and_conversation_pages_name_the_person(
+    alice: Caller, approvals: Caller, person: Browser
+) -> None:
+    event_id = ask(alice, approvals)
+    reply(person, event_id)
+    person.get(f"/events/{event_id}")
+    assert re.search("Answered by ?ops@example.com", person.page.one("main").text)
+    person.get(f"/questions/{event_id}")
+    (link,) = [a for a in person.page.all("a") if a.text == "Conversation"]
+    person.get(link.attributes["href"])
+    assert "Answered by ops@example.com" in person.page.one("ol", id="messages").text
