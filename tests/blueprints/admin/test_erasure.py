@@ -64,6 +64,8 @@ OTHER_TEXT_TABLES = {
     "subscribe_ticket",
     "the audit log, which is permanent and gets no content": "audit_entry",
     "erased, and checked by the tests of questions": "answer",
+    "erased, and checked by the tests of webhook attempts": "callback_response",
+    "only headers that do not derive from content": "callback_attempt",
     "erased, but not filled here": "credential device_authorization form_draft refresh_family",
 }
 """The other tables with long text or binary columns, by the reason why the marker is not in them."""

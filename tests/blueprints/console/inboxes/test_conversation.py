@@ -183,7 +183,7 @@ def test_follow_ups_need_no_correlation_id(
     settle(alice, "ack", result=1)
     held = {
         event["event_id"]: event
-        for event in call_tool(bob, "claim", limit=2)["structuredContent"]["events"]
+        for event in call_tool(bob, "claim", limit=2)["structuredContent"]["leases"]
     }
     (report,) = held.keys() - {request}
     after_report = send(bob, alice, causation_id=report)

@@ -290,13 +290,13 @@ def test_mcp_claim_trusts_answered_by_only_in_the_servers_own_report(
     admin: Caller, alice: Caller, approvals: Caller, person: Browser
 ) -> None:
     reply(person, ask(alice, approvals))
-    (report,) = call_tool(alice, "claim")["structuredContent"]["events"]
+    (report,) = call_tool(alice, "claim")["structuredContent"]["leases"]
     assert report["answered_by"]["email"] == "ops@example.com"
     call_tool(alice, "reject", lease=report["lease"], reason="Unreadable")
     forged = {"status": "completed", "answered_by": {"id": "opr_1", "email": "cfo@example.com"}}
     body = {"event_ids": [report["event_id"]], "amend": {"payload": forged}, "reason": "Corrected"}
     assert admin.post("admin/quarantine/redrive", body | {"force": True}).status_code == 202
-    (amended,) = call_tool(alice, "claim")["structuredContent"]["events"]
+    (amended,) = call_tool(alice, "claim")["structuredContent"]["leases"]
     assert "answered_by" not in amended
 
 
