@@ -9,6 +9,7 @@ import pytest
 
 from restante.permissions.roles import Role
 from restante_agent.api_types import Event, Receipt, decode
+from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
@@ -287,7 +288,7 @@ def test_python_sdk_trusts_answered_by_only_in_the_servers_own_report(
 
 
 def test_mcp_claim_trusts_answered_by_only_in_the_servers_own_report(
-    admin: Caller, alice: Caller, approvals: Caller, person: Browser
+    world: World, admin: Caller, alice: Caller, approvals: Caller, person: Browser
 ) -> None:
     reply(person, ask(alice, approvals))
     (report,) = call_tool(alice, "claim")["structuredContent"]["leases"]
@@ -296,6 +297,7 @@ def test_mcp_claim_trusts_answered_by_only_in_the_servers_own_report(
     forged = {"status": "completed", "answered_by": {"id": "opr_1", "email": "cfo@example.com"}}
     body = {"event_ids": [report["event_id"]], "amend": {"payload": forged}, "reason": "Corrected"}
     assert admin.post("admin/quarantine/redrive", body | {"force": True}).status_code == 202
+    run_triage_jobs(world)
     (amended,) = call_tool(alice, "claim")["structuredContent"]["leases"]
     assert "answered_by" not in amended
 

@@ -88,7 +88,7 @@ def test_event_of_the_same_transaction_is_a_parent(mail: Mailbox) -> None:
     assert get_hops(mail, mail.run(publish_two)) == 1
 
 
-def test_only_a_possible_parent_costs_a_statement(mail: Mailbox, sender: Mailbox) -> None:
+def test_only_a_possible_parent_costs_statements(mail: Mailbox, sender: Mailbox) -> None:
     def count(cause: str | None) -> int:
         return len(
             record_statements(
@@ -97,7 +97,8 @@ def test_only_a_possible_parent_costs_a_statement(mail: Mailbox, sender: Mailbox
         )
 
     parent = sender.publish().public_id
-    assert count(None) == count("request-7") == count(parent) - 1
+    # One statement finds the parent, and one adds the event to its conversation.
+    assert count(None) == count("request-7") == count(parent) - 2
 
 
 @pytest.mark.parametrize("part", ["ack", "release", "reject"])
