@@ -3,6 +3,9 @@
 Publishing does not write the index. A background job copies each inbox's new events to it, and
 records in `search_mark` how far it got. Sequence numbers follow commit order, so the job misses no
 event. Searches read the events above that mark from the inbox itself.
+
+Claims, releases and acks do not write the index either, so the job also compares the open events
+with their entries. The rarer transitions call `store_state`.
 """
 
 from __future__ import annotations
@@ -14,7 +17,18 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import ColumnElement, Insert, Select, Table, delete, func, insert, select, update
+from sqlalchemy import (
+    ColumnElement,
+    Insert,
+    Select,
+    Table,
+    bindparam,
+    delete,
+    func,
+    insert,
+    select,
+    update,
+)
 from sqlalchemy.orm import Session
 
 from restante.cooperation import cooperative
@@ -22,7 +36,7 @@ from restante.inbox import indexes
 from restante.inbox.rows import join_content, select_by_pk
 from restante.lifecycle import PENDING_STATES, State
 from restante.storage.ids import not_self_test
-from restante.storage.mysql.statements import BulkInsert
+from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 from restante.storage.tables.search import KEY_BYTES, search_entry, search_mark, search_term
 from restante.storage.tenant_status import TenantStatus, load_tenant_status, not_suspended
@@ -170,20 +184,36 @@ def refresh_states(
     for condition in ranges:
         if len(rows) < limit:
             rows += connection.execute(query.where(condition).limit(limit - len(rows)))
-    changed: dict[int, list[bytes]] = {}
+    changed: dict[tuple[int, int], list[bytes]] = {}
     for row in rows:
         if (state := _indexed_state(row.current)) != row.state:
-            changed.setdefault(state, []).append(row.event_id)
-    for state, event_ids in changed.items():
+            changed.setdefault((row.state, state), []).append(row.event_id)
+    updated = sum(_replace_state(session, ids, *states) for states, ids in changed.items())
+    return updated, RefreshCursor(*rows[-1][:-1]) if len(rows) == limit else None
+
+
+def _replace_state(session: Session, event_ids: Sequence[bytes], old: int, new: int) -> int:
+    """Update the entries that still have the old state. Skip locked ones, to avoid a deadlock."""
+    connection, entry = session.connection(), search_entry.c
+    unchanged = connection.scalars(
+        select(entry.event_id)
+        .with_hint(search_entry, _BY_PK, "mysql")
+        .where(entry.event_id.in_(sorted(event_ids)), entry.state == old)
+        .with_for_update(skip_locked=True)
+    ).all()
+    if unchanged:
         connection.execute(
             update(search_entry)
             .with_hint(_BY_PK, dialect_name="mysql")
-            # Another job may have stored a final state meanwhile.
-            .where(entry.event_id.in_(sorted(event_ids)), entry.state < State.COMPLETED.value)
-            .values(state=state)
+            .where(entry.event_id.in_(unchanged))
+            .values(state=new)
         )
-    cursor = RefreshCursor(*rows[-1][:-1]) if len(rows) == limit else None
-    return sum(map(len, changed.values())), cursor
+    return len(unchanged)
+
+
+def store_state(session: Session, event_id: bytes, state: State) -> None:
+    """Store the new state of a locked event, if it is indexed. This adds no round trip."""
+    _STORE_STATE.defer(session, {"event": event_id, "new_state": _indexed_state(state.value)})
 
 
 def erase_keys(session: Session, recipient_id: bytes, event_id: bytes) -> None:
@@ -265,3 +295,8 @@ def _indexed_state(state: int) -> int:
 
 _BY_PK = "FORCE INDEX (PRIMARY)"
 _INSERT_ENTRIES = BulkInsert(search_entry, *search_entry.c.keys())
+_STORE_STATE = CompiledStatement(
+    update(search_entry)
+    .where(search_entry.c.event_id == bindparam("event"))
+    .values(state=bindparam("new_state"))
+)

@@ -35,6 +35,7 @@ from restante.inbox.rows import (
     select_by_pk,
     update_event,
 )
+from restante.inbox.search_index import store_state
 from restante.inbox.task_events import emit_task_event
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import ClaimEnd, State, backoff_ceiling
@@ -159,6 +160,7 @@ def cancel_or_expire(
 ) -> TransitionResult:
     """Cancel or expire an event, and send a delivery report if the producer asked for one."""
     _end_lease(session, row, state=state, finished_at=now)
+    store_state(session, row.event_id, state)
     leave_ordering_keys(session, [row], keys)
     reports.send_report(session, row, state, now, reason=reason)
     emit_finished(session, row, state, reason=reason)
@@ -197,6 +199,7 @@ def quarantine(
     source = MetricSource(row.recipient_id, row.project_id, now)
     record_metric(session, EngineMetric.QUARANTINED, reason, source=source)
     _end_lease(session, row, state=State.QUARANTINED, claim_ended_by=_ended_by(failure))
+    store_state(session, row.event_id, State.QUARANTINED)
     failures.record_failure(session, row, failure, now, quarantine_reason=reason)
     failures.add_timeline_entry(
         session,

@@ -22,6 +22,7 @@ from restante.inbox.rows import (
     select_by_pk,
     update_event,
 )
+from restante.inbox.search_index import store_state
 from restante.lifecycle import State
 from restante.notifications.notify import notify
 from restante.storage.clock import database_now
@@ -110,6 +111,7 @@ def redrive(
     else:
         values["due_at"] = row.expires_at
     update_event(session, row, values)
+    store_state(session, event_id, state)
     envelope = reset_hops(found.row.envelope)
     session.connection().execute(_UPDATE_CONTENT, {**primary_key(row), "envelope": envelope})
     if is_blocked and key is not None:

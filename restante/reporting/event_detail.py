@@ -176,7 +176,7 @@ def load_content(
     if not rules:
         row = found.row
         return EventContent(payload, getattr(row, "result", None), getattr(row, "progress", None))
-    rules = _extend_rules(found, rules)
+    rules = extend_rules(found.row.envelope, rules)
     return EventContent(None if payload is None else redact(payload, rules), None, None, rules)
 
 
@@ -220,7 +220,7 @@ def read_patched(
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     before: bytes = found.row.payload or b""
     after = patch_payload(before, patch, max_bytes=context(session).limits.max_payload_bytes)
-    rules = _extend_rules(found, load_redacted_paths(session, administrator))
+    rules = extend_rules(found.row.envelope, load_redacted_paths(session, administrator))
     _audit_read(session, administrator, found, before)
     return PayloadDiff(redact(before, rules), redact(after, rules), rules)
 
@@ -234,9 +234,9 @@ def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:
     return payload
 
 
-def _extend_rules(found: rows.LocatedEvent, rules: tuple[str, ...]) -> tuple[str, ...]:
+def extend_rules(envelope: bytes, rules: tuple[str, ...]) -> tuple[str, ...]:
     """Return the redaction rules for an event. With any rule, a report's result is withheld too."""
-    if rules and orjson.loads(found.row.envelope)["type"] == reports.EVENT_TYPE:
+    if rules and orjson.loads(envelope)["type"] == reports.EVENT_TYPE:
         return (*rules, "/result")
     return rules
 

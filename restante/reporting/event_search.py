@@ -25,7 +25,6 @@ from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.read import effective_row_state
 from restante.inbox.rows import join_content, select_by_event_id, select_by_pk
 from restante.inbox.search_index import (
-    OPEN_STATES,
     TermKind,
     fold_key,
     hash_term,
@@ -51,7 +50,9 @@ CHUNK_SIZE = 500
 COUNT_CAP = 2_000
 """The number of entries that are counted to compare the indexes of combined filters."""
 RECENT_CHANGES = 200
-"""The number of events in each open state that a status filter checks for a recent change."""
+"""The number of pending events, and of claimed ones, that a status filter checks for a change."""
+_CHANGED_BY_CONSUMERS = (State.CLAIMABLE, State.CLAIMED, State.COMPLETED)
+"""The states that reach the index only through the background job."""
 
 _Candidate = tuple[EventKey, bool]
 """An examined event, and whether it matches."""
@@ -84,12 +85,14 @@ class Matches:
         resume_after: Where the next step starts, or None if there are no more events.
         reached_limit: The step ended because it had examined SCAN_LIMIT entries.
         omits_recent: The index is so far behind that some recent events were not searched.
+        may_lag: Too many events are open to check them all for a recent claim, release or ack.
     """
 
     keys: list[EventKey]
     resume_after: EventKey | None = None
     reached_limit: bool = False
     omits_recent: bool = False
+    may_lag: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,13 +101,15 @@ class EventPage:
 
     Attributes:
         searched_to: The time that the search reached, if a limit ended the page early.
-        omits_recent: The index is so far behind that some recent events were not searched.
+        omits_recent: See `Matches`.
+        may_lag: See `Matches`.
     """
 
     events: list[ListedEvent]
     next_page_token: str | None = None
     searched_to: datetime | None = None
     omits_recent: bool = False
+    may_lag: bool = False
 
 
 def list_tenant_events(
@@ -127,23 +132,8 @@ def list_tenant_events(
         encode_position(session, administrator, filters, found.resume_after),
         found.resume_after.available_at if found.resume_after and found.reached_limit else None,
         found.omits_recent,
+        found.may_lag,
     )
-
-
-def iter_event_ids(
-    session: Session, administrator: Administrator, filters: EventFilter
-) -> Iterator[bytes]:
-    """Yield the ids of all events that the list shows for a filter, in the same order.
-
-    The work is not bounded, so the caller must stop at its own limit. Like the list, it can miss
-    recent events while the index is far behind.
-    """
-    after = None
-    while True:
-        found = find_matches(session, administrator, filters, limit=SCAN_LIMIT, after=after)
-        yield from (key.event_id for key in found.keys)
-        if (after := found.resume_after) is None:
-            return
 
 
 def find_matches(
@@ -244,10 +234,15 @@ class _Search:
         name, condition = self._choose_index()
         indexed, horizon = self._collect(self._walk(lambda a, n: self._scan(name, condition, a, n)))
         keys.update(indexed)
+        may_lag = False
         if name == "state":
-            keys.update(self._match_ids(self._select_recent_changes()))
+            # An event that is older than a full page cannot be on it.
+            oldest = indexed[-1] if len(indexed) > self.limit else horizon
+            changed, may_lag = self._find_recent_changes(oldest)
+            keys.update(changed)
         newest = sorted((key for key in keys if horizon is None or key >= horizon), reverse=True)
-        return replace(self._build_matches(newest, horizon), omits_recent=unindexed.is_partial)
+        matches = self._build_matches(newest, horizon)
+        return replace(matches, omits_recent=unindexed.is_partial, may_lag=may_lag)
 
     def find_scheduled(self) -> Matches:
         event, filters = scheduled_event.c, self.filters
@@ -305,7 +300,6 @@ class _Search:
         """Return the name and condition of the index that has the fewest entries for the filter."""
         entry, filters, tenant_id = search_entry.c, self.filters, self.administrator.tenant_id
         in_tenant = entry.tenant_id == tenant_id
-        # A tie goes to the first. The states come last, because they can be out of date.
         choices: dict[str, ColumnElement[bool]] = {}
         for name in ("correlation_id", "ordering_key"):
             if key := getattr(filters, name):
@@ -325,6 +319,8 @@ class _Search:
             name: self._count(self._select_entries(name, condition, self.after, COUNT_CAP))
             for name, condition in choices.items()
         }
+        if min(count for name, count in counts.items() if name != "state") < COUNT_CAP:
+            choices.pop("state", None)  # It is the only index that can be out of date.
         return min(choices.items(), key=lambda choice: counts[choice[0]])
 
     def _indexed_state(self) -> State | None:
@@ -356,24 +352,36 @@ class _Search:
         query = self._select_entries(index, condition, after, limit)
         return query.with_only_columns(entry.available_at, entry.event_id, matches)
 
-    def _select_recent_changes(self) -> Select[Any]:
-        """Select the ids of events that may have entered the wanted state since the job saw them."""
+    def _find_recent_changes(self, oldest: EventKey | None) -> tuple[list[EventKey], bool]:
+        """Return the matches that have another state in the index, and whether more may exist."""
         entry, wanted = search_entry.c, self._indexed_state()
-        in_tenant = entry.tenant_id == self.administrator.tenant_id
-        parts = [
-            self._select_entries(
-                "state", in_tenant & (entry.state == state.value), self.after, RECENT_CHANGES
-            )
-            for state in OPEN_STATES
-            if state is not wanted
-        ]
         if wanted is State.QUARANTINED:
-            parts = [self._select_failures(RECENT_CHANGES)]
-        elif wanted is State.CLAIMED:
-            leases = indexes.select_events(lease_entry, agent_inbox.c.event_id)
-            in_projects = lease_entry.c.project_id.in_(self._select_projects())
-            parts.append(leases.where(in_projects).limit(RECENT_CHANGES))
-        return select(union_all(*(select(p.subquery().c.event_id) for p in parts)).subquery())
+            return self._match_ids(self._select_failures(RECENT_CHANGES)), False
+        if wanted is State.CLAIMED:
+            leases = self._select_leases()
+            is_partial = self._count(leases.limit(RECENT_CHANGES + 1)) > RECENT_CHANGES
+            return self._match_ids(leases.limit(RECENT_CHANGES)), is_partial
+        parts, is_partial = [], False
+        for state in (each for each in (State.CLAIMABLE, State.CLAIMED) if each is not wanted):
+            is_open = (entry.tenant_id == self.administrator.tenant_id) & (
+                entry.state == state.value
+            )
+            if oldest is not None:
+                is_open &= entry.available_at >= oldest.available_at
+            newest = self._select_entries("state", is_open, self.after, RECENT_CHANGES + 1)
+            if self._count(newest) <= RECENT_CHANGES:
+                parts.append(newest)
+            else:  # Consumers work at the old end of a backlog, or at the new end if they keep up.
+                half, is_partial = newest.limit(RECENT_CHANGES // 2), True
+                parts += half, half.order_by(None).order_by(entry.available_at, entry.event_id)
+        ids = select(union_all(*(select(part.subquery().c.event_id) for part in parts)).subquery())
+        return self._match_ids(ids), is_partial and wanted in _CHANGED_BY_CONSUMERS
+
+    def _select_leases(self) -> Select[Any]:
+        leases = indexes.select_events(lease_entry, agent_inbox.c.event_id)
+        if self.filters.recipient_id is not None:
+            leases = leases.where(lease_entry.c.recipient_id == self.filters.recipient_id)
+        return leases.where(lease_entry.c.project_id.in_(self._select_projects()))
 
     def _select_failures(self, limit: int) -> Select[Any]:
         by_cause = FailureFilter(failure_signature=self.filters.cause)

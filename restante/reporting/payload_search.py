@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-import orjson
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
@@ -19,10 +18,10 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.cooperation import cooperative
-from restante.inbox import reports
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
+from restante.reporting.event_detail import extend_rules
 from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.event_search import (
     EventPage,
@@ -124,6 +123,7 @@ def search_payloads(
         encode_position(session, administrator, filters, resume_after),
         None if resume_after is None else resume_after.available_at,
         found.omits_recent,
+        found.may_lag,
     )
     return PayloadResults(page, payloads, searched, without_payload, bool(rules))
 
@@ -160,8 +160,7 @@ def _iter_payloads(
                 if row is None or row.payload in (None, b"null"):
                     yield key, None, 0
                 else:
-                    is_report = orjson.loads(row.envelope)["type"] == reports.EVENT_TYPE
-                    hidden = (*rules, "/result") if rules and is_report else rules
+                    hidden = extend_rules(row.envelope, rules)
                     yield key, redact(row.payload, hidden), len(row.payload)
 
 

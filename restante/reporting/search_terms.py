@@ -2,25 +2,34 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
-from typing import Any
 
 import orjson
-from sqlalchemy import select
+from sqlalchemy import String, cast, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.accounts.projects import load_projects
 from restante.cooperation import cooperative
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import iter_envelopes, join_content, select_by_pk
 from restante.inbox.search_index import TermKind, fold_key, read_sender, use_index
 from restante.permissions.roles import Permission
 from restante.reporting.unindexed_events import find_unindexed
-from restante.storage.tables.inbox import agent_inbox, event_content, event_correlation
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    event_content,
+    event_correlation,
+    scheduled_event,
+)
 from restante.storage.tables.search import search_entry, search_term
+from restante.storage.text import contains_text
 
 MAX_TERMS = 5_000
 """The number of a tenant's event types, and of its senders, that are searched."""
+MAX_SCHEDULED = 500
+"""The number of scheduled events that are searched. The index does not have them."""
 KEY_FIELDS = ("correlation_id", "ordering_key")
 
 
@@ -54,7 +63,8 @@ def find_event_values(
     """
     administrator.require(Permission.EVENTS_READ)
     tenant_id = administrator.tenant_id
-    envelopes = _load_unindexed_envelopes(session, tenant_id)
+    stored = _load_unindexed(session, tenant_id) | _load_scheduled(session, tenant_id, text)
+    envelopes = [orjson.loads(envelope) for envelope in cooperative(stored)]
     values = {
         kind.value: list_terms(session, administrator, kind, limit=MAX_TERMS) for kind in TermKind
     }
@@ -74,14 +84,31 @@ def find_event_values(
     return {field: rank_matches(text, found)[:limit] for field, found in values.items()}
 
 
-def _load_unindexed_envelopes(session: Session, tenant_id: bytes) -> list[dict[str, Any]]:
+def _load_unindexed(session: Session, tenant_id: bytes) -> set[bytes]:
     query = join_content(select_by_pk(agent_inbox.c.recipient_id, event_content.c.envelope))
-    stored = {
+    return {
         row.envelope
         for condition in find_unindexed(session, tenant_id).conditions()
         for row in session.connection().execute(query.where(condition))
     }
-    return [orjson.loads(envelope) for envelope in cooperative(stored)]
+
+
+def _load_scheduled(session: Session, tenant_id: bytes, text: str) -> set[bytes]:
+    """Return the envelopes that contain `text`, among those of MAX_SCHEDULED scheduled events."""
+    event = scheduled_event.c
+    project_ids = [each.id for each in load_projects(session, tenant_id).values()]
+    hint = "FORCE INDEX (ix_restante_scheduled_event_project_id_due_at_event_id)"
+    soonest = (
+        select(cast(event.envelope, String).label("text"))
+        .with_hint(scheduled_event, hint, "mysql")
+        .where(event.project_id.in_(project_ids), event.due_at.is_not(None))
+        .order_by(event.project_id, event.due_at)
+        .limit(MAX_SCHEDULED)
+        .subquery()
+    )
+    escaped = json.dumps(text, ensure_ascii=False)[1:-1]
+    query = select(soonest.c.text).where(contains_text(soonest.c.text, escaped))
+    return {envelope.encode() for envelope in session.connection().scalars(query)}
 
 
 def _find_by_prefix(

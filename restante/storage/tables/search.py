@@ -20,7 +20,7 @@ search_entry = Table(
     Column("sequence_number", Number, nullable=False),
     Column("project_id", Id, nullable=False),
     Column("available_at", Instant, nullable=False),
-    # The state that the job last saw. All pending states are stored as claimable.
+    # The last known state. All pending states are stored as claimable.
     Column("state", SmallInteger, nullable=False),
     # The keys of the event's rows in search_term.
     Column("type_hash", BINARY(8), nullable=False),

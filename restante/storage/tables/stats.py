@@ -95,7 +95,7 @@ inbox_depth = Table(
     Column("scheduled", Number, nullable=False),
     Column("claimed", Number, nullable=False),
     Column("quarantined", Number, nullable=False),
-    # Pending plus scheduled events.
+    # The larger of `pending` and `scheduled`.
     Column("unsettled", Number, nullable=False),
     # When the oldest pending event became available.
     Column("oldest_at", Instant, nullable=True),

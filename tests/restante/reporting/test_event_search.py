@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -14,8 +15,10 @@ from restante.inbox.search_index import index_events, list_unindexed
 from restante.lifecycle import Status
 from restante.operations.restore import restore_inboxes
 from restante.permissions.roles import Role
+from restante.quarantine.redrive import redrive
 from restante.reporting import event_search
 from restante.reporting.event_filter import EventFilter
+from restante.reporting.search_terms import find_event_values
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.search import search_entry, search_term
 from restante_server.jobs import search_index
@@ -41,10 +44,7 @@ def find(mail: Mailbox, **filters: Any) -> list[bytes | None]:
         )
         found += [decode_id(Prefix.EVENT, event.event_id) for event in page.events]
         if (token := page.next_page_token) is None:
-            break
-    wanted = EventFilter(**filters)
-    assert mail.run(lambda s: list(event_search.iter_event_ids(s, administrator, wanted))) == found
-    return found
+            return found
 
 
 def read_column(mail: Mailbox, column: Any) -> list[Any]:
@@ -84,9 +84,55 @@ def test_status_filter_sees_changes_after_indexing(
     mail.cancel(expected[Status.CANCELLED][0])
     assert {status: find(mail, status=status) for status in expected} == expected
     mail.run_due()
-    assert SearchIndexJob(database).run_once() == {"indexed": 0, "updated": 5}
+    assert SearchIndexJob(database).run_once() == {"indexed": 0, "updated": 2}
     monkeypatch.setattr(event_search, "RECENT_CHANGES", 0)
     assert {status: find(mail, status=status) for status in expected} == expected
+
+
+def test_rare_transitions_reach_the_index_without_the_job(
+    database: TestDatabase, mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(event_search, "RECENT_CHANGES", 0)
+    rejected, cancelled = (mail.publish().event_id for _ in range(2))
+    expired = mail.publish(expires_in_seconds=60).event_id
+    SearchIndexJob(database).run_once()
+    pass_time(database, 61)
+    mail.run_due()
+    mail.reject(mail.take_one())
+    mail.cancel(cancelled)
+    assert find(mail, status=Status.QUARANTINED) == [rejected]
+    assert find(mail, status=Status.CANCELLED) == [cancelled]
+    assert find(mail, status=Status.EXPIRED) == [expired]
+    mail.run(lambda s: redrive(s, mail.tenant.id, rejected, actor="test", reason="fixed"))
+    assert find(mail, status=Status.PENDING) == [rejected]
+
+
+def test_completions_in_a_large_backlog_are_found_or_announced(
+    database: TestDatabase, mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(event_search, "RECENT_CHANGES", 2)
+    oldest, rare, *_ = (mail.publish(type=name).event_id for name in ("a", "rare", "a", "a"))
+    SearchIndexJob(database).run_once()
+    for _ in range(2):
+        mail.ack(mail.take_one())
+    assert find(mail, status=Status.COMPLETED, type="rare") == [rare]
+    assert find(mail, status=Status.COMPLETED) == [oldest]
+    administrator = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    completed = EventFilter(status=Status.COMPLETED)
+    search = partial(event_search.list_tenant_events, administrator=administrator, limit=7)
+    assert mail.run(partial(search, filters=completed)).may_lag
+    SearchIndexJob(database).run_once()
+    assert find(mail, status=Status.COMPLETED) == [rare, oldest]
+    assert not mail.run(partial(search, filters=completed)).may_lag
+
+
+def test_values_of_scheduled_events_are_found(database: TestDatabase, mail: Mailbox) -> None:
+    mail.publish(type="yearly.report", ordering_key='Yearly "ü"', delay_seconds=3_600)
+    make_tenant(database).agent().publish(type="yearly.foreign", delay_seconds=3_600)
+    administrator = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    search = partial(find_event_values, administrator=administrator, limit=5)
+    assert mail.run(partial(search, text="EARLY"))["type"] == ["yearly.report"]
+    assert mail.run(partial(search, text='yearly "ü'))["ordering_key"] == ['Yearly "ü"']
 
 
 def test_erasing_and_archiving_clear_the_index(database: TestDatabase, mail: Mailbox) -> None:
