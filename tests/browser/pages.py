@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
 from flask import Flask
+from werkzeug.routing import Rule
 
 from blueprints.api.auth import get_access
 from restante.permissions.roles import Role, role_allows
@@ -13,6 +15,11 @@ NO_PAGES = frozenset({"/live", "/consent"})
 """A stream, and a redirect that needs an OAuth request. See test_consent_page.py for its target."""
 ORDERS = frozenset(f"/quarantine/{verb}" for verb in ("redrive", "amend", "discard"))
 """Bulk action pages, which are opened for all quarantined events."""
+
+
+def build_url(rule: Rule, values: Mapping[str, str]) -> str:
+    """Build the rule's URL. A KeyError names a variable that has no value."""
+    return re.sub(r"<(?:[^<>]*:)?(\w+)>", lambda variable: values[variable[1]], rule.rule)
 
 
 def pages_of(app: Flask, role: Role, ids: Mapping[str, str]) -> list[str]:
@@ -26,10 +33,7 @@ def pages_of(app: Flask, role: Role, ids: Mapping[str, str]) -> list[str]:
             continue
         if rule.rule in NO_PAGES or not rule.arguments <= ids.keys():
             continue
-        path = rule.rule
-        for name in rule.arguments:
-            start = path.index("<")
-            path = path[:start] + ids[name] + path[path.index(">") + 1 :]
+        path = build_url(rule, ids)
         found.append(f"{path}?all=yes" if path in ORDERS else path)
     if "question_id" in ids and role is not Role.PLATFORM_ADMIN:
         found.append(f"/questions/{ids['question_id']}")

@@ -13,6 +13,7 @@ from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.side_effects import ChangeWatcher
 from tests.blueprints.support.world import World, unknown_id
+from tests.browser.pages import build_url
 
 pytestmark = pytest.mark.slow
 
@@ -52,15 +53,6 @@ def session_routes(world: World) -> list[tuple[Rule, str, Access]]:
                 (rule, method, access) for method in sorted(rule.methods or ()) if method != "HEAD"
             ]
     return found
-
-
-def build_url(rule: Rule, ids: dict[str, str]) -> str:
-    """Build the rule's URL. A KeyError names a variable that has no example."""
-    path = rule.rule
-    for name in rule.arguments:
-        start = path.index("<")
-        path = path[:start] + ids[name] + path[path.index(">") + 1 :]
-    return path
 
 
 @pytest.fixture

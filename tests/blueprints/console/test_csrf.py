@@ -21,6 +21,7 @@ from tests.blueprints.console.support.browser import (
     make_operator,
     signed_in,
 )
+from tests.browser.pages import build_url
 from tests.blueprints.support.world import World, verbs
 
 UNSAFE = ("POST", "PUT", "PATCH", "DELETE")
@@ -37,11 +38,7 @@ def routes(world: World, *methods: str) -> list[tuple[Rule, str]]:
 
 def placeholder_url(rule: Rule) -> str:
     """Build a URL for the rule with IDs that do not exist."""
-    path = rule.rule
-    for argument in rule.arguments:
-        start = path.index("<")
-        path = path[:start] + f"x-{argument}" + path[path.index(">") + 1 :]
-    return path
+    return build_url(rule, {name: f"x-{name}" for name in rule.arguments})
 
 
 def dump_tables(world: World, *left_out: str) -> dict[str, list[Any]]:
