@@ -17,7 +17,13 @@ from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
 
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.seed import without_fsync
-from bench.scenarios.console_data import AGENTS, SEARCHES, SPIKE_SIGNATURE, seed_tenant
+from bench.scenarios.console_data import (
+    AGENTS,
+    SEARCHES,
+    SPIKE_SIGNATURE,
+    seed_questions,
+    seed_tenant,
+)
 from blueprints.api.auth import get_access
 from restante.permissions.roles import Role
 from restante.stats.samples import latest_samples
@@ -41,8 +47,8 @@ UNBOUNDED_PAGES = {
     "/audit/verification",
 }
 """Skipped, because dry runs and audit verification must read every row that they cover."""
-DRAFT_PAGE = "/sign-in/again/kept/<draft_id>"
-"""Skipped, because it only shows a form that was saved during re-authentication."""
+DRAFT_VARIABLE = "draft_id"
+"""Pages with this variable are skipped. They only show a form that was saved during a sign-in."""
 SIGN_IN_INTERVAL_SECONDS = 120.0
 MAX_VARIANTS = 4
 """The number of values to try for each combination of query parameters."""
@@ -85,6 +91,8 @@ class Console:
             make_operator(self.world, role=Role.TENANT_ADMIN),
             make_operator(self.world, None, Role.PLATFORM_ADMIN, "root@example.com"),
         )
+        self.ids["question_id"] = seed_questions(self.world, self._operators[0])
+        del self.ids[DRAFT_VARIABLE]
         self._sampler = SamplerJob(self.world.state.database)
         self._next_sample_at = self._next_sign_in_at = 0.0
         self.refresh()
@@ -139,8 +147,8 @@ def _discover_pages(console: Console) -> dict[str, str]:
     for rule in app.url_map.iter_rules():
         access = get_access(app.view_functions[rule.endpoint])
         is_page = access is not None and access.session and "GET" in (rule.methods or ())
-        is_measured = is_page and rule.rule not in {*NO_PAGES, DRAFT_PAGE}
-        if is_measured and not rule.arguments <= console.ids.keys():
+        is_measured = is_page and rule.rule not in NO_PAGES
+        if is_measured and not rule.arguments <= {*console.ids, DRAFT_VARIABLE}:
             raise RuntimeError(f"The seed data has no example id for {rule.rule}.")
     pages = {
         _to_template(url, console.ids): url
@@ -148,7 +156,6 @@ def _discover_pages(console: Console) -> dict[str, str]:
         for url in pages_of(app, role, console.ids)
         if url.startswith("/platform") is (role is Role.PLATFORM_ADMIN)
     }
-    del pages[DRAFT_PAGE.replace("<", "{").replace(">", "}")]
     urls = {template: _first_page_url(template, console.ids) for template in SEARCHES}
     for template, url in pages.items():
         browser = console.browser_for(url)

@@ -17,25 +17,33 @@ from sqlalchemy import Connection, Table, insert, select, text, update
 from bench.harness.seed import EVENTS_PER_CLONE, clone_agent
 from bench.harness.tables import CONTENT, EVENTS, FAILURES, INBOX, PROJECTS, SCHEDULED
 from restante.accounts.agents import create_agent
+from restante.accounts.names import find_agent_id_by_name
+from restante.accounts.operators import Operator
 from restante.audit.chain import entry_hash
 from restante.coordination.assignments import AssignmentState
+from restante.lifecycle import Status
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, decode_id, encode_id, new_ids
+from restante.storage.tables.accounts import principal
 from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.tables.coordination import assignment, room, room_post
-from restante.storage.tables.inbox import agent_inbox, event_content, inbox
+from restante.storage.tables.inbox import agent_inbox, event_content, event_correlation, inbox
+from restante.storage.tables.questions import answer, answerer
 from restante.storage.tables.webhooks import callback_attempt
 from restante.storage.transaction import Session
+from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.resources import Resources
 from tests.blueprints.support.route_requests import ALL_VERBS
-from tests.blueprints.support.world import World, verbs
+from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.entries import insert_missing_entries
 from tests.support.sample_history import write_sample_history
 from tests.support.search_entries import index_with_sql
 
 AGENTS = 300
 INSERT_BATCH = 5_000
+FULL_PAGE = 30
+"""Enough rows to fill a page, so that the small tenant renders as much as the large one."""
 PER_THOUSAND = {"scheduled": 10, "audit": 500, "attempts": 50, "assignments": 60, "posts": 60}
 """Related rows per 1,000 events."""
 SPIKE_SIGNATURE = sha256(b"1").hexdigest()[:32]
@@ -61,19 +69,26 @@ _ENVELOPE = (
     " IF({rare}, 'rare-key', CONCAT('account-', {n} % 1000)))"
 ).format(rare=_IS_RARE, n="sequence_number")
 """Fills the placeholders of an envelope. Thirty old events have rare values, in a tenant of any size."""
-SEARCHES = (
-    *("/events?type=rare.type", "/events?sender=rare-sender", "/events?type=none"),
-    *("/events?correlation_id=rare-thread", "/events?ordering_key=rare-key"),
-    *("/events?type=rare.type&state=completed&project=main", "/events?inbox={agent_id}"),
-    *(f"/search?q={text}" for text in ("worker-1", "rare", "order-", "e_schema", "nothing")),
+_EVENT_FILTERS = (
+    *("type=rare.type", "type=type.1", "type=none", "sender=rare-sender", "sender=sender-1"),
+    *("correlation_id=rare-thread", "ordering_key=rare-key", "inbox={agent_id}", "project=other"),
+    *("cause={signature}", "since=2020-01-01&until=2100-01-01", "hours=168"),
+    *(f"state={status}" for status in Status),
+    *("type=rare.type&state=completed&project=main", "inbox={agent_id}&state=completed"),
 )
-"""Searches that no page links to."""
+_QUERIES = ("worker-1", "rare", "order-", "account-", "e_schema", "nothing")
+SEARCHES = (
+    *(f"/events?{query}" for query in _EVENT_FILTERS),
+    *(f"/search?q={text}" for text in _QUERIES),
+    "/conversations?correlation_id=rare-thread",
+)
+"""Searches that are measured whether or not a page links to them."""
 
 
 def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGENTS) -> None:
     """Fill the tenant. The agent of `home` gets the largest inbox."""
     run = world.state.database.run
-    counts = {name: max(1, events * share // 1_000) for name, share in PER_THOUSAND.items()}
+    counts = {name: max(FULL_PAGE, events * share // 1_000) for name, share in PER_THOUSAND.items()}
     clones = max(0, agents - AGENTS)
     events -= clones * EVENTS_PER_CLONE
     tenant_id = world.tenants["acme"]
@@ -91,6 +106,7 @@ def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGE
         for number, (agent_id, count) in reversed(inboxes):
             _insert_events(connection, number, agent_id, count, first)
         _insert_failures(connection, tenant_id)
+        _insert_correlations(connection, tenant_id, first)
         _insert_scheduled(connection, first, counts["scheduled"])
         connection.execute(text("DROP TABLE numbers"))
         connection.commit()
@@ -108,6 +124,27 @@ def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGE
     with world.state.database.engine.connect() as connection:
         names = connection.execute(text("SHOW TABLES")).scalars().all()
         connection.execute(text(f"ANALYZE TABLE {', '.join(names)}")).all()
+
+
+def seed_questions(world: World, person: Operator) -> str:
+    """Let a person answer the second largest inbox, and return the id of a question in it."""
+    run = world.state.database.run
+    agent_id = run(lambda s: find_agent_id_by_name(s, world.tenants["acme"], "worker-001"))
+    statements = (
+        f"INSERT INTO {answerer.name} (agent_id, operator_id) VALUES (:r, :o)",
+        f"UPDATE {principal.name} SET answered_by_people = TRUE WHERE principal_id = :r",
+        (
+            f"INSERT INTO {answer.name} SELECT event_id, :r, :o, :email, 'accept', 'Deploy?',"
+            f" available_at, UNHEX(SHA2(event_id, 256)) FROM {EVENTS}"
+            " WHERE recipient_id = :r AND state = 6"
+        ),
+    )
+    values = {"r": agent_id, "o": person.id, "email": person.email}
+    run(lambda s: [s.connection().execute(text(statement), values) for statement in statements])
+    asker = world.service("acme", "asker", ["tenant:events:publish"])
+    recipient = Caller(world.client, encode_id(Prefix.AGENT, agent_id), secret="")
+    ids = [ask(asker, recipient, report=[]) for _ in range(FULL_PAGE)]
+    return ids[0]
 
 
 def _create_agent(session: Session, tenant_id: bytes, number: int) -> bytes:
@@ -198,6 +235,20 @@ def _insert_failures(connection: Connection, tenant_id: bytes) -> None:
             " WHERE a.state = 5 AND f.event_id IS NULL) source"
         ),
         {"t": tenant_id},
+    )
+    connection.commit()
+
+
+def _insert_correlations(connection: Connection, tenant_id: bytes, recipient_id: bytes) -> None:
+    """Make the events of one inbox part of conversations."""
+    value = "JSON_UNQUOTE(JSON_EXTRACT(CONVERT(envelope USING utf8mb4), '$.correlation_id'))"
+    connection.execute(
+        text(
+            f"INSERT IGNORE INTO {event_correlation.name} SELECT :t, UNHEX(SHA2({value}, 256)),"
+            f" event_id FROM {EVENTS} JOIN {CONTENT} USING (recipient_id, sequence_number)"
+            f" WHERE recipient_id = :r AND {value} <> 'null'"
+        ),
+        {"t": tenant_id, "r": recipient_id},
     )
     connection.commit()
 

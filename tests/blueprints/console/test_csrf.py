@@ -21,8 +21,8 @@ from tests.blueprints.console.support.browser import (
     make_operator,
     signed_in,
 )
-from tests.browser.pages import build_url
 from tests.blueprints.support.world import World, verbs
+from tests.browser.pages import build_url
 
 UNSAFE = ("POST", "PUT", "PATCH", "DELETE")
 CONSOLE = "console."
