@@ -15,7 +15,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.inbox.search_index import refresh_states
 from restante.lifecycle import Status
 from restante.permissions.roles import Role
-from restante.reporting import event_search
+from restante.reporting import event_search, search_terms
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import RECENT_CHANGES, list_tenant_events
 from restante.reporting.id_search import complete_event_id
@@ -36,6 +36,7 @@ COUNT_CAP = 200
 
 def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_search, "COUNT_CAP", COUNT_CAP)
+    monkeypatch.setattr(search_terms, "MAX_SCHEDULED", 100)
     set_rules(database, max_pending=1_000_000)
     mail = make_tenant(database).agent()
     p, q = (mail.tenant.projects[slug].id for slug in "pq")
