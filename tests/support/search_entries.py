@@ -24,8 +24,11 @@ def index_with_sql(connection: Connection) -> None:
             " JOIN restante_agent_inbox a USING (recipient_id, sequence_number)"
         ),
         *(
-            f"INSERT IGNORE INTO restante_search_term SELECT DISTINCT i.tenant_id, '{kind}',"
-            f" {_hash(kind)}, {_field(path)} FROM {_CONTENT}"
+            f"INSERT IGNORE INTO restante_search_term SELECT STRAIGHT_JOIN e.tenant_id, '{kind}',"
+            f" e.{kind}_hash, {_field(path)} FROM (SELECT MIN(event_id) AS event_id"
+            f" FROM restante_search_entry GROUP BY {kind}_hash) examples"
+            " JOIN restante_search_entry e USING (event_id)"
+            " JOIN restante_event_content c USING (recipient_id, sequence_number)"
             for kind, path in _PATHS.items()
         ),
         "REPLACE INTO restante_search_mark SELECT recipient_id, head FROM restante_inbox",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -123,6 +124,7 @@ def test_foreign_ids_get_the_same_404_as_unknown_ids(
                     method, build_url(rule, ids), data={"csrf": token, "reason": "x"}
                 )
             text = response.text.replace(response.headers["X-Request-Id"], "")
+            text = re.sub("Signed in [^<]* ago", "", text)  # It changes every second.
             for name, value in ids.items():
                 text = text.replace(value, name) if len(value) > 10 else text
             expected.append((response.status_code, response.headers.get("Location"), text))
