@@ -98,9 +98,10 @@ def test_unauthorized_or_unknown_target_changes_nothing(tenant: Tenant) -> None:
     mail, foreign = tenant.agent("p"), make_tenant(tenant.database).agent("p")
     take = change(mail, "-", "agent:p:read")
     operator = Administrator(tenant.id, BY, role=Role.OPERATOR, sudo=True)
-    for who, error in ((operator, PermissionDenied), (admin(tenant, anew=False), SudoRequired)):
-        with pytest.raises(error):
-            changed(mail, take, who=who)
+    with pytest.raises(PermissionDenied):
+        changed(mail, take, who=operator)
+    with pytest.raises(SudoRequired):  # Removing a scope alone needs no re-authentication.
+        changed(mail, take, change(mail, "+", "agent:*:read"), who=admin(tenant, anew=False))
     with pytest.raises(NotFound):
         changed(mail, take, change(foreign, "-", "agent:p:read"))
     with pytest.raises(NotFound):

@@ -101,6 +101,7 @@ def test_read_returns_all_published_fields(mail: Mailbox, tenant: Tenant) -> Non
         "redriven": False,
         "traceparent": "00-1-2-01",
         "result": None,
+        "answered_by": None,
         "progress": None,
         "last_error": None,
         "failure_signature": None,
