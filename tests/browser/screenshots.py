@@ -19,7 +19,7 @@ from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.chromium import chromium
 
 FOLDER = Path(__file__).resolve().parents[2] / "screenshots"
-WIDTHS = (360, 1024, 1440)
+WIDTHS = (390, 1024, 1440)
 HEIGHT = 900
 BUSY = "Server is busy"
 
