@@ -84,7 +84,8 @@ class Chart:
         """Return a table cell. The text of a duration is rounded, so its seconds are added."""
         if value is None or self.kind in ("depth", "count"):
             return Markup("<td>{}</td>").format(self.format(value))
-        return Markup('<td data-value="{:g}">{}</td>').format(round(value, 3), self.format(value))
+        seconds = round(value, 3 if value < 1 else 1)
+        return Markup('<td data-value="{:g}">{}</td>').format(seconds, self.format(value))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

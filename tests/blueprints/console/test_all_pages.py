@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from functools import partial
 
 import pytest
 
 from restante.permissions.roles import Role
+from restante.stats.series import RANGES
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.html_checks import (
@@ -19,6 +21,7 @@ from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.support.resources import create_resources
 from tests.blueprints.support.world import World
 from tests.browser.pages import pages_of
+from tests.support.sample_history import write_sample_history
 
 MAX_PAGE_BYTES = 120 * 1024
 """The most that a browser with an empty cache downloads for a page and its assets."""
@@ -46,7 +49,7 @@ def check_page(browser: Browser, path: str) -> None:
     page = browser.page
     check_markup(page)
     check_style_size(page)
-    assert page.one("title").text.endswith("· Restante"), path
+    assert page.one("head").one("title").text.endswith("· Restante"), path
     assert page.one("html").attributes["lang"] == "en"
     for form in page.all("form"):
         if form.attributes.get("method") == "post":
@@ -69,8 +72,13 @@ def check_page(browser: Browser, path: str) -> None:
 def test_every_tenant_page_passes_the_page_checks(world: World, what: str) -> None:
     full = what == "full"
     ids = seed_url_values(world) if full else {"slug": "main"}
+    paths = pages_of(world.app, Role.TENANT_ADMIN, ids)
+    if full:
+        world.state.database.run(partial(write_sample_history, tenant_id=world.tenants["acme"]))
+        chart_paths = ("/overview", f"/inboxes/{ids['agent_id']}/metrics")
+        paths += [f"{path}?range={name}" for path in chart_paths for name in RANGES]
     browser, looked_at = signed_in(world, role=Role.TENANT_ADMIN), 0
-    for path in pages_of(world.app, Role.TENANT_ADMIN, ids):
+    for path in paths:
         response = browser.get(path)
         if (
             response.status_code != 200
