@@ -81,11 +81,10 @@ class Chart:
         return f"{value:,}" if is_number else format_seconds(value)
 
     def render_cell(self, value: float | None) -> Markup:
-        """Return a table cell. The text of a duration is rounded, so its seconds are added."""
-        if value is None or self.kind in ("depth", "count"):
+        """Return a table cell. An age is exact but its text is rounded, so its seconds are added."""
+        if value is None or self.kind != "age":
             return Markup("<td>{}</td>").format(self.format(value))
-        seconds = round(value, 3 if value < 1 else 1)
-        return Markup('<td data-value="{:g}">{}</td>').format(seconds, self.format(value))
+        return Markup('<td data-value="{:.0f}">{}</td>').format(value, self.format(value))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

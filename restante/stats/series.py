@@ -37,7 +37,7 @@ RANGES = {
     "6h": TimeRange("6 h", MINUTE, timedelta(hours=6), timedelta(minutes=10)),
     "24h": TimeRange("24 h", QUARTER_HOUR, timedelta(hours=24), timedelta(minutes=30)),
     "7d": TimeRange("7 d", TWO_HOURS, timedelta(days=7), timedelta(hours=4)),
-    "30d": TimeRange("30 d", TWO_HOURS, timedelta(days=30), timedelta(hours=12)),
+    "30d": TimeRange("30 d", TWO_HOURS, timedelta(days=30), timedelta(days=1)),
 }
 """The ranges by name. Each has at most 60 steps, because every step is a table row in the page."""
 

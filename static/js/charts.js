@@ -4,6 +4,7 @@
 "use strict";
 (() => {
   const MINUTE = 60, HOUR = 3600, DAY = 86400;
+  const UNIT_SECONDS = { ms: 0.001, s: 1, min: MINUTE, h: HOUR, d: DAY };
   const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720].map((n) => n * MINUTE).concat([1, 2, 5, 7, 14].map((n) => n * DAY));
   const AGE_STEPS = [1, 2, 5, 10, 15, 30, ...TIME_STEPS, ...[30, 100, 365].map((n) => n * DAY)];
   const COUNT_STEPS = Array.from({ length: 12 }, (_, power) => [1, 2, 5].map((n) => n * 10 ** power)).flat();
@@ -41,7 +42,8 @@
     const columns = [...table.tHead.rows[0].cells].map((_, column) => rows.map((row, index) => {
       if (!column) return toSeconds(start) + index * step;
       const { dataset, textContent } = row.cells[column];
-      const value = Number(dataset.value ?? textContent.replaceAll(",", ""));
+      const [number, unit] = (dataset.value ?? textContent.replaceAll(",", "")).split(/\s/);
+      const value = number * (UNIT_SECONDS[unit] ?? 1);
       return Number.isNaN(value) ? null : value;
     }));
     return { rows, columns, step: Number(step), now: toSeconds(now), spike: toSeconds(spike) };

@@ -37,7 +37,7 @@ from restante_server.extensions import app_state
 
 blueprint = Blueprint("agent", __name__)
 
-EVENTS_PER_PAGE = 25
+EVENTS_PER_PAGE = 20
 MAX_CALLBACKS_SHOWN = 25
 ENTRIES_PER_PAGE = 50
 KEYS_PER_PAGE = 25

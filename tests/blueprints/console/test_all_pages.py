@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 
+from blueprints.console.inboxes.agent import EVENTS_PER_PAGE
 from restante.permissions.roles import Role
 from restante.stats.series import RANGES
 from tests.blueprints.console.support.browser import Browser, signed_in
@@ -32,6 +33,8 @@ STANDALONE_PATHS = ("/account", "/device", "/sign-in")
 def seed_url_values(world: World) -> dict[str, str]:
     """Seed a tenant and return an example value for each URL variable."""
     home = create_resources(world, "acme", "anna")
+    for _ in range(EVENTS_PER_PAGE):
+        home.agent.publish(home.agent)
     group = home.boss.get("admin/quarantine").json["groups"][0]
     found = {"slug": "main", "signature": group["failure_signature"]}
     return {**asdict(home.ids), **found, "template_id": make_template(world, "acme")}
