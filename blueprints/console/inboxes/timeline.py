@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from itertools import groupby, pairwise
 from typing import Any
 
+from blueprints.console.filters import age
 from restante.lifecycle import Status
 from restante.reporting.event_detail import EventDetail
 
@@ -72,7 +73,7 @@ class TimelineEntry:
 def build_timeline(event: EventDetail, now: datetime) -> list[TimelineEntry]:
     """Return the event's timeline, oldest first. An unsettled event ends with its current state."""
     entries = sorted(_build_entries(event), key=lambda entry: entry.at or now)
-    if state := _describe_current_state(event):
+    if state := _describe_current_state(event, now):
         entries.append(TimelineEntry(icon="now", title=state, at=None))
     gaps = [None, *((b.at or now) - (a.at or now) for a, b in pairwise(entries))]
     timed = [replace(entry, gap=gap) for entry, gap in zip(entries, gaps, strict=True)]
@@ -166,10 +167,12 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="expired", title=f"Expired {cause}", at=at)
 
 
-def _describe_current_state(event: EventDetail) -> str | None:
+def _describe_current_state(event: EventDetail, now: datetime) -> str | None:
     match event.status:
         case Status.QUARANTINED:
             return "Waiting to be redriven or discarded"
+        case Status.PENDING if event.not_before and event.not_before > now:
+            return f"Waiting for a retry in {age(event.not_before - now)}"
         case Status.PENDING:
             return "Waiting for the agent"
         case Status.CLAIMED:
