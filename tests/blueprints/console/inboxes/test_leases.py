@@ -42,7 +42,7 @@ def test_all_leases_of_one_consumer_are_released(
     alice.claim(consumer="server")
     browser, action = signed_in(world), f"/inboxes/{alice.id}/release"
     browser.get(f"/inboxes/{alice.id}/in-flight")
-    follow_link(browser, f"Release all of {label}…")
+    follow_link(browser, f"Release all held by {label}…")
     leases = [field.attributes["value"] for field in browser.page.all("input", name="lease")]
     browser.send(action, lease=leases)
     browser.follow()
