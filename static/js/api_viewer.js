@@ -21,8 +21,20 @@
     return element;
   };
 
+  // Scalar's options cannot fix these accessibility errors in its markup.
+  const repairMarkup = () => {
+    const find = (selector) => document.querySelectorAll(selector);
+    for (const input of find("[role=combobox][contenteditable]:not([aria-expanded])")) input.ariaExpanded = "false";
+    for (const toggle of find("button[id^=headlessui-disclosure-button]:not([aria-label]):has(> svg:only-child)")) {
+      if (!toggle.textContent.trim()) toggle.ariaLabel = "Show details";
+    }
+    // A button cannot contain links. The expanded response shows the same links.
+    for (const link of find("button.parameter-item-trigger a[href]")) link.replaceWith(link.textContent);
+  };
+
   document.addEventListener("DOMContentLoaded", () => {
     const viewer = document.getElementById("viewer");
+    new MutationObserver(repairMarkup).observe(viewer, { subtree: true, childList: true, attributeFilter: ["aria-expanded"] });
     Scalar.createApiReference(viewer, {
       url: viewer.dataset.documentUrl,
       // The CSP allows only this origin, which can differ from the server's public URL.

@@ -20,8 +20,6 @@ pytestmark = pytest.mark.timeout(400)
 CLAIM_LINK = "/api/docs#tag/claims/claim_events"
 REPORT_VIOLATIONS = """document.addEventListener("securitypolicyviolation",
     (event) => console.error(`CSP violation: ${event.violatedDirective} ${event.blockedURI}`))"""
-SCALAR_AXE_FAILURES = {"aria-required-attr", "button-name", "landmark-unique", "nested-interactive"}
-"""The axe rules that Scalar's own markup fails. Its options cannot fix them."""
 
 
 @pytest.fixture
@@ -119,5 +117,4 @@ def test_page_passes_axe_and_does_not_overflow(
     page.goto(CLAIM_LINK)
     expect(claim_section(page)).to_contain_text("curl")
     assert overflow_pixels(page) == 0
-    violations = axe_core.found_by(page)
-    assert [line for line in violations if line.partition(":")[0] not in SCALAR_AXE_FAILURES] == []
+    assert axe_core.found_by(page) == []
