@@ -137,7 +137,9 @@ RULES: Mapping[Permission, PermissionRule] = {
         remedy="Ask a tenant admin to open this page and enter the code that the device shows.",
     ),
     Permission.CALLBACKS_READ: PermissionRule(
-        "view webhooks and their deliveries", _TENANT_ROLES, scope=TenantScope.CALLBACKS_READ
+        "view outbound webhooks and their deliveries",
+        _TENANT_ROLES,
+        scope=TenantScope.CALLBACKS_READ,
     ),
     Permission.CALLBACKS_DEBUG: PermissionRule(
         "send test deliveries, retry webhooks, and view their full URLs, network errors and "
@@ -145,7 +147,9 @@ RULES: Mapping[Permission, PermissionRule] = {
         _ADMIN,
     ),
     Permission.SOURCES_READ: PermissionRule(
-        "view sources and their delivery counts", _TENANT_ROLES, scope=TenantScope.SOURCES_READ
+        "view inbound webhooks and their delivery counts",
+        _TENANT_ROLES,
+        scope=TenantScope.SOURCES_READ,
     ),
     Permission.AUDIT_READ: PermissionRule(
         "view the tenant's audit log", _TENANT_ROLES, scope=TenantScope.AUDIT_READ
@@ -159,7 +163,7 @@ RULES: Mapping[Permission, PermissionRule] = {
         scope=TenantScope.AGENTS_WRITE,
     ),
     Permission.ANSWERERS_WRITE: PermissionRule(
-        "choose the operators who answer an inbox's questions",
+        "choose the members who answer an inbox's questions",
         _ADMIN,
         requires_sudo=True,
         scope=TenantScope.AGENTS_WRITE,
@@ -186,10 +190,10 @@ RULES: Mapping[Permission, PermissionRule] = {
         scope=TenantScope.CALLBACKS_WRITE,
     ),
     Permission.CALLBACKS_SUSPEND: PermissionRule(
-        "suspend and reject webhooks", _ADMIN, scope=TenantScope.CALLBACKS_WRITE
+        "suspend and reject outbound webhooks", _ADMIN, scope=TenantScope.CALLBACKS_WRITE
     ),
     Permission.SOURCES_WRITE: PermissionRule(
-        "create, change and delete sources",
+        "create, change and delete inbound webhooks",
         _ADMIN,
         requires_sudo=True,
         scope=TenantScope.SOURCES_WRITE,
@@ -200,14 +204,14 @@ RULES: Mapping[Permission, PermissionRule] = {
         requires_sudo=True,
         scope=TenantScope.DATA_ERASE,
     ),
-    Permission.OPERATORS_READ: PermissionRule("view operators and their sessions", _ADMIN),
+    Permission.OPERATORS_READ: PermissionRule("view members and their sessions", _ADMIN),
     Permission.OPERATORS_WRITE: PermissionRule(
-        "invite and enable operators, change their roles and create recovery links",
+        "invite and enable members, change their roles and create recovery links",
         _ADMIN,
         requires_sudo=True,
     ),
     Permission.OPERATORS_DISABLE: PermissionRule(
-        "disable operators, and revoke their sessions and passkeys", _ADMIN
+        "disable members, and revoke their sessions and passkeys", _ADMIN
     ),
     Permission.SETTINGS_WRITE: PermissionRule(
         "change the tenant's settings", _ADMIN, scope=TenantScope.AGENTS_WRITE
