@@ -39,10 +39,9 @@
       Object.assign(field, { type: "hidden", name: "change", value: sign + name });
       return field;
     }));
-    for (const element of form.querySelectorAll("#drop, #reason-field, footer")) element.hidden = !count;
-    document.getElementById("none").hidden = count > 0;
+    form.hidden = !count;
     const label = `${count} change${count === 1 ? "" : "s"}`;
-    document.getElementById("count").textContent = count ? `${label}, not applied yet` : "No changes yet";
+    document.getElementById("count").textContent = `${label}, not applied yet`;
     document.getElementById("apply").textContent = `Apply ${label}`;
     if (count) htmx.trigger(form, "changes-updated"); else document.getElementById("effects").replaceChildren();
   };
@@ -68,8 +67,6 @@
   };
   const render = () => { renderCell(openCell); renderEditor(); renderSummary(); };
 
-  form.hidden = false;
-  form.parentElement.classList.add("on");
   document.querySelector(".matrix").addEventListener("click", (event) => {
     const cell = event.target.closest("a.cell");
     if (!cell || event.ctrlKey || event.metaKey || event.shiftKey) return;
@@ -109,13 +106,11 @@
       renderCell(cell);
     }
     renderSummary();
+    (form.hidden ? openCell : document.getElementById("count")).focus();
   };
   form.addEventListener("click", (event) => {
     const undo = event.target.closest("[data-undo]");
-    if (undo) {
-      discardChanges([undo.dataset.undo.slice(1)].filter((name) => changes.has(name)));
-      document.getElementById("count").focus();
-    }
+    if (undo) discardChanges([undo.dataset.undo.slice(1)].filter((name) => changes.has(name)));
   });
   document.getElementById("drop").addEventListener("click", () => discardChanges([...changes.keys()]));
   let submitting = false;
