@@ -65,7 +65,13 @@
     const verbs = VERBS.filter((verb) => willBeGranted(openCell, verb)).join(" ");
     templateSelect.value = [...templateSelect.options].some((option) => option.value === verbs) ? verbs : "-";
   };
-  const render = () => { renderCell(openCell); renderEditor(); renderSummary(); };
+  const placeEditor = () => {
+    const rect = openCell.getBoundingClientRect();
+    const below = rect.bottom + editor.offsetHeight + 8 < innerHeight;
+    editor.style.top = `${below ? rect.bottom + 4 : Math.max(8, rect.top - editor.offsetHeight - 4)}px`;
+    editor.style.left = `${Math.max(8, Math.min(rect.left, innerWidth - editor.offsetWidth - 8))}px`;
+  };
+  const render = () => { renderCell(openCell); renderEditor(); renderSummary(); placeEditor(); };
 
   document.querySelector(".matrix").addEventListener("click", (event) => {
     const cell = event.target.closest("a.cell");
@@ -75,10 +81,7 @@
     document.getElementById("editor-title").textContent = `${cell.dataset.name} in ${cell.dataset.project === "*" ? "all projects" : cell.dataset.project}`;
     renderEditor();
     editor.showPopover();
-    const rect = cell.getBoundingClientRect();
-    const below = rect.bottom + editor.offsetHeight + 8 < innerHeight;
-    editor.style.top = `${below ? rect.bottom + 4 : Math.max(8, rect.top - editor.offsetHeight - 4)}px`;
-    editor.style.left = `${Math.max(8, Math.min(rect.left, innerWidth - editor.offsetWidth - 8))}px`;
+    placeEditor();
     checkboxes[0].focus();
   });
   editor.addEventListener("change", (event) => {
