@@ -30,6 +30,7 @@ from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.tables.coordination import assignment, room, room_post
 from restante.storage.tables.inbox import agent_inbox, event_content, event_correlation, inbox
 from restante.storage.tables.questions import answer, answerer
+from restante.storage.tables.stats import arrival_mark
 from restante.storage.tables.webhooks import callback_attempt
 from restante.storage.transaction import Session
 from tests.blueprints.console.support.questions import ask
@@ -55,6 +56,7 @@ _RANDOM = "CRC32(CONCAT(:agent, '-', n)) % 1000"
 _STATE = (
     f"CASE WHEN n >= 0.84 * :count THEN IF({_RANDOM} < 900, 1, 3) WHEN n >="
     " LEAST(0.80 * :count, 0.84 * :count - IF(:agent = 0, 30, 0)) THEN 4"
+    " WHEN :agent < 4 AND n < 20 THEN 5"  # The largest inboxes have every cause in any tenant.
     f" WHEN {_RANDOM} < 42 THEN 5 WHEN {_RANDOM} < 54 THEN 7 WHEN {_RANDOM} < 66 THEN 8 ELSE 6 END"
 )
 """The state of event n. Old events are mostly completed, and recent ones pending or claimed."""
@@ -66,7 +68,7 @@ _ENVELOPE = (
     "REPLACE(REPLACE(REPLACE(REPLACE(:e, '@type', IF({rare}, 'rare.type', CONCAT('type.', {n} % 8))),"
     " '@sender', IF({rare}, 'rare-sender', CONCAT('sender-', {n} % 3))), '@correlation',"
     " IF({rare}, 'rare-thread', CONCAT('order-', :agent, '-', {n} DIV 4))), '@key',"
-    " IF({rare}, 'rare-key', CONCAT('account-', {n} % 1000)))"
+    " IF({rare}, 'rare-key', CONCAT('account-', {n} % 5)))"
 ).format(rare=_IS_RARE, n="sequence_number")
 """Fills the placeholders of an envelope. Thirty old events have rare values, in a tenant of any size."""
 _EVENT_FILTERS = (
@@ -111,6 +113,9 @@ def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGE
         connection.execute(text("DROP TABLE numbers"))
         connection.commit()
         clone_agent(connection, first, clones)
+        # The sample history stands for these arrivals, so the sampler need not count them.
+        counted = f"REPLACE INTO {arrival_mark.name} SELECT recipient_id, head FROM {INBOX}"
+        connection.execute(text(counted))
         index_with_sql(connection)
     engine.dispose()
     _insert(run, callback_attempt, _attempt_rows(run(database_now), home, counts["attempts"]))
@@ -244,8 +249,9 @@ def _insert_correlations(connection: Connection, tenant_id: bytes, recipient_id:
     value = "JSON_UNQUOTE(JSON_EXTRACT(CONVERT(envelope USING utf8mb4), '$.correlation_id'))"
     connection.execute(
         text(
-            f"INSERT IGNORE INTO {event_correlation.name} SELECT :t, UNHEX(SHA2({value}, 256)),"
-            f" event_id FROM {EVENTS} JOIN {CONTENT} USING (recipient_id, sequence_number)"
+            f"INSERT IGNORE INTO {event_correlation.name} (tenant_id, correlation_hash, event_id)"
+            f" SELECT :t, UNHEX(SHA2({value}, 256)), event_id"
+            f" FROM {EVENTS} JOIN {CONTENT} USING (recipient_id, sequence_number)"
             f" WHERE recipient_id = :r AND {value} <> 'null'"
         ),
         {"t": tenant_id, "r": recipient_id},

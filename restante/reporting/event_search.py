@@ -143,10 +143,15 @@ def find_matches(
     *,
     limit: int,
     after: EventKey | None,
+    scan_limit: int | None = None,
 ) -> Matches:
-    """Return the keys of up to `limit` matching events that follow `after`."""
+    """Return the keys of up to `limit` matching events that follow `after`.
+
+    It examines up to `scan_limit` entries, or by default SCAN_LIMIT.
+    """
     administrator.require(Permission.EVENTS_READ)
-    search = _Search(session, administrator, filters, limit, after, database_now(session))
+    now = database_now(session)
+    search = _Search(session, administrator, filters, limit, scan_limit or SCAN_LIMIT, after, now)
     return search.find_scheduled() if filters.status is Status.SCHEDULED else search.find()
 
 
@@ -218,6 +223,7 @@ class _Search:
     administrator: Administrator
     filters: EventFilter
     limit: int
+    scan_limit: int
     after: EventKey | None
     now: datetime
 
@@ -287,9 +293,9 @@ class _Search:
             size = CHUNK_SIZE
 
     def _collect(self, candidates: Iterable[_Candidate]) -> tuple[list[EventKey], EventKey | None]:
-        """Return the first matches, and the last key examined if SCAN_LIMIT ended the scan."""
+        """Return the first matches, and the last key examined if `scan_limit` ended the scan."""
         keys, last, remaining = [], None, iter(candidates)
-        for last, matches in islice(remaining, SCAN_LIMIT):
+        for last, matches in islice(remaining, self.scan_limit):
             if matches:
                 keys.append(last)
             if len(keys) > self.limit:
@@ -315,13 +321,17 @@ class _Search:
             choices["state"] = in_tenant & (entry.state == state.value)
         if len(choices) < 2:
             return next(iter(choices.items()), ("time", in_tenant))
-        counts = {
-            name: self._count(self._select_entries(name, condition, self.after, COUNT_CAP))
-            for name, condition in choices.items()
-        }
-        if min(count for name, count in counts.items() if name != "state") < COUNT_CAP:
+        sizes = {name: self._measure(name, condition) for name, condition in choices.items()}
+        if min(count for name, (count, _) in sizes.items() if name != "state") < COUNT_CAP:
             choices.pop("state", None)  # It is the only index that can be out of date.
-        return min(choices.items(), key=lambda choice: counts[choice[0]])
+        return min(choices.items(), key=lambda choice: sizes[choice[0]])
+
+    def _measure(self, index: str, condition: ColumnElement[bool]) -> tuple[int, datetime]:
+        """Count up to COUNT_CAP entries. Of two full indexes, the better one reaches further back."""
+        entries = self._select_entries(index, condition, self.after, COUNT_CAP)
+        at = entries.with_only_columns(search_entry.c.available_at).subquery().c.available_at
+        count, oldest = self.session.connection().execute(select(func.count(), func.min(at))).one()
+        return count, oldest or self.now
 
     def _indexed_state(self) -> State | None:
         status = self.filters.status if self.filters.cause is None else Status.QUARANTINED

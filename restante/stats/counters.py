@@ -18,6 +18,7 @@ from sqlalchemy.orm import Session
 
 from restante.instrumentation import EngineMetric, Measurement
 from restante.stats.slots import RETENTION_BY_SPAN, slot_columns, upsert
+from restante.storage.clock import database_now
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.tables.stats import (
     ALL_PROJECTS_ID,
@@ -131,9 +132,10 @@ def add_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) ->
     for (recipient_id, project_id, minute), value in by_inbox.items():
         by_tenant[tenant_ids[recipient_id], project_id, minute].add(value)
         by_tenant[tenant_ids[recipient_id], ALL_PROJECTS_ID, minute].add(value)
-    inbox_rows = _build_rows("recipient_id", by_inbox, latency_columns=())
+    now = database_now(session)
+    inbox_rows = _build_rows("recipient_id", by_inbox, now, latency_columns=())
     upsert(session, inbox_history, inbox_rows, added=COUNTER_COLUMNS)
-    tenant_rows = _build_rows("tenant_id", by_tenant, latency_columns=LATENCY_COLUMNS)
+    tenant_rows = _build_rows("tenant_id", by_tenant, now, latency_columns=LATENCY_COLUMNS)
     upsert(session, tenant_history, tenant_rows, added=(*COUNTER_COLUMNS, *LATENCY_COLUMNS))
 
 
@@ -142,9 +144,13 @@ _OwnerKey = tuple[bytes, bytes, datetime]
 
 
 def _build_rows(
-    owner_column: str, counts: Mapping[Any, ActivityCounts], *, latency_columns: Sequence[str]
+    owner_column: str,
+    counts: Mapping[Any, ActivityCounts],
+    now: datetime,
+    *,
+    latency_columns: Sequence[str],
 ) -> list[dict[str, Any]]:
-    """Return one row for each owner, project and slot that the counts fall into."""
+    """Return one row for each owner, project and unexpired slot that the counts fall into."""
     rows: dict[tuple[Any, ...], dict[str, Any]] = {}
     for (owner_id, project_id, minute), value in counts.items():
         amounts = {name: getattr(value, name) for name in COUNTER_COLUMNS}
@@ -152,6 +158,8 @@ def _build_rows(
         for span_seconds in RETENTION_BY_SPAN:
             place = {owner_column: owner_id, "project_id": project_id}
             place |= slot_columns(minute, span_seconds)
+            if place["expires_at"] <= now:
+                continue
             row = rows.setdefault(tuple(place.values()), place)
             row.update({name: row.get(name, 0) + amount for name, amount in amounts.items()})
     return list(rows.values())

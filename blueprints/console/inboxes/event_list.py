@@ -37,7 +37,7 @@ from restante.reporting.event_search import (
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.payload_query import PayloadQuery, decode_escapes
 from restante.reporting.payload_search import PayloadResults, read_payloads, search_payloads
-from restante.reporting.search_terms import list_terms
+from restante.reporting.search_terms import MAX_SCHEDULED, list_terms
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
@@ -168,7 +168,10 @@ def _has_scheduled_matches(session: Session, parsed: ParsedFilter, page: EventPa
     if parsed.errors or parsed.filter.status or parsed.filter.cause or page.next_page_token:
         return False
     scheduled = replace(parsed.filter, status=Status.SCHEDULED)
-    return bool(find_matches(session, current_user.admin, scheduled, limit=1, after=None).keys)
+    found = find_matches(
+        session, current_user.admin, scheduled, limit=1, after=None, scan_limit=MAX_SCHEDULED
+    )
+    return bool(found.keys)
 
 
 def _list_choices(session: Session, page: EventPage) -> dict[str, Any]:

@@ -126,6 +126,21 @@ def test_completions_in_a_large_backlog_are_found_or_announced(
     assert not mail.run(partial(search, filters=completed)).may_lag
 
 
+def test_combined_filters_skip_a_backlog(
+    database: TestDatabase, mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("COUNT_CAP", "SCAN_LIMIT"):
+        monkeypatch.setattr(event_search, name, 2)
+    ids = [mail.publish().event_id for _ in range(5)]
+    for _ in range(2):
+        mail.ack(mail.take_one())
+    SearchIndexJob(database).run_once()
+    administrator = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    filters = EventFilter(recipient_id=mail.id, status=Status.COMPLETED)
+    page = mail.run(lambda s: event_search.list_tenant_events(s, administrator, filters, limit=7))
+    assert [event.key.event_id for event in page.events] == [ids[1], ids[0]]
+
+
 def test_values_of_scheduled_events_are_found(database: TestDatabase, mail: Mailbox) -> None:
     mail.publish(type="yearly.report", ordering_key='Yearly "ü"', delay_seconds=3_600)
     make_tenant(database).agent().publish(type="yearly.foreign", delay_seconds=3_600)

@@ -179,6 +179,14 @@ def test_arrivals_beyond_one_batch_are_all_counted(
     assert [totals(load_points(mail, inbox.id))[0] for inbox in inboxes.values()] == [7, 2, 3]
 
 
+def test_late_arrivals_are_not_written_to_expired_slots(mail: Mailbox) -> None:
+    publish(mail, 1)
+    pass_time(mail.database, days=2)
+    SamplerJob(mail.database).count_arrivals()
+    spans = select(inbox_history.c.span_seconds)
+    assert mail.run(lambda s: s.connection().scalars(spans).all()) == [TWO_HOURS]
+
+
 def test_failed_flush_keeps_its_counts(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     flush = start_worker(mail.database)
     publish(mail, 1)
