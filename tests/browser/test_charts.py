@@ -116,4 +116,4 @@ def test_tables_are_shown_without_scripts(browser: Browser, server: SeededServer
         expect(page.get_by_role("table")).to_have_count(4)
         assert page.locator("#chart-depth tbody tr").count() in (59, 60)
         page.get_by_role("link", name="7\N{NO-BREAK SPACE}d").click()
-        expect(page.locator("#throughput-note")).to_have_text("Per 2 h")
+        expect(page.locator("#throughput-note")).to_have_text("Per 4 h")
