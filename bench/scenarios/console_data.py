@@ -56,10 +56,12 @@ _RANDOM = "CRC32(CONCAT(:agent, '-', n)) % 1000"
 _STATE = (
     f"CASE WHEN n >= 0.84 * :count THEN IF({_RANDOM} < 900, 1, 3) WHEN n >="
     " LEAST(0.80 * :count, 0.84 * :count - IF(:agent = 0, 30, 0)) THEN 4"
-    " WHEN :agent < 4 AND n < 20 THEN 5"  # The largest inboxes have every cause in any tenant.
+    f" WHEN :agent < 4 AND n < {FULL_PAGE} THEN 5"
     f" WHEN {_RANDOM} < 42 THEN 5 WHEN {_RANDOM} < 54 THEN 7 WHEN {_RANDOM} < 66 THEN 8 ELSE 6 END"
 )
 """The state of event n. Old events are mostly completed, and recent ones pending or claimed."""
+_FAILED_LAST = f"SUBSTR(a.event_id, 7, 2) < X'7004' AND a.sequence_number <= {FULL_PAGE}"
+"""The first events of the four largest inboxes, so that links lead to full pages in any tenant."""
 _MESSAGE = (
     "ELT(cause, 'E_SCHEMA: no currency', 'E_TIMEOUT: no answer', 'E_LIMIT', 'E_MODEL', 'E_X')"
 )
@@ -235,7 +237,8 @@ def _insert_failures(connection: Connection, tenant_id: bytes) -> None:
             f" SELECT event_id, :t, recipient_id, project_id, SUBSTRING_INDEX({_MESSAGE}, ':', 1),"
             f" {_MESSAGE}, 'none', failed, 1, LEFT(SHA2(cause, 256), 32), failed, 'rejected' FROM"
             " (SELECT a.*, IF(CRC32(a.event_id) % 10 < 7, 1, 2 + CRC32(a.event_id) % 4) AS cause,"
-            f" {_NOW} - INTERVAL CRC32(a.event_id) % IF(CRC32(a.event_id) % 10 < 7, 600, 600000)"
+            f" {_NOW} - INTERVAL IF({_FAILED_LAST}, 0,"
+            " 1 + CRC32(a.event_id) % IF(CRC32(a.event_id) % 10 < 7, 600, 600000))"
             f" SECOND AS failed FROM {EVENTS} a LEFT JOIN {FAILURES} f USING (event_id)"
             " WHERE a.state = 5 AND f.event_id IS NULL) source"
         ),

@@ -107,10 +107,10 @@ class FailureFilter:
     def index_hint(self) -> str:
         """Return the hint for the index that has the matching events in time order."""
         index = (
-            "ix_restante_event_failure_by_signature"
-            if self.failure_signature
-            else "ix_restante_event_failure_by_inbox"
+            "ix_restante_event_failure_by_inbox"  # It also contains the signature.
             if self.recipient_id
+            else "ix_restante_event_failure_by_signature"
+            if self.failure_signature
             else "ix_restante_event_failure_by_project"
             if self.project_id
             else "ix_restante_event_failure_by_reason"

@@ -51,6 +51,8 @@ COUNT_CAP = 2_000
 """The number of entries that are counted to compare the indexes of combined filters."""
 RECENT_CHANGES = 200
 """The number of pending events, and of claimed ones, that a status filter checks for a change."""
+RECENT_FAILURES = 30
+"""The same for quarantined events. The index misses only those that failed while it added them."""
 _CHANGED_BY_CONSUMERS = (State.CLAIMABLE, State.CLAIMED, State.COMPLETED)
 """The states that reach the index only through the background job."""
 
@@ -366,7 +368,7 @@ class _Search:
         """Return the matches that have another state in the index, and whether more may exist."""
         entry, wanted = search_entry.c, self._indexed_state()
         if wanted is State.QUARANTINED:
-            return self._match_ids(self._select_failures(RECENT_CHANGES)), False
+            return self._match_ids(self._select_failures(RECENT_FAILURES)), False
         if wanted is State.CLAIMED:
             leases = self._select_leases()
             is_partial = self._count(leases.limit(RECENT_CHANGES + 1)) > RECENT_CHANGES

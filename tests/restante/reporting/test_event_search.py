@@ -86,6 +86,7 @@ def test_status_filter_sees_changes_after_indexing(
     mail.run_due()
     assert SearchIndexJob(database).run_once() == {"indexed": 0, "updated": 2}
     monkeypatch.setattr(event_search, "RECENT_CHANGES", 0)
+    monkeypatch.setattr(event_search, "RECENT_FAILURES", 0)
     assert {status: find(mail, status=status) for status in expected} == expected
 
 
@@ -93,6 +94,7 @@ def test_rare_transitions_reach_the_index_without_the_job(
     database: TestDatabase, mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_search, "RECENT_CHANGES", 0)
+    monkeypatch.setattr(event_search, "RECENT_FAILURES", 0)
     rejected, cancelled = (mail.publish().event_id for _ in range(2))
     expired = mail.publish(expires_in_seconds=60).event_id
     SearchIndexJob(database).run_once()
