@@ -169,7 +169,7 @@ def test_event_links_to_its_source_until_the_source_is_deleted(
     path, event = f"/sources/{source_id}", deliver(world, source_id).json["event_ids"][0]
     assert admin.get(f"/search?q={source_id}").headers["Location"] == path
     admin.get(f"/events/{event}")
-    assert admin.page.one("a", href=path).text == "hub"
+    assert admin.page.one("a", href=path).text == "source"
     admin.get(f"{path}/delete")
     assert admin.send(f"{path}/delete").headers["Location"] == "/sources"
     assert deliver(world, source_id).status_code == 404
