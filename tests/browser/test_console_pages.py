@@ -111,8 +111,8 @@ def test_sidebar_collapses_and_content_width_is_capped(
     for width, rail, sheet in (
         (900, 64, 836),
         (1180, 64, 1116),
-        (1440, 216, 1224),
-        (3840, 216, 1824),
+        (1440, 224, 1216),
+        (3840, 224, 1824),
     ):
         page.set_viewport_size({"width": width, "height": 900})
         found = page.evaluate(
