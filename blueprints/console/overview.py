@@ -16,7 +16,6 @@ from blueprints.console.responses import redirect
 from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
 from restante.accounts.operators import Administrator
-from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import load_trends
@@ -97,7 +96,6 @@ def index(session: Session) -> Response:
         scan_limit=MAX_INBOXES,
         count_cap=COUNT_CAP,
         inbox_count_cap=INBOX_COUNT_CAP,
-        polling_window=POLLING_WINDOW,
         day=timedelta(days=1),
         history=history,
         trends=_load_alert_trends(session, summary, alerts),

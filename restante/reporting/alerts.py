@@ -23,7 +23,6 @@ from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_events
 from restante.inbox.leasing.claim_order import select_claimable
-from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.lifecycle import ClaimEnd, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -366,10 +365,8 @@ def _find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> d
 
 def is_offline(overview: InboxOverview, now: datetime) -> bool:
     """Return whether the agent has no stream, no active webhook and no recent request."""
-    seen = overview.agent.last_seen_at
-    return not (
-        overview.streams or overview.has_callback or overview.agent.answered_by_people
-    ) and (seen is None or now - seen >= POLLING_WINDOW)
+    is_connected = overview.streams or overview.has_callback or overview.is_polling(now)
+    return not (is_connected or overview.agent.answered_by_people)
 
 
 GROWTH_PERIOD = timedelta(minutes=15)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any, Protocol
 
@@ -48,7 +48,7 @@ from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_in_states
-from restante.inbox.publishing.reachability import POLLING_WINDOW, has_active_callback
+from restante.inbox.publishing.reachability import has_active_callback
 from restante.inbox.summary import STREAM_TIMEOUT
 from restante.lifecycle import PENDING_STATES, State, Status
 from restante.permissions.principal import PrincipalKind
@@ -67,6 +67,11 @@ from restante.storage.tables.webhooks import callback
 INBOX_COUNT_CAP = 10_000
 LIVE_COUNT_CAP = 100
 """Counts up to this number are exact. Larger ones come from the last sample, if there is one."""
+ONLINE_WINDOW = timedelta(seconds=90)
+"""The console shows an agent as polling for this long after a request, and then as offline.
+
+The API's reachability waits longer, because it also decides where work is routed.
+"""
 
 
 class ListedInboxRow(ClientRow, Protocol):
@@ -96,11 +101,15 @@ class InboxOverview:
     head: int
     oldest_cursor: int
 
+    def is_polling(self, now: datetime) -> bool:
+        """Return whether the agent has made a request within `ONLINE_WINDOW`."""
+        seen_at = self.agent.last_seen_at
+        return seen_at is not None and now - seen_at < ONLINE_WINDOW
+
     def can_claim(self, now: datetime) -> bool:
         """Return whether the agent is online, and is neither paused nor disabled."""
         agent = self.agent
-        is_polling = agent.last_seen_at is not None and now - agent.last_seen_at < POLLING_WINDOW
-        is_online = bool(self.streams) or self.has_callback or is_polling
+        is_online = bool(self.streams) or self.has_callback or self.is_polling(now)
         return is_online and agent.status is ClientStatus.ACTIVE and not agent.paused
 
 
@@ -333,7 +342,7 @@ class InboxFilter:
                 return and_(not_removed, NEARLY_FULL * limit <= DEPTH.unsettled)
             case InboxCategory.AWAY:
                 since = presence.c.last_seen_at
-                unseen = or_(since.is_(None), since <= self.now - POLLING_WINDOW)
+                unseen = or_(since.is_(None), since <= self.now - ONLINE_WINDOW)
                 connected = or_(
                     _has_open_stream(self.now), has_active_callback(principal.c.principal_id)
                 )

@@ -36,7 +36,8 @@ class DrainEstimate:
     """The outlook for a backlog, which is the pending events and those in progress.
 
     Attributes:
-        per_minute: The number of events by which the backlog grows or shrinks. Never negative.
+        per_minute: The number of events by which the backlog grows, or by which agents reduce it.
+            Cancelled and expired events do not count as a reduction. Never negative.
         remaining: The time until a draining backlog is empty, at that rate.
     """
 
@@ -62,6 +63,8 @@ def estimate_drain(slots: Sequence[HistorySlot], now: datetime) -> DrainEstimate
     is_small = last.depth.backlog <= completed
     if is_small and last.oldest_pending_seconds < KEEPING_UP_SECONDS:
         return DrainEstimate(Trend.KEEPING_UP)
+    if change < 0:
+        change = -min(-change, _count_net_completions(slots, first.at, last.at))
     if not change:
         return DrainEstimate(Trend.NOT_DRAINING)
     per_minute = abs(change) / ((last.at - first.at) / timedelta(minutes=1))
@@ -70,6 +73,17 @@ def estimate_drain(slots: Sequence[HistorySlot], now: datetime) -> DrainEstimate
     return DrainEstimate(
         Trend.DRAINING, per_minute, timedelta(minutes=last.depth.backlog / per_minute)
     )
+
+
+def _count_net_completions(slots: Sequence[HistorySlot], start: datetime, end: datetime) -> int:
+    """Return the most by which completions can have exceeded arrivals in a period, or 0.
+
+    A slot that lies partly outside the period contributes its completions but not its arrivals.
+    """
+    minute = timedelta(minutes=1)
+    completed = sum(slot.counts.completed for slot in slots if start - minute < slot.at <= end)
+    arrived = sum(slot.counts.arrived for slot in slots if start <= slot.at <= end - minute)
+    return max(0, completed - arrived)
 
 
 def _find_trend_start(samples: Sequence[DepthSample]) -> DepthSample:

@@ -21,7 +21,6 @@ from restante.accounts.projects import load_projects
 from restante.audit.listing import list_entries
 from restante.auth.credentials import list_credentials
 from restante.errors import NotFound
-from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.lifecycle import Status
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT
 from restante.permissions.principal import PrincipalKind
@@ -92,7 +91,6 @@ def render_agent_page(
         tab=tab,
         tabs=[item for item in TABS if current_user.can(item.permission)],
         count_cap=INBOX_COUNT_CAP,
-        polling_window=POLLING_WINDOW,
         may_cancel=current_user.can(Permission.EVENTS_CANCEL),
         may_erase=current_user.can(Permission.DATA_ERASE)
         and inbox.agent.status is ClientStatus.REMOVED,

@@ -26,7 +26,6 @@ from restante.accounts.agents import pause_agent
 from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.grants import ALL_PROJECTS
 from restante.accounts.projects import load_projects
-from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.lifecycle import Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -102,7 +101,6 @@ def index(session: Session) -> Response:
             for agent_id, counts in load_pending_history(session, admin.tenant_id, ids).items()
         },
         count_cap=INBOX_COUNT_CAP,
-        polling_window=POLLING_WINDOW,
     )
 
 

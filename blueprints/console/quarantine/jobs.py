@@ -10,7 +10,6 @@ from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
-from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs, remaining
 from restante.quarantine.jobs import JobState, find_cancelling_actor, list_jobs
@@ -102,7 +101,6 @@ def _render_job(
         progress=running[0] if running else None,
         is_fragment=is_fragment,
         canary=load_canary(session, admin, job),
-        polling_window=POLLING_WINDOW,
         has_remaining=(job.awaits_canary or job.state is JobState.CANCELLED)
         and remaining.has_remaining(session, job.job_id),
         may_continue=current_user.can(Permission.EVENTS_REDRIVE),

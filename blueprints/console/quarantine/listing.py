@@ -16,7 +16,6 @@ from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, par
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
-from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.inbox.search_index import TermKind
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import (
@@ -114,7 +113,6 @@ def _describe_cause(
             (read_inbox(session, admin, agent_id), count)
             for agent_id, count in breakdown.inboxes[:MAX_SHARES]
         ],
-        "polling_window": POLLING_WINDOW,
         "trend": load_trends(session, admin, filters, [signature]).get(signature),
         "sample_id": encode_id(Prefix.EVENT, cause.sample_id),
         "sample": read_content(session, admin, cause.sample_id)

@@ -31,7 +31,6 @@ from blueprints.console.user import current_user
 from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
 from restante.errors import ValidationFailed
-from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.causes import list_groups, mark_variants
@@ -192,7 +191,6 @@ def describe_dry_run(
         "names": names,
         "running": running,
         "max_inboxes": MAX_INBOXES_SHOWN,
-        "polling_window": POLLING_WINDOW,
         "inboxes": {agent_id: read_inbox(session, admin, agent_id) for agent_id in set(ids)},
     }
 

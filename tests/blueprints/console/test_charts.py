@@ -10,6 +10,7 @@ from blueprints.console.filters import format_seconds
 from blueprints.console.sparklines import sparkline
 from restante.notifications.presence import write_presence
 from restante.stats.series import RANGES
+from restante.stats.drain import DrainEstimate, Trend
 from restante.storage.ids import Prefix, decode_id
 from restante_server.jobs.stats import HistoryJob, SamplerJob
 from tests.blueprints.admin.test_quarantine import quarantine_events
@@ -89,7 +90,33 @@ def test_agent_page_explains_the_time_to_drain(world: World, alice: Caller, bob:
     complete(bob, 2)
     sample(world, 120)
     world.state.database.run(lambda s: write_presence(s, [decode_id(Prefix.AGENT, bob.id) or b""]))
-    assert re.fullmatch(r"Drains in about 1\d min · [\d.]+ per minute", read_estimate())
+    assert re.fullmatch(r"Drains in about 1\d min · [\d.]+ events? per minute", read_estimate())
+
+
+def test_agent_is_offline_90_seconds_after_its_last_request(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    browser = signed_in(world)
+    alice.publish(bob)
+    world.state.database.run(lambda s: write_presence(s, [decode_id(Prefix.AGENT, bob.id) or b""]))
+    browser.get(f"/inboxes/{bob.id}")
+    assert browser.page.one("span", id="presence").text.strip() == "Polling"
+    sample(world, 100)
+    browser.get(f"/inboxes/{bob.id}")
+    assert browser.page.one("span", id="presence").text.strip() == "Offline"
+    assert "Agent offline" in browser.page.one("span", id="depth-note").text
+
+
+def test_overview_is_not_keeping_up_while_an_offline_agent_has_events(
+    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    estimate = DrainEstimate(Trend.KEEPING_UP)
+    monkeypatch.setattr("blueprints.console.history_charts.estimate_drain", lambda *_: estimate)
+    browser = signed_in(world)
+    alice.publish(bob)
+    sample(world)
+    browser.get("/overview")
+    assert "waiting for an unavailable agent" in browser.page.one("span", id="depth-note").text
 
 
 @pytest.mark.parametrize("query", ["range=2h", "project=unknown", "project=%00", "range=%ED%A0%80"])

@@ -41,7 +41,13 @@ def build_slots(backlogs: list[int], *, wait: int = 600, completed: int = 0) -> 
     ],
 )
 def test_drain_estimate_follows_the_backlog(backlogs: list[int], expected: DrainEstimate) -> None:
-    assert estimate_drain(build_slots(backlogs), NOW) == expected
+    assert estimate_drain(build_slots(backlogs, completed=100), NOW) == expected
+
+
+def test_cancelled_events_do_not_count_as_draining() -> None:
+    assert estimate_drain(build_slots([15, 3, 3]), NOW) == DrainEstimate(Trend.NOT_DRAINING)
+    partly_cancelled = estimate_drain(build_slots([900, 500, 300], completed=2), NOW)
+    assert partly_cancelled == DrainEstimate(Trend.DRAINING, 3, timedelta(minutes=100))
 
 
 def test_small_backlog_of_a_busy_agent_is_keeping_up() -> None:
