@@ -192,4 +192,6 @@ def sign_in_url(next_url: str | None = None) -> str:
 
 def url_after_sign_in() -> str:
     """Return the URL that the browser asked for before it had to sign in."""
-    return safe_next_url(read_cookie(request, NEXT_COOKIE)) or home_url()
+    # All tabs share the cookie, so a form's own field wins, even if it is empty.
+    url = request.form.get(NEXT_FIELD, read_cookie(request, NEXT_COOKIE))
+    return safe_next_url(url) or home_url()

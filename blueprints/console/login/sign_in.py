@@ -86,8 +86,7 @@ def create_with_passkey() -> Response:
     )
     if isinstance(result, PasskeyFailure):
         return _render_options(status=403, error=FAILURE_MESSAGES[result])
-    # The form outlasts the cookie that holds the next URL.
-    return _enter(result, safe_next_url(request.form.get(NEXT_FIELD)) or url_after_sign_in())
+    return _enter(result, url_after_sign_in())
 
 
 def _render_options(*, status: int = 200, error: str | None = None) -> Response:
