@@ -37,6 +37,7 @@ from restante_agent.api_types import (
     Reconnect,
     Reject,
     Release,
+    RemovedWebhook,
     Renew,
     Revoked,
     Room,
@@ -49,6 +50,7 @@ from restante_agent.api_types import (
     Turn,
     TurnResult,
     UnknownFrame,
+    Webhook,
 )
 from restante_agent.auth.signing import SigningKey
 from restante_agent.auth.store import SavedLogin, find_login
@@ -175,6 +177,7 @@ __all__ = [
     "Reconnect",
     "Reject",
     "Release",
+    "RemovedWebhook",
     "Renew",
     "RestanteError",
     "RetryPolicy",
@@ -204,6 +207,7 @@ __all__ = [
     "Unreachable",
     "ValidationFailed",
     "VersionConflict",
+    "Webhook",
     "__version__",
     "catch_up",
     "catch_up_async",

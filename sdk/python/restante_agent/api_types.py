@@ -704,6 +704,32 @@ class Schedule:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Webhook:
+    """A URL to which the server posts an agent's events. The API calls it a callback.
+
+    Attributes:
+        projects: The projects that it covers. None means all in which the agent may register one.
+        status: Only an `active` webhook receives deliveries. A new one is `pending_approval`.
+
+    """
+
+    callback_id: str
+    url: str
+    mode: str
+    status: str
+    status_reason: str | None = None
+    projects: tuple[str, ...] | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RemovedWebhook:
+    """A webhook that no longer exists."""
+
+    callback_id: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryEntry:
     """A memory key and its value. If `deleted` is true, this version deleted the key.
 

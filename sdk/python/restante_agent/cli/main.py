@@ -18,6 +18,7 @@ from restante_agent.cli.rooms import room
 from restante_agent.cli.schedules import schedule
 from restante_agent.cli.wake import WakeSafeParsing, wake
 from restante_agent.cli.webhook_serve import webhook_serve
+from restante_agent.cli.webhooks import webhook
 from restante_agent.version import __version__
 
 
@@ -41,5 +42,5 @@ for command in (login, logout, whoami, listen, memory, mcp, connect, wake, webho
     main.add_command(command)
 for command in (publish, claim, ack, release, reject, renew, tail, stats):
     main.add_command(command)
-for command in (agents, ask, receipt, assignment, room, schedule, outbox):
+for command in (agents, ask, receipt, assignment, room, schedule, webhook, outbox):
     main.add_command(command)

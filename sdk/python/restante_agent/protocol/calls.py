@@ -808,6 +808,50 @@ class Calls:
         )
         return replace(_with_publish_scope(call, project), accepts_read_scope=True)
 
+    def register_webhook(
+        self,
+        url: str,
+        secret: str,
+        *,
+        projects: Sequence[str],
+        mode: str = "deliver",
+        max_in_flight: int | None = None,
+        idempotency_key: str | None = None,
+    ) -> Call[api_types.Webhook]:
+        """Register a webhook. It receives events after a tenant admin has approved it.
+
+        Args:
+            url: The HTTPS URL. It must already be running, because the server sends a challenge.
+            secret: The signing secret, of at least 32 bytes.
+            projects: The projects to cover. The agent needs the callback scope in each.
+            mode: ``deliver`` posts the events, and ``notify`` posts only notifications.
+            max_in_flight: The maximum number of deliveries in progress at once.
+            idempotency_key: A repeat with the same key returns the first webhook.
+
+        Raises:
+            ApiError: The URL is not allowed, or the endpoint failed the challenge.
+
+        """
+        slugs = _list_names(projects)
+        body = _body(url=url, secret=secret, mode=mode, projects=slugs, max_in_flight=max_in_flight)
+        request = _create(self._path("callbacks"), body, idempotency_key)
+        return Call(_with_callback_scope(request, *slugs), _parser(api_types.Webhook))
+
+    def webhooks(self, *, project: str) -> Call[tuple[api_types.Webhook, ...]]:
+        """Return the agent's webhooks. `project` is any in which it has the callback scope."""
+        request = _with_callback_scope(_get(self._path("callbacks")), project)
+        return _list_all(request, "callbacks", api_types.Webhook)
+
+    def remove_webhook(self, callback_id: str, *, project: str) -> Call[api_types.RemovedWebhook]:
+        """Remove a webhook, or raise NotFound. `project` is as for `webhooks`."""
+        path = self._path(f"callbacks/{_segment(callback_id, 'callback_id')}")
+        removed = api_types.RemovedWebhook(callback_id=callback_id)
+        return Call(
+            _with_callback_scope(Request(method="DELETE", path=path), project),
+            _parser(api_types.RemovedWebhook),
+            recover=lambda error: removed if isinstance(error, NotFound) else None,
+        )
+
     def _change_member(
         self, method: str, room_id: str, agent: str, project: str | None
     ) -> Call[api_types.Room]:
@@ -939,6 +983,10 @@ def _with_publish_scope(call: Call[T], project: str | None) -> Call[T]:
     """Return the call with the publish scope of `project`, or else of all the client's projects."""
     request = replace(call.request, scope=_get_publish_scope(project))
     return replace(call, request=request, needs_publish_scopes=not project)
+
+
+def _with_callback_scope(request: Request, *projects: str) -> Request:
+    return replace(request, scope=" ".join(f"agent:{project}:callback" for project in projects))
 
 
 def _get_publish_scope(project: str | None) -> str | None:

@@ -1,0 +1,96 @@
+"""The `webhook` commands."""
+
+from __future__ import annotations
+
+from typing import TextIO
+
+import click
+
+from restante_agent.cli.options import (
+    Connection,
+    json_option,
+    option_with_default,
+    pass_connection,
+)
+from restante_agent.cli.output import print_table
+
+project_option = click.option(
+    "--project", required=True, help="A project in which the agent has the callback scope."
+)
+
+
+@click.group()
+def webhook() -> None:
+    """Have the server post this agent's events to a URL."""
+
+
+@webhook.command("register")
+@pass_connection
+@json_option
+@click.argument("endpoint")
+@click.option(
+    "--project",
+    "projects",
+    required=True,
+    multiple=True,
+    help="Project to cover. The agent needs the callback scope in it. Can be repeated.",
+)
+@click.option(
+    "--signing-secret-file",
+    required=True,
+    type=click.File(errors="replace"),
+    help="File whose first line is the secret with which the endpoint verifies deliveries.",
+)
+@option_with_default(
+    "--mode",
+    type=click.Choice(["deliver", "notify"]),
+    default="deliver",
+    help="Whether to post the events, or only a notification that events are available.",
+)
+def register_webhook(
+    connection: Connection,
+    endpoint: str,
+    projects: tuple[str, ...],
+    signing_secret_file: TextIO,
+    mode: str,
+) -> None:
+    """Register a webhook. A tenant admin must then approve it.
+
+    ENDPOINT is an HTTPS URL. It must already be running, because the server sends it a challenge.
+    """
+    secret = signing_secret_file.readline().strip()
+    with connection.client() as client:
+        created = client.register_webhook(endpoint, secret, projects=projects, mode=mode)
+    connection.print_result(
+        created.raw, f"Registered {created.callback_id}. Its status is {created.status}."
+    )
+
+
+@webhook.command("list")
+@pass_connection
+@json_option
+@project_option
+def list_webhooks(connection: Connection, project: str) -> None:
+    """List the agent's webhooks."""
+    with connection.client() as client:
+        found = client.webhooks(project=project)
+    if found and not connection.as_json:
+        rows = ((item.callback_id, item.status, item.mode, item.url) for item in found)
+        print_table(["webhook", "status", "mode", "url"], rows)
+    else:
+        listing = {"callbacks": [item.raw for item in found], "next_page_token": None}
+        connection.print_result(listing, "No webhooks.")
+
+
+@webhook.command("remove")
+@pass_connection
+@json_option
+@click.argument("webhook_id")
+@project_option
+def remove_webhook(connection: Connection, webhook_id: str, project: str) -> None:
+    """Remove a webhook. The agent's events stay in its inbox."""
+    with connection.client() as client:
+        client.remove_webhook(webhook_id, project=project)
+    connection.print_result(
+        {"callback_id": webhook_id, "status": "removed"}, f"Removed {webhook_id}."
+    )

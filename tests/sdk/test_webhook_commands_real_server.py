@@ -1,0 +1,42 @@
+"""The `webhook` commands against a real server whose tenant requires signed requests."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from restante_agent.cli.main import main
+from tests.sdk.real_server import PROJECT, Account, Server
+
+pytestmark = pytest.mark.slow
+
+
+def test_webhook_with_a_failed_challenge_is_listed_and_removed(
+    real_server: Server, tmp_path: Path
+) -> None:
+    command = real_server.command
+    tenant = command.json("tenant", "create", "signed-webhooks")["tenant_id"]
+    command.create_project(tenant, PROJECT)
+    grants = (f"agent:{PROJECT}:claim", f"agent:{PROJECT}:callback")
+    created = command.create_agent(tenant, "receiver", grants=grants)
+    account = Account(real_server.served.url, created["client_id"], created["client_secret"])
+    secret_file = tmp_path / "secret"
+    secret_file.write_text("s" * 32 + "\n")
+
+    def run(*arguments: str, code: int = 0) -> str:
+        command = ["webhook", *arguments, "--project", PROJECT]
+        done = CliRunner().invoke(main, command, env=account.environment(tmp_path))
+        assert done.exit_code == code, done.output
+        return done.output
+
+    # The host does not exist, so the server saves the webhook and reports the failed challenge.
+    url = "https://unknown-host.example.com/hook"
+    assert "challenge" in run("register", url, "--signing-secret-file", str(secret_file), code=3)
+    (found,) = json.loads(run("list", "--json"))["callbacks"]
+    assert (found["url"], found["mode"], found["projects"]) == (url, "deliver", [PROJECT])
+    assert "challenge_failed" in run("list")
+    assert run("remove", found["callback_id"]) == f"Removed {found['callback_id']}.\n"
+    assert run("list") == "No webhooks.\n"
