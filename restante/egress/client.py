@@ -225,6 +225,22 @@ class Egress:
         """
         return self._resolve_route(url, purpose, Deadline(seconds, self._clock))
 
+    def probe(self, url: str, *, purpose: Purpose = Purpose.CALLBACK) -> Address:
+        """Connect to a URL's host and verify its certificate, but send no request.
+
+        Returns:
+            The address that accepted the connection.
+
+        Raises:
+            EgressRefused: The policy does not allow the URL or one of its addresses.
+            CallFailed: The lookup, the connection or the TLS handshake failed.
+        """
+        deadline = Deadline(TOTAL_SECONDS, self._clock)
+        route = self._resolve_route(url, purpose, deadline)
+        address, connection = self._open_connection(route, deadline)
+        connection.close()
+        return address
+
     def send(
         self,
         method: str,

@@ -9,8 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from restante.egress.addresses import find_special_range, parse_address
+from restante.egress.client import Egress
 from restante.egress.connection import Resolver
-from restante.egress.errors import BlockReason, CallFailed, EgressRefused
+from restante.egress.errors import BlockReason, CallFailed, EgressRefused, FailureCause
 from restante.egress.policy import Policy, Purpose, check_address, check_addresses, check_url
 from restante.egress.url import Target, parse_url
 
@@ -25,6 +26,14 @@ _REMEDIES = {
     BlockReason.NOT_PUBLIC: "add {} or its CIDR network to RESTANTE_EGRESS_ALLOW to allow this URL",
     BlockReason.METADATA: "no setting can allow this URL",
     BlockReason.OWN: "no setting can allow this URL",
+}
+_CONNECTION_REMEDIES = {
+    FailureCause.LOOKUP: "check the host name and its DNS records",
+    FailureCause.CONNECT: "check that the endpoint listens on this port, and check the firewall",
+    FailureCause.TLS: (
+        "check that the endpoint serves HTTPS with a valid certificate for this host. To trust a "
+        "private certificate authority, set RESTANTE_EGRESS_CA_FILE"
+    ),
 }
 
 
@@ -82,7 +91,12 @@ def explain_url(
         )
     except CallFailed as error:
         return UrlExplanation(
-            url=url, allowed=False, reason=error.cause, why=error.note, addresses=findings
+            url=url,
+            allowed=False,
+            reason=error.cause,
+            why=error.note,
+            remedy=_CONNECTION_REMEDIES.get(error.cause),
+            addresses=findings,
         )
     why = (
         "the server's settings explicitly allow this host"
@@ -90,6 +104,26 @@ def explain_url(
         else "no egress rule blocks this URL"
     )
     return UrlExplanation(url=url, allowed=True, reason=None, why=why, addresses=findings)
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionFinding:
+    """The result of connecting. `failure` is a FailureCause or a BlockReason, or None on success."""
+
+    failure: str | None
+    why: str
+    remedy: str | None = None
+
+
+def explain_connection(url: str, client: Egress, *, purpose: Purpose) -> ConnectionFinding:
+    """Connect to a URL's host without sending a request, and report the step that fails."""
+    try:
+        address = client.probe(url, purpose=purpose)
+    except EgressRefused as error:
+        return ConnectionFinding(error.reason, error.note)
+    except CallFailed as error:
+        return ConnectionFinding(error.cause, error.note, _CONNECTION_REMEDIES.get(error.cause))
+    return ConnectionFinding(None, f"{address} accepted the connection")
 
 
 def _explain_address(

@@ -6,7 +6,12 @@ import dataclasses
 
 import click
 
-from restante.egress.explain import UrlExplanation, explain_url
+from restante.egress.explain import (
+    ConnectionFinding,
+    UrlExplanation,
+    explain_connection,
+    explain_url,
+)
 from restante.egress.policy import Purpose
 from restante_server.cli.base import format_examples, handle_errors, json_option, print_result
 from restante_server.config import load_settings
@@ -29,26 +34,49 @@ def egress() -> None:
     is_flag=True,
     help="Apply the rules for the identity provider instead of the rules for webhooks.",
 )
+@click.option(
+    "--connect", is_flag=True, help="Also connect to the host and verify its TLS certificate."
+)
 @json_option
 @click.pass_context
 @handle_errors
-def egress_check(context: click.Context, url: str, *, oidc: bool, as_json: bool) -> None:
+def egress_check(
+    context: click.Context, url: str, *, oidc: bool, connect: bool, as_json: bool
+) -> None:
     """Explain whether the server may send requests to URL.
 
     The command resolves the host name but sends no request. It exits with status 1 if the URL is
-    blocked.
+    blocked, or if --connect fails.
     """
-    from restante_server.extensions import system_resolver  # noqa: PLC0415 - It loads Flask and the metrics.
+    from restante_server.extensions import make_egress, system_resolver  # noqa: PLC0415 - It loads Flask and the metrics.
 
+    settings, purpose = load_settings(), Purpose.OIDC if oidc else Purpose.CALLBACK
     explanation = explain_url(
         url,
-        load_settings().egress_policy,
+        settings.egress_policy,
         resolver=system_resolver(),
-        purpose=Purpose.OIDC if oidc else Purpose.CALLBACK,
+        purpose=purpose,
         seconds=DNS_TIMEOUT_SECONDS,
     )
-    print_result(dataclasses.asdict(explanation), _format_explanation(explanation), as_json=as_json)
-    context.exit(0 if explanation.allowed else 1)
+    result, text = dataclasses.asdict(explanation), _format_explanation(explanation)
+    succeeded = explanation.allowed
+    if connect and explanation.allowed:
+        finding = explain_connection(url, make_egress(settings), purpose=purpose)
+        result["connection"] = dataclasses.asdict(finding)
+        text += f"\n{_format_connection(finding)}"
+        succeeded = finding.failure is None
+    print_result(result, text, as_json=as_json)
+    context.exit(0 if succeeded else 1)
+
+
+def _format_connection(finding: ConnectionFinding) -> str:
+    verdict = "Connected" if finding.failure is None else f"Failed ({finding.failure})"
+    remedy = f"\n{_format_remedy(finding.remedy)}" if finding.remedy else ""
+    return f"{verdict}: {finding.why.removesuffix('.')}.{remedy}"
+
+
+def _format_remedy(remedy: str) -> str:
+    return f"{remedy[0].upper()}{remedy[1:]}."
 
 
 def _format_explanation(explanation: UrlExplanation) -> str:
@@ -62,5 +90,5 @@ def _format_explanation(explanation: UrlExplanation) -> str:
     if len(addresses) > MAX_LISTED_ADDRESSES:
         lines.append(f"  and {len(addresses) - MAX_LISTED_ADDRESSES} more")
     if explanation.remedy:
-        lines.append(f"{explanation.remedy[0].upper()}{explanation.remedy[1:]}.")
+        lines.append(_format_remedy(explanation.remedy))
     return "\n".join(lines)

@@ -180,6 +180,24 @@ def test_command_supports_oidc_flag(tmp_path: Path) -> None:
     assert check(tmp_path, issuer, **settings).exit_code == 1
 
 
+def test_connect_flag_tells_tls_and_connection_failures_apart(
+    authority: trustme.CA, ca_file: Path, tmp_path: Path
+) -> None:
+    def connect(port: int, **settings: str) -> tuple[int, str]:
+        host = f"localhost:{port}"
+        result = check(tmp_path, f"https://{host}/", "--connect", egress_allow=host, **settings)
+        return result.exit_code, result.stdout
+
+    with serving(authority, saying(OK), name="localhost") as server:
+        status, output = connect(server.port, egress_ca_file=str(ca_file))
+        assert (status, "Connected: " in output) == (0, True)
+        status, output = connect(server.port)
+        assert (status, "Failed (tls): " in output) == (1, True)
+        assert "RESTANTE_EGRESS_CA_FILE" in output
+    status, output = connect(1)
+    assert (status, "Failed (connect): " in output) == (1, True)
+
+
 def test_client_is_built_from_settings(
     authority: trustme.CA, ca_file: Path, tmp_path: Path
 ) -> None:
