@@ -339,7 +339,7 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
 def _format_total(total: int, *, canary: bool) -> str:
     if total == 1:
         return "1 event"
-    return f"{total} events, with 1 test event first" if canary and total else f"{total} events"
+    return f"{total} events, starting with one" if canary and total else f"{total} events"
 
 
 def _select_events(

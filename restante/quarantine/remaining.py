@@ -39,7 +39,7 @@ PRUNE_BATCH_SIZE = 10
 
 
 def skip_canary(session: Session, administrator: Administrator, job_id: bytes | None) -> None:
-    """Let a job process its remaining events without waiting for its test event.
+    """Let a job process its remaining events without waiting for its first event.
 
     A job that is not waiting is left unchanged.
 
@@ -55,7 +55,7 @@ def skip_canary(session: Session, administrator: Administrator, job_id: bytes | 
         .values(resumed_at=now, due_at=now, canary_until=None)
     )
     if resumed.rowcount:
-        _audit(session, administrator, Action.JOB_CONTINUE, job, "Did not wait for the test event")
+        _audit(session, administrator, Action.JOB_CONTINUE, job, "Did not wait for the first event")
 
 
 def continue_job(
@@ -63,7 +63,7 @@ def continue_job(
 ) -> bytes | None:
     """Start a job for the events that a stopped job did not reach, at the same rate.
 
-    Pass `canary` to send another test event first.
+    Pass `canary` to try another event first.
 
     Returns:
         The id of the new job, also if an earlier call started it. None if the job has not stopped
@@ -135,7 +135,7 @@ def dismiss_job(session: Session, administrator: Administrator, job_id: bytes | 
 def list_stopped_jobs(
     session: Session, administrator: Administrator, *, limit: int
 ) -> list[TriageJob]:
-    """Return the jobs that their test event stopped and that need a decision, newest first."""
+    """Return the jobs that their first event stopped and that need a decision, newest first."""
     administrator.require(Permission.QUARANTINE_READ)
     query = (
         without_columns(select(triage_job), CLEARED_PAYLOADS)

@@ -5,8 +5,8 @@
   const form = document.getElementById("changes");
   const editor = document.getElementById("editor");
   if (!form || !editor || !editor.showPopover) return; // Cells then link to a plain form.
-  const ABBREVIATIONS = { read: "rd", claim: "cl", publish: "pu", memory: "me", callback: "cb", peer_memory: "pm" };
-  const VERBS = Object.keys(ABBREVIATIONS);
+  const BADGE_LABELS = { read: "read", claim: "claim", publish: "publish", memory: "memory", callback: "webhook", peer_memory: "peer" };
+  const VERBS = Object.keys(BADGE_LABELS);
   const checkboxes = [...editor.querySelectorAll("input")];
   const templateSelect = document.getElementById("set");
   const changes = new Map(); // "agt_….agent:p:verb" → {sign, cell, verb}
@@ -23,7 +23,7 @@
       const change = changes.get(changeKey(cell, verb));
       const kind = change ? (change.sign === "+" ? "added" : "removed")
         : hasVerb(cell, verb, "granted") ? "on" : hasVerb(cell, verb, "inherited") ? "through" : "";
-      badge.textContent = kind ? ABBREVIATIONS[verb] : "";
+      badge.textContent = kind ? BADGE_LABELS[verb] : "";
       if (kind) badge.className = kind; else badge.removeAttribute("class");
       if (kind) labels.push({ added: `${verb} will be added`, removed: `${verb} will be removed`, through: `${verb} inherited from *` }[kind] || verb);
     });

@@ -123,7 +123,7 @@ def test_device_login_snippets_complete_a_test_event(
     code = wait_until(lambda: re.search(r"[A-Z]{5}-[A-Z]{5}", process.tail()), "the user code")
     approval = page.context.new_page()
     approval.goto("/inboxes")
-    approval.get_by_role("link", name="Approve a device").click()
+    approval.get_by_role("link", name="Approve an agent login").click()
     approval.get_by_label("Code", exact=True).fill(code[0])
     approval.get_by_role("button", name="Continue").click()
     approval.get_by_label("The device shows exactly this code").check()

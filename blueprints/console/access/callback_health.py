@@ -81,7 +81,7 @@ _STYLES = {
     Condition.MISSING_SCOPES: ("Not delivering", "warning", "amber"),
     Condition.FAILING: ("Failing", "quarantined", "red"),
     Condition.RESUMED: ("Resumed", "info", ""),
-    Condition.NEVER_DELIVERED: ("Never delivered", "info", ""),
+    Condition.NEVER_DELIVERED: ("Ready", "info", ""),
     Condition.HEALTHY: ("Healthy", "completed", "green"),
 }
 _FIXED_TEXTS = {

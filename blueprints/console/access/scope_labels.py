@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from restante.accounts.grants import ALL_PROJECTS, AgentGrants
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 
-ABBREVIATIONS = {
-    ScopeAction.READ: "rd",
-    ScopeAction.CLAIM: "cl",
-    ScopeAction.PUBLISH: "pu",
-    ScopeAction.MEMORY: "me",
-    ScopeAction.CALLBACK: "cb",
-    ScopeAction.PEER_MEMORY: "pm",
+BADGE_LABELS = {
+    ScopeAction.READ: "read",
+    ScopeAction.CLAIM: "claim",
+    ScopeAction.PUBLISH: "publish",
+    ScopeAction.MEMORY: "memory",
+    ScopeAction.CALLBACK: "webhook",
+    ScopeAction.PEER_MEMORY: "peer",
 }
 SHORTCUT_KEYS = {
     ScopeAction.READ: "r",
@@ -43,11 +43,11 @@ class MatrixCell:
 
     @property
     def slots(self) -> list[tuple[str, str]]:
-        """Pairs of an abbreviation and a state (`on`, `through` or empty) for each action."""
+        """Pairs of a label and a state (`on`, `through` or empty) for each action."""
         return [
-            (ABBREVIATIONS[verb], "on")
+            (BADGE_LABELS[verb], "on")
             if verb in self.granted
-            else (ABBREVIATIONS[verb], "through")
+            else (BADGE_LABELS[verb], "through")
             if verb in self.inherited
             else ("", "")
             for verb in ScopeAction
@@ -108,7 +108,7 @@ BUILTIN_TEMPLATES = (
     BuiltinTemplate(
         "reads",
         "Read only",
-        "Reads its events and memory, but cannot claim events.",
+        "Reads its events and its memory (a key-value store), but cannot claim events.",
         (ScopeAction.READ,),
     ),
     BuiltinTemplate(
@@ -126,14 +126,14 @@ BUILTIN_TEMPLATES = (
     BuiltinTemplate(
         "keeps",
         "Consumer and publisher with memory",
-        "Processes and publishes events, and writes its own memory.",
+        "Processes and publishes events, and keeps notes in its memory, a key-value store.",
         (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY),
     ),
     BuiltinTemplate(
         "coordinates",
         "Coordinator",
-        "Processes and publishes events, and writes its own memory. Can also write, but not read, "
-        "the memory of other agents in the project.",
+        "Like the template with memory, and can also leave notes in the memory of other agents in "
+        "the project. It cannot read their memory.",
         (
             ScopeAction.READ,
             ScopeAction.CLAIM,

@@ -11,7 +11,7 @@ from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import (
-    ABBREVIATIONS,
+    BADGE_LABELS,
     BUILTIN_TEMPLATES,
     BUILTIN_TEMPLATES_BY_NAME,
     SHORTCUT_KEYS,
@@ -177,7 +177,7 @@ def _common_context() -> dict[str, Any]:
     return {
         "templates": BUILTIN_TEMPLATES,
         "verbs": list(ScopeAction),
-        "abbreviations": ABBREVIATIONS,
+        "badge_labels": BADGE_LABELS,
         "shortcut_keys": SHORTCUT_KEYS,
         "may_change": may_change,
     }

@@ -116,19 +116,35 @@ def _create_agent(
     session: Session, choices: Choices, project: str, *, with_secret: bool
 ) -> EnrolledClient:
     admin, form = current_user.admin, request.form
+    grants, errors = [], []
+    try:
+        grants = [*map(str, _prepare_scopes(session, choices, project)), *form.getlist("scope")]
+    except ValidationFailed as error:
+        errors += error.members["errors"]
+    # Continue after an error, so that the form also reports the agent's own fields.
+    try:
+        agent = add_agent(
+            session,
+            admin,
+            name=form.get("name", "").strip(),
+            grants=grants,
+            capabilities=parse_list(form.get("capabilities", "")),
+            with_secret=with_secret,
+        )
+    except ValidationFailed as error:
+        errors += error.members["errors"]
+    if errors:
+        raise ValidationFailed(errors=errors)
+    return agent
+
+
+def _prepare_scopes(session: Session, choices: Choices, project: str) -> list[ProjectScope]:
+    """Create the project if it is new, and return the chosen template's scopes."""
     if project not in choices.slugs:
-        if form.get("project"):
+        if request.form.get("project"):
             raise ValidationFailed.at("/project", "does not exist. Choose a project from the list")
-        add_project(session, admin, project)
-    scopes = _expand_template(choices.templates, project, {*choices.slugs, project})
-    return add_agent(
-        session,
-        admin,
-        name=form.get("name", "").strip(),
-        grants=[*map(str, scopes), *form.getlist("scope")],
-        capabilities=parse_list(form.get("capabilities", "")),
-        with_secret=with_secret,
-    )
+        add_project(session, current_user.admin, project)
+    return _expand_template(choices.templates, project, {*choices.slugs, project})
 
 
 def _expand_template(

@@ -23,7 +23,7 @@ blueprint = Blueprint("jobs", __name__)
 PAGE_SIZE = 25
 
 
-@blueprint.get("/quarantine/jobs")
+@blueprint.get("/jobs")
 @permission_required(Permission.QUARANTINE_READ)
 def index(session: Session) -> Response:
     """List triage jobs, newest first."""
@@ -40,21 +40,21 @@ def index(session: Session) -> Response:
     )
 
 
-@blueprint.get("/quarantine/jobs/<job_id>")
+@blueprint.get("/jobs/<job_id>")
 @permission_required(Permission.QUARANTINE_READ)
 def show(session: Session, job_id: str) -> Response:
     """Show a job."""
     return _render_job(session, job_id, "quarantine/job.html")
 
 
-@blueprint.get("/quarantine/jobs/<job_id>/progress")
+@blueprint.get("/jobs/<job_id>/progress")
 @permission_required(Permission.QUARANTINE_READ, polled=True)
 def progress(session: Session, job_id: str) -> Response:
     """Return the progress fragment that the job's page polls."""
     return _render_job(session, job_id, "quarantine/_job_progress.html", is_fragment=True)
 
 
-@blueprint.post("/quarantine/jobs/<job_id>/cancel")
+@blueprint.post("/jobs/<job_id>/cancel")
 @permission_required(Permission.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
 def cancel(session: Session, job_id: str) -> Response:
     """Stop a job. Events that it has already processed stay as they are."""
@@ -62,12 +62,12 @@ def cancel(session: Session, job_id: str) -> Response:
     return redirect(url_for("console.jobs.show", job_id=job.public_id))
 
 
-@blueprint.post("/quarantine/jobs/<job_id>/continue")
+@blueprint.post("/jobs/<job_id>/continue")
 @permission_required(Permission.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
 def resume(session: Session, job_id: str) -> Response:
-    """Redrive the remaining events of a job that waits for its test event or has stopped.
+    """Redrive the remaining events of a job that waits for its first event or has stopped.
 
-    The field `state` is the state that the operator saw. If the test event has failed since then,
+    The field `state` is the state that the operator saw. If the first event has failed since then,
     the job stays stopped and its page shows why.
     """
     admin, raw_id = current_user.admin, decode_id(Prefix.JOB, job_id)
@@ -78,7 +78,7 @@ def resume(session: Session, job_id: str) -> Response:
     return redirect(url_for("console.jobs.show", job_id=job_id))
 
 
-@blueprint.post("/quarantine/jobs/<job_id>/dismiss")
+@blueprint.post("/jobs/<job_id>/dismiss")
 @permission_required(Permission.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
 def dismiss(session: Session, job_id: str) -> Response:
     """Remove a stopped job from the overview's alerts."""
@@ -96,7 +96,7 @@ def _render_job(
     return render_page(
         template,
         session,
-        section="quarantine",
+        section="events" if job.action in ("cancel", "erase") else "quarantine",
         job=job,
         progress=running[0] if running else None,
         is_fragment=is_fragment,

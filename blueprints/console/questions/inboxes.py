@@ -39,8 +39,9 @@ FIELD = "answered_by"
 @blueprint.get("/questions/inboxes/new")
 @permission_required(Permission.AGENTS_WRITE)
 def new(session: Session) -> Response:
-    """Show the form for a new question inbox, which the admin answers by default."""
-    return _render_form(session, {FIELD: current_user.operator.email})
+    """Show the form for a new question inbox, with the admin and one project preselected."""
+    project = min(load_projects(session, current_user.admin.tenant_id), default="")
+    return _render_form(session, {FIELD: current_user.operator.email, "project": project})
 
 
 @blueprint.post("/questions/inboxes/new")

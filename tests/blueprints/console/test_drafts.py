@@ -37,7 +37,7 @@ def test_recount_keeps_patch_and_reason(world: World, alice: Caller, bob: Caller
     assert kept == {"patch": PATCH, "why": "it is euros", "way": "slow", "inbox": "alice"}
     check_markup(browser.page)
     browser.send(AMEND, step="go")
-    assert browser.answer.headers["Location"].startswith("/quarantine/jobs/job_")
+    assert browser.answer.headers["Location"].startswith("/jobs/job_")
 
 
 def test_switching_action_keeps_patch_and_reason(world: World, alice: Caller, bob: Caller) -> None:

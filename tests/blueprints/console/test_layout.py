@@ -25,7 +25,7 @@ PAGES = (
     "/rooms",
     "/quarantine",
     "/quarantine/events",
-    "/quarantine/jobs",
+    "/jobs",
     "/quarantine/redrive?all=yes",
     "/schedules",
     "/sources",
@@ -148,6 +148,6 @@ def test_root_redirects_signed_in_user_to_overview(world: World) -> None:
 def test_wu_016_polling_does_not_extend_the_session(world: World) -> None:
     browser: Browser = signed_in(world)
     world.pass_time(SessionTimeouts().idle.total_seconds() - 60)
-    assert browser.get("/quarantine/jobs/x/progress").status_code == 404
+    assert browser.get("/jobs/x/progress").status_code == 404
     world.pass_time(90)
     assert browser.get("/quarantine").status_code == 303

@@ -41,7 +41,7 @@ def test_health_follows_approval_failure_and_recovery(setup: CallbackSetup) -> N
     callback_id = registered(setup.agent)
     assert read_health_line(setup, callback_id).startswith("Pending approval:")
     setup.does(callback_id, "approve")
-    assert read_health_line(setup, callback_id).startswith("Never delivered:")
+    assert read_health_line(setup, callback_id).startswith("Ready:")
     setup.publish()
     setup.respond_with(502)
     for seconds in (0, 151):
@@ -84,7 +84,7 @@ def test_failed_challenge_needs_attention_and_hides_its_cause(setup: CallbackSet
     callback_id = register(setup.agent).json["callback_id"]
     assert read_health_line(setup, callback_id) == "Challenge failed: the request got no response."
     assert "The webhook of classifier failed its challenge" in read_alerts(setup)
-    assert "restante egress check https://hooks.example.com " in setup.page(callback_id)
+    assert "restante egress check --connect https://hooks.example.com " in setup.page(callback_id)
     assert setup.row(callback_id).challenge_cause is None
 
 

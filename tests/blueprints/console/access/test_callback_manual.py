@@ -73,7 +73,7 @@ def test_failed_tests_change_nothing_and_are_rate_limited(setup: CallbackSetup) 
     statuses = [setup.does(callback_id, "test").status_code for _ in range(BURST + 1)]
     assert statuses == [303] * BURST + [409]
     assert "too many test deliveries and retries. Nothing was sent." in setup.admin.page.text
-    assert "Never delivered:" in setup.admin.page.text
+    assert "Ready:" in setup.admin.page.text
     assert setup.row(callback_id)._asdict() | {"manual_limit_resets_at": None} == before
     assert setup.agent.get(f"A/callbacks/{callback_id}/attempts").json["attempts"] == []
     setup.world.pass_time(30)

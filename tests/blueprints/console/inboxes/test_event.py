@@ -120,7 +120,7 @@ def test_amend_validates_previews_and_creates_a_correction(
     assert (browser.answer.status_code, "Enter a reason" in browser.page.text) == (422, True)
     form = {**browser.page.form(path), "step": "go", "why": "a slip of the producer"}
     job = browser.post(path, form).headers["Location"]
-    assert job.startswith("/quarantine/jobs/job_")
+    assert job.startswith("/jobs/job_")
     run_triage_jobs(world)
     assert browser.post(path, form).headers["Location"] == job
     (claimed,) = alice.claim()
@@ -311,3 +311,19 @@ def test_republish_form_says_whether_the_deadline_is_kept(
     assert "has the same deadline" in forms[1]
     assert "will have no deadline" in forms[2]
     assert [copy["expires_at"] is None for copy in alice.claim()] == [True, False, True]
+
+
+@pytest.mark.parametrize(
+    ("reason", "has_link"), [("KeyError", True), ("Error\n  at a.js:1", False)]
+)
+def test_error_without_a_stack_trace_links_to_the_guide(
+    world: World, alice: Caller, bob: Caller, reason: str, *, has_link: bool
+) -> None:
+    alice.publish(bob)
+    (event,) = bob.claim()
+    body = {"claim_generation": event["claim_generation"], "reason": reason}
+    assert bob.post(f"A/inbox/{event['event_id']}/reject", body).status_code == 200
+    browser = signed_in(world)
+    browser.get(f"/events/{event['event_id']}")
+    guide = "/docs/how-to/debug-events-and-conversations#read-a-stack-trace"
+    assert bool(browser.page.all("a", href=guide)) is has_link

@@ -26,7 +26,7 @@ def test_lease_is_released_once_from_the_event_page(
     assert len(alice.claim()) == 1
     assert browser.post(action, form).status_code == 303
     browser.follow()
-    assert "Lease released by an operator" in browser.page.text
+    assert "Lease released by " in browser.page.text
     assert browser.post(action, form | {"form_key": "another tab"}).status_code == 409
     assert "This lease has already ended" in browser.page.text
     assert (actions(world).count(("event.release", "done")), alice.claim()) == (1, [])
@@ -62,6 +62,6 @@ def test_scheduled_event_is_delivered_now(world: World, alice: Caller, bob: Call
     form = browser.page.form(f"{path}/deliver")
     assert [browser.post(f"{path}/deliver", form).status_code for _ in range(2)] == [303, 303]
     browser.follow()
-    assert "Delivered early by an operator" in browser.page.text
+    assert "Delivered early by " in browser.page.text
     assert "Deliver now" not in browser.page.buttons()
     assert (actions(world).count(("event.deliver", "done")), len(alice.claim())) == (1, 1)

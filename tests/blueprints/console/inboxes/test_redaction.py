@@ -152,7 +152,7 @@ def test_repeated_failures_are_grouped_and_thread_is_nested(
     story = browser.page.one("ol", **{"class": "timeline"})
     actual = [item.text for item in story.all("strong")]
     assert actual[2] == "3 attempts failed: E_X"
-    assert story.all("span", **{"class": "chip"})[0].text == "generation 1\N{EN DASH}3"
+    assert story.all("span", **{"class": "chip"})[0].text == "claim 1\N{EN DASH}3"
     assert story.one("blockquote").text == "no field"
     thread = browser.page.one("ol", **{"class": "thread"}).all("a")
     assert [(a.attributes["href"], a.attributes.get("class")) for a in thread] == [

@@ -415,3 +415,10 @@ def test_admin_revokes_and_disables_without_confirming(world: World, browser: Br
         assert response.headers["Location"] == path
         assert member_browser.get("/account").status_code == 303
     assert stored(world, member) == []
+
+
+def test_sign_in_ignores_the_return_address_of_another_tab(
+    browser: Browser, key: Authenticator
+) -> None:
+    browser.get("/sign-in?next=/members")
+    assert present(browser, key).headers["Location"] == "/overview"

@@ -165,3 +165,11 @@ def test_agent_created_for_an_mcp_client_can_be_approved(world: World, admin: Br
 def test_next_url_must_be_an_approval(admin: Browser, url: str) -> None:
     assert create(admin, next=url).status_code == 200
     assert "Agent created" in admin.page.text
+
+
+def test_invalid_project_and_name_are_reported_together(world: World, admin: Browser) -> None:
+    assert create(admin, name="", project="", new_project="a b").status_code == 422
+    assert "The name must be" in admin.page.text
+    assert "The project's name must be" in admin.page.text
+    assert create(admin, project="", new_project="a b").status_code == 422
+    assert read_grants(world) is None

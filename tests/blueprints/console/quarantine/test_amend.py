@@ -40,7 +40,7 @@ def test_all_events_of_a_cause_are_amended_after_preview(
         if a.attributes["href"].startswith("/quarantine/causes/")
     )
     browser.get(cause)
-    (link,) = [a for a in browser.page.all("a") if a.text == "Amend 2 events…"]
+    (link,) = [a for a in browser.page.all("a") if a.text == "Amend payloads of 2 events…"]
     browser.get(link.attributes["href"])
     assert browser.heading == "Amend 2 events"
     check_markup(browser.page)
@@ -80,7 +80,7 @@ def test_noop_patch_invalid_patch_or_stale_count_amends_nothing(
     ids = quarantine_events(alice, bob, "x", "y", "z")
     browser = signed_in(world)
     browser.get("/quarantine/events")
-    assert "Amend selected…" in browser.page.buttons()
+    assert "Amend payloads…" in browser.page.buttons()
     browser.get(AMEND, query_string={"event": ids[:2]})
     preview_patch(browser, patch='{"n": 1}')
     assert browser.page.all("ol", **{"class": "diff"}) == []
@@ -160,8 +160,8 @@ def test_preview_count_excludes_skipped_events(world: World, alice: Caller, bob:
     left = "Skipped: part of an assignment (redrive or reassign instead)"
     assert actual[left] == "1"
     assert "alice 2" in browser.page.all("p", **{"class": "breakdown"})[0].text
-    (go,) = [item for item in browser.page.buttons() if item.startswith("Amend 1")]
-    assert go == "Amend 1 event, then 1 moreAmend 2 events"
+    (go,) = [item for item in browser.page.buttons() if item.startswith("Amend 2")]
+    assert go == "Amend 2 events, starting with oneAmend 2 events"
     check_markup(browser.page)
     browser.get(f"/events/{work}")
     assert not [item for item in browser.page.buttons() if item.startswith("Amend")]
@@ -203,6 +203,6 @@ def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Cal
         True,
     )
     browser.send(path, step="go", why="w", force="yes")
-    assert browser.answer.headers["Location"].startswith("/quarantine/jobs/job_")
+    assert browser.answer.headers["Location"].startswith("/jobs/job_")
     run_triage_jobs(world)
     assert alice.claim()[0]["corrects"] == late["event_id"]

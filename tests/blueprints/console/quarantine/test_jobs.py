@@ -29,7 +29,7 @@ def test_job_shows_who_stopped_it(world: World, alice: Caller, bob: Caller) -> N
     for address in (job, f"{job}/progress"):
         browser.get(address)
         assert "Stopped by other@example.com" in browser.page.text
-    browser.get("/quarantine/jobs")
+    browser.get("/jobs")
     assert "Redrive 3 events stopped" in browser.page.text
     stops = world.service("acme", "ci", ["tenant:quarantine:write"])
     job = start_redrive(browser, "slow")
@@ -112,7 +112,7 @@ def test_job_for_an_offline_agent_says_what_it_waits_for(
     world.pass_time(900)
     run_triage_jobs(world)
     browser.get(job)
-    assert "Waiting for alice to claim the test event" in browser.page.text
+    assert "Waiting for alice to claim the first event" in browser.page.text
     assert "Redrive remaining 2 events now" in browser.page.buttons()
     browser.send(f"{job}/continue")
     world.pass_time(1)
@@ -138,7 +138,7 @@ def test_stopped_job_needs_attention_until_it_is_handled(
     assert browser.post(f"{job}/continue", stale_form).headers["Location"] == job
     assert "A redrive job stopped with 2 events remaining" in browser.get("/overview").text
     browser.get(job)
-    assert "because the test event failed again" in browser.page.text
+    assert "because the first event failed again" in browser.page.text
     assert "still broken" in browser.page.one("pre").text
     browser.post(f"{job}/{action}", browser.page.form(f"{job}/continue"))
     assert actions(world)[-1] == (f"job.{action}", "done")

@@ -82,7 +82,7 @@ def test_pages_warn_about_an_overlapping_running_job(
         browser.get(address)
         note = browser.page.one("div", **{"class": "alert amber"})
         assert "A running redrive job already includes 2 of these events." in note.text
-        assert links(browser, "/quarantine/jobs/") == [job]
+        assert links(browser, "/jobs/") == [job]
     browser.get(rest)
     assert browser.page.all("div", **{"class": "alert amber"}) == []
     browser.get("/quarantine")

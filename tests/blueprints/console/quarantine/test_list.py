@@ -55,7 +55,10 @@ def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob:
         == "Events by inbox alice 2 Never connected"
     )
     assert f"/events/{ids[0]}" in links(browser, "/events/")
-    assert browser.page.one("main").buttons()[-1] == "Redrive 1 event, then 1 moreRedrive 2 events"
+    assert (
+        browser.page.one("main").buttons()[-1]
+        == "Redrive 2 events, starting with oneRedrive 2 events"
+    )
     assert browser.send(REDRIVE, why="  ").status_code == 303
     browser.follow()
     assert browser.heading == "Redrive 2 events"
@@ -76,7 +79,7 @@ def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob:
     browser.get(job)
     assert "hx-get" not in browser.answer.text
     assert [e["event_id"] for e in alice.claim(limit=10)] == ids[:2]
-    browser.get("/quarantine/jobs")
+    browser.get("/jobs")
     assert (
         "Redrive 2 events completed 2 of 2 ops@example.com the schema has it now"
         in browser.page.text
@@ -120,13 +123,16 @@ def test_redrive_tries_one_event_first_by_default(world: World, alice: Caller, b
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
     assert browser.page.form(REDRIVE)["way"] == "first"
-    assert browser.page.one("span", **{"class": "if-first"}).text == "Redrive 1 event, then 2 more"
+    assert (
+        browser.page.one("span", **{"class": "if-first"}).text
+        == "Redrive 3 events, starting with one"
+    )
     browser.send(REDRIVE, why="is it fixed?")
     job = browser.answer.headers["Location"]
-    assert audit_entries(world)[-1].reason == "3 events, with 1 test event first: is it fixed?"
+    assert audit_entries(world)[-1].reason == "3 events, starting with one: is it fixed?"
     run_triage_jobs(world)
     browser.get(job)
-    assert "test event to complete before sending 2 more events" in browser.page.text
+    assert "first event to complete before sending 2 more events" in browser.page.text
     assert links(browser, "/events/") == [f"/events/{ids[0]}"]
     (event,) = alice.claim(limit=10)
     refusal = {"claim_generation": event["claim_generation"], "reason": "x"}
@@ -134,7 +140,7 @@ def test_redrive_tries_one_event_first_by_default(world: World, alice: Caller, b
     world.pass_time(2)
     run_triage_jobs(world)
     browser.get(job)
-    assert "The job stopped because the test event failed again" in browser.page.text
+    assert "The job stopped because the first event failed again" in browser.page.text
     assert read_totals(browser)["Left in quarantine"] == "2"
 
 
@@ -160,8 +166,8 @@ def test_unknown_pace_is_rejected(world: World, alice: Caller, bob: Caller) -> N
     browser.follow()
     assert "Select a rate" in browser.page.text
     assert browser.page.form(REDRIVE)["way"] == "first"
-    assert browser.get("/quarantine/jobs").status_code == 200
-    assert links(browser, "/quarantine/jobs/") == []
+    assert browser.get("/jobs").status_code == 200
+    assert links(browser, "/jobs/") == []
 
 
 @pytest.mark.parametrize("action", [REDRIVE, DISCARD])
@@ -176,8 +182,8 @@ def test_double_submit_creates_one_job(
     run_triage_jobs(world)
     created.append(browser.post(action, form).headers["Location"])
     assert len(set(created)) == 1
-    browser.get("/quarantine/jobs")
-    assert links(browser, "/quarantine/jobs/") == created[:1]
+    browser.get("/jobs")
+    assert links(browser, "/jobs/") == created[:1]
     other = signed_in(world, email="b@example.com")
     other.get(f"{action}?code=none")
     other.post(action, {**form, "csrf": other.token()})
@@ -252,7 +258,7 @@ def test_wu_039_causes_and_jobs_of_other_tenants_return_404(
     signature = cause.rpartition("/")[2]
     for action in (REDRIVE, DISCARD):
         assert rival.get(f"{action}?cause={signature}").status_code == 404
-    for path in (job, f"{job}/progress", f"/quarantine/jobs/job_{'0' * 32}"):
+    for path in (job, f"{job}/progress", f"/jobs/job_{'0' * 32}"):
         assert rival.get(path).status_code == 404
     form = {"csrf": rival.token(), "why": "theirs", "event": ids[0], "total": "1", "matched": "1"}
     assert rival.post(REDRIVE, form).status_code == 404

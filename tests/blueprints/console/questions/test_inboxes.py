@@ -128,3 +128,10 @@ def test_changing_the_people_needs_an_admin_with_a_recent_sign_in(
     world.pass_time(20 * 60)
     assert browser.send(action).headers["Location"].startswith("/sign-in/again")
     assert admin.get(f"admin/agents/{alice.id}").json["answered_by"] == ["ops@example.com"]
+
+
+def test_new_inbox_form_preselects_one_project(world: World, alice: Caller) -> None:
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.get(NEW)
+    options = browser.page.one("select", id="project").all("option")
+    assert [option.text for option in options if "selected" in option.attributes] == ["main"]
