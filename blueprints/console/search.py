@@ -17,9 +17,12 @@ from blueprints.console.responses import MAX_URL_LENGTH, redirect, render, safe_
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.reporting.error_search import ErrorMatch, find_errors
+from restante.reporting.event_filter import EventFilter, EventKey
+from restante.reporting.event_search import decode_position, encode_position
 from restante.reporting.id_search import Location, complete_event_id, locate
+from restante.reporting.key_scan import get_step_size
 from restante.reporting.name_search import find_by_name
-from restante.reporting.search_terms import find_event_values
+from restante.reporting.search_terms import EventValues, find_event_values
 from restante.storage.ids import Prefix
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
@@ -95,14 +98,18 @@ def index(session: Session) -> Response:
     query = _read_query()
     if found := _find_id(session, request.args.get("q", "")[:MAX_URL_LENGTH]):
         return redirect(found[1].url)
-    groups = _find_groups(session, query, MAX_RESULTS + 1)
+    token = request.args.get("page")
+    groups, scanned_to = _find_groups(session, query, MAX_RESULTS + 1, token)
     texts = {result.text for results in groups.values() for result in results}
     if texts == {query} and groups.keys() - {"Events by sender"} == {"Agents"}:
         return redirect(groups["Agents"][0].url)
     if list(groups) == ["Events"] and len(texts) == 1:
         return redirect(groups["Events"][0].url)
     return render_page(
-        "search.html", session, section="search", q=query, groups=groups, limit=MAX_RESULTS
+        "search.html", session, section="search", q=query, groups=groups, limit=MAX_RESULTS,
+        scanned=get_step_size(is_first=token is None),
+        scanned_to=scanned_to and scanned_to.available_at,
+        next_page_token=encode_position(session, current_user.admin, EventFilter(), scanned_to),
     )
 
 
@@ -114,7 +121,7 @@ def suggestions(session: Session) -> Response:
     if "HX-Request" not in request.headers:
         return redirect(with_query(url_for("console.search.index"), {"q": query}))
     found = _find_id(session, query)
-    groups = {found[0]: [found[1]]} if found else _find_groups(session, query, MAX_SUGGESTIONS)
+    groups = {found[0]: [found[1]]} if found else _find_groups(session, query, MAX_SUGGESTIONS)[0]
     return render("_search_suggestions.html", q=query, groups=groups)
 
 
@@ -142,13 +149,19 @@ def _find_id(session: Session, text: str) -> tuple[str, Result] | None:
     return None
 
 
-def _find_groups(session: Session, query: str, limit: int) -> dict[str, list[Result]]:
-    """Return up to `limit` results of each kind that has any, by the title of its group."""
-    groups = _iter_groups(session, query, limit) if query else ()
-    return {title: results for title, results in groups if results}
+def _find_groups(
+    session: Session, query: str, limit: int, token: str | None = None
+) -> tuple[dict[str, list[Result]], EventKey | None]:
+    """Return up to `limit` results of each kind by its title, and where the scan of keys ended."""
+    if not query:
+        return {}, None
+    after = decode_position(session, current_user.admin, EventFilter(), token)
+    values = find_event_values(session, current_user.admin, query, limit=limit, after=after)
+    groups = _iter_groups(session, query, limit, values)
+    return {title: results for title, results in groups if results}, values.scanned_to
 
 
-def _iter_groups(session: Session, query: str, limit: int) -> Iterator[tuple[str, list[Result]]]:
+def _iter_groups(session: Session, query: str, limit: int, values: EventValues) -> Iterator[tuple[str, list[Result]]]:
     admin = current_user.admin
     if short_id := _SHORT_EVENT_ID.fullmatch(query.lower()):
         ids = complete_event_id(session, admin, short_id[1], limit=limit)
@@ -158,10 +171,9 @@ def _iter_groups(session: Session, query: str, limit: int) -> Iterator[tuple[str
             named = find_by_name(session, admin, prefix, query, limit=limit)
             links = [Result(_build_url(Location(prefix, each.id)), each.name) for each in named]
             yield _PAGES[prefix].title, links
-    values = find_event_values(session, admin, query, limit=limit)
     for field, (title, endpoint) in _EVENT_VALUES.items():
         path = url_for(endpoint)
-        yield title, [Result(with_query(path, {field: value}), value) for value in values[field]]
+        yield title, [Result(with_query(path, {field: value}), value) for value in values.by_field[field]]
     if current_user.can(Permission.QUARANTINE_READ):
         errors = find_errors(session, admin, query, limit=limit)
         yield "Errors", [Result(_build_error_url(error), error=error) for error in errors]

@@ -6,12 +6,13 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
 
-from sqlalchemy import ColumnElement, Table, and_, case, select
+from sqlalchemy import JSON, ColumnElement, String, Table, and_, case, cast, select, type_coerce
 
 from restante.inbox.envelope import has_field
 from restante.lifecycle import PENDING_STATES, STATUS_BY_STATE, State, Status
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 from restante.storage.tables.quarantine import event_failure
+from restante.storage.text import contains_text
 
 
 class EventKey(NamedTuple):
@@ -23,7 +24,7 @@ class EventKey(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventFilter:
-    """Conditions that events must all match exactly.
+    """Conditions that events must all match.
 
     Attributes:
         status: Scheduled events match only if this is `scheduled`.
@@ -31,6 +32,8 @@ class EventFilter:
         cause: A failure signature, which selects quarantined events.
         since: The earliest `available_at`, in UTC.
         until: The exclusive end of the range, in UTC.
+        partial: The fields that match any part of a value, in any case. All others match exactly.
+            Only `correlation_id` and `ordering_key` can be listed.
     """
 
     recipient_id: bytes | None = None
@@ -43,6 +46,7 @@ class EventFilter:
     cause: str | None = None
     since: datetime | None = None
     until: datetime | None = None
+    partial: tuple[str, ...] = ()
 
     def in_range(self, table: Table, after: EventKey | None) -> list[ColumnElement[bool]]:
         """Return the conditions for the time range, and for the events that follow `after`.
@@ -85,7 +89,7 @@ class EventFilter:
             "correlation_id": self.correlation_id,
             "ordering_key": self.ordering_key,
         }
-        wanted = [has_field(envelope, name, value) for name, value in fields.items() if value]
+        wanted = [(envelope_contains if name in self.partial else has_field)(envelope, name, value) for name, value in fields.items() if value]
         if wanted and table is agent_inbox:
             content = select(and_(*wanted)).where(
                 event_content.c.recipient_id == table.c.recipient_id,
@@ -93,6 +97,11 @@ class EventFilter:
             )
             return [*conditions, content.correlate(table).scalar_subquery()]
         return [*conditions, *wanted]
+
+
+def envelope_contains(envelope: ColumnElement[bytes], name: str, value: str) -> ColumnElement[bool]:
+    """Return the condition that a field of a stored envelope contains `value`, ignoring case."""
+    return contains_text(type_coerce(cast(envelope, String), JSON)[name].as_string(), value)
 
 
 def _effective_state(now: datetime) -> ColumnElement[int]:

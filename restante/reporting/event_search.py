@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Any
 
 import orjson
-from sqlalchemy import ColumnElement, Select, and_, case, func, select, true, union_all
+from sqlalchemy import ColumnElement, Select, and_, case, false, func, select, true, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -36,6 +36,7 @@ from restante.permissions.roles import Permission
 from restante.quarantine.causes import select_latest_failures
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_filter import EventFilter, EventKey
+from restante.reporting.key_scan import KEY_FIELDS, entry_contains, entry_starts_with, limit_to_step
 from restante.reporting.unindexed_events import find_unindexed
 from restante.storage import pagination
 from restante.storage.clock import database_now
@@ -53,6 +54,8 @@ RECENT_CHANGES = 200
 """The number of pending events, and of claimed ones, that a status filter checks for a change."""
 RECENT_FAILURES = 30
 """The same for quarantined events. The index misses only those that failed while it added them."""
+PREFIX_MATCHES = 200
+"""The number of events that are looked up by the start of a key, however old they are."""
 _CHANGED_BY_CONSUMERS = (State.CLAIMABLE, State.CLAIMED, State.COMPLETED)
 """The states that reach the index only through the background job."""
 
@@ -85,7 +88,7 @@ class Matches:
 
     Attributes:
         resume_after: Where the next step starts, or None if there are no more events.
-        reached_limit: The step ended because it had examined SCAN_LIMIT entries.
+        reached_limit: The step ended because it had examined as many entries as it may.
         omits_recent: The index is so far behind that some recent events were not searched.
         may_lag: Too many events are open to check them all for a recent claim, release or ack.
     """
@@ -155,6 +158,22 @@ def find_matches(
     now = database_now(session)
     search = _Search(session, administrator, filters, limit, scan_limit or SCAN_LIMIT, after, now)
     return search.find_scheduled() if filters.status is Status.SCHEDULED else search.find()
+
+
+def widen_unknown_keys(
+    session: Session, administrator: Administrator, filters: EventFilter
+) -> EventFilter:
+    """Make a correlation ID or ordering key match partially if no event has exactly that value."""
+
+    def is_known(field: str) -> bool:
+        exact = EventFilter(**{field: getattr(filters, field)})
+        return any(
+            find_matches(session, administrator, each, limit=1, after=None).keys
+            for each in (exact, replace(exact, status=Status.SCHEDULED))
+        )
+
+    unknown = (field for field in KEY_FIELDS if getattr(filters, field) and not is_known(field))
+    return replace(filters, partial=tuple(unknown))
 
 
 def encode_position(
@@ -240,7 +259,11 @@ class _Search:
         for condition in unindexed.conditions():
             keys.update(self._match(select_by_pk(*_KEY_COLUMNS).where(condition)))
         name, condition = self._choose_index()
-        indexed, horizon = self._collect(self._walk(lambda a, n: self._scan(name, condition, a, n)))
+        if self.filters.partial:
+            indexed, horizon = self._scan_keys(name, condition)
+        else:
+            candidates = self._walk(lambda after, size: self._scan(name, condition, after, size))
+            indexed, horizon = self._collect(candidates)
         keys.update(indexed)
         may_lag = False
         if name == "state":
@@ -250,6 +273,9 @@ class _Search:
             keys.update(changed)
         newest = sorted((key for key in keys if horizon is None or key >= horizon), reverse=True)
         matches = self._build_matches(newest, horizon)
+        if self.filters.partial and matches.reached_limit and self.after is None:
+            with_older = sorted({*matches.keys, *self._find_by_prefix()}, reverse=True)
+            matches = replace(matches, keys=with_older[: self.limit])
         return replace(matches, omits_recent=unindexed.is_partial, may_lag=may_lag)
 
     def find_scheduled(self) -> Matches:
@@ -309,8 +335,8 @@ class _Search:
         entry, filters, tenant_id = search_entry.c, self.filters, self.administrator.tenant_id
         in_tenant = entry.tenant_id == tenant_id
         choices: dict[str, ColumnElement[bool]] = {}
-        for name in ("correlation_id", "ordering_key"):
-            if key := getattr(filters, name):
+        for name in KEY_FIELDS:
+            if (key := getattr(filters, name)) and name not in filters.partial:
                 choices[name] = in_tenant & (entry[name] == fold_key(key))
         for kind in TermKind:
             if value := getattr(filters, kind):
@@ -354,15 +380,43 @@ class _Search:
     def _scan(
         self, index: str, condition: ColumnElement[bool], after: EventKey | None, limit: int
     ) -> Select[Any]:
+        entry, query = search_entry.c, self._select_entries(index, condition, after, limit)
+        return query.with_only_columns(entry.available_at, entry.event_id, self._entry_matches())
+
+    def _scan_keys(
+        self, index: str, condition: ColumnElement[bool]
+    ) -> tuple[list[EventKey], EventKey | None]:
+        """Return the same as `_collect`, for a filter with a part of a key."""
+        entry, filters = search_entry.c, self.filters
+        entries = self._select_entries(index, condition, self.after, self.limit + 1)
+        step, horizon = limit_to_step(self.session, entries, is_first=self.after is None)
+        has_parts = and_(*(entry_contains(name, getattr(filters, name)) for name in filters.partial))
+        query = step.with_only_columns(entry.available_at, entry.event_id).where(
+            case((has_parts, self._entry_matches()), else_=false())  # Most events are not read.
+        )
+        keys = [EventKey(*row) for row in self.session.connection().execute(query)]
+        return keys, None if len(keys) > self.limit else horizon
+
+    def _find_by_prefix(self) -> list[EventKey]:
+        entry, name = search_entry.c, self.filters.partial[0]
+        return self._match_ids(
+            select(entry.event_id)
+            .with_hint(search_entry, use_index(name), "mysql")
+            .where(
+                entry.tenant_id == self.administrator.tenant_id,
+                entry_starts_with(name, getattr(self.filters, name)),
+            )
+            .limit(PREFIX_MATCHES)
+        )
+
+    def _entry_matches(self) -> ColumnElement[bool]:
         entry = search_entry.c
         is_match = select(agent_inbox.c.event_id).where(
             indexes.is_event_of(search_entry),
             entry.tenant_id == self.administrator.tenant_id,
             *self.filters.conditions(agent_inbox, self.now),
         )
-        matches = is_match.correlate(search_entry).scalar_subquery().is_not(None)
-        query = self._select_entries(index, condition, after, limit)
-        return query.with_only_columns(entry.available_at, entry.event_id, matches)
+        return is_match.correlate(search_entry).scalar_subquery().is_not(None)
 
     def _find_recent_changes(self, oldest: EventKey | None) -> tuple[list[EventKey], bool]:
         """Return the matches that have another state in the index, and whether more may exist."""

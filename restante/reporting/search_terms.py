@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from typing import NamedTuple
 
 import orjson
-from sqlalchemy import String, cast, select
+from sqlalchemy import String, cast, func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -16,6 +17,8 @@ from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import iter_envelopes, join_content, select_by_pk
 from restante.inbox.search_index import TermKind, fold_key, read_sender, use_index
 from restante.permissions.roles import Permission
+from restante.reporting.event_filter import EventFilter, EventKey
+from restante.reporting.key_scan import KEY_FIELDS, entry_contains, limit_to_step
 from restante.reporting.unindexed_events import find_unindexed
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -30,7 +33,18 @@ MAX_TERMS = 5_000
 """The number of a tenant's event types, and of its senders, that are searched."""
 MAX_SCHEDULED = 500
 """The number of scheduled events that are searched. The index does not have them."""
-KEY_FIELDS = ("correlation_id", "ordering_key")
+
+
+class EventValues(NamedTuple):
+    """The values that a search found.
+
+    Attributes:
+        by_field: The matches for `type`, `sender`, `correlation_id` and `ordering_key`.
+        scanned_to: The oldest event whose keys were scanned, or None if there are no older ones.
+    """
+
+    by_field: dict[str, list[str]]
+    scanned_to: EventKey | None
 
 
 def list_terms(
@@ -54,12 +68,12 @@ def rank_matches(text: str, values: Iterable[str]) -> list[str]:
 
 
 def find_event_values(
-    session: Session, administrator: Administrator, text: str, *, limit: int
-) -> dict[str, list[str]]:
+    session: Session, administrator: Administrator, text: str, *, limit: int, after: EventKey | None = None
+) -> EventValues:
     """Return up to `limit` matching values for each envelope field, ignoring case.
 
-    The keys are `type` and `sender`, which match anywhere, and `correlation_id` and `ordering_key`,
-    which match at their start.
+    Correlation IDs and ordering keys are found by their start however old they are. Their other
+    parts are found in one step of a scan (see `key_scan`), which continues from `after`.
     """
     administrator.require(Permission.EVENTS_READ)
     tenant_id = administrator.tenant_id
@@ -70,18 +84,30 @@ def find_event_values(
     }
     values["type"] += (envelope["type"] for envelope in envelopes)
     values["sender"] += map(read_sender, envelopes)
+    entry = search_entry.c
+    newest = (
+        select(entry.event_id)
+        .with_hint(search_entry, use_index("time"), "mysql")
+        .where(entry.tenant_id == tenant_id, *EventFilter().in_range(search_entry, after))
+        .order_by(entry.available_at.desc(), entry.event_id.desc())
+    )
+    step, scanned_to = limit_to_step(session, newest, is_first=after is None)
     for field in KEY_FIELDS:
+        one_per_key = step.with_only_columns(func.min(entry.event_id)).order_by(None)
+        # Grouping by the column itself would make SQLite read the key's whole index.
+        scan = one_per_key.where(entry_contains(field, text)).group_by(func.hex(entry[field]))
         ids = _find_by_prefix(session, tenant_id, field, text, limit)
+        ids = sorted({*ids, *session.connection().scalars(scan.limit(limit))})
         examples = [orjson.loads(row.envelope) for row in iter_envelopes(session, ids)]
-        keys = (envelope[field] or "" for envelope in (*examples, *envelopes))
-        values[field] = [key for key in keys if key.casefold().startswith(text.casefold())]
+        values[field] = [envelope[field] or "" for envelope in (*examples, *envelopes)]
     # This table also has the scheduled and archived events.
     exact = select(event_correlation.c.event_id).filter_by(
         tenant_id=tenant_id, correlation_hash=hash_key(text)
     )
     if session.connection().scalar(exact.limit(1)) is not None:
         values["correlation_id"].append(text)
-    return {field: rank_matches(text, found)[:limit] for field, found in values.items()}
+    ranked = {field: rank_matches(text, found)[:limit] for field, found in values.items()}
+    return EventValues(ranked, scanned_to)
 
 
 def _load_unindexed(session: Session, tenant_id: bytes) -> set[bytes]:

@@ -15,7 +15,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.inbox.search_index import refresh_states
 from restante.lifecycle import Status
 from restante.permissions.roles import Role
-from restante.reporting import event_search, search_terms
+from restante.reporting import event_search, key_scan, search_terms
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import RECENT_CHANGES, list_tenant_events
 from restante.reporting.id_search import complete_event_id
@@ -37,6 +37,7 @@ COUNT_CAP = 200
 def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_search, "COUNT_CAP", COUNT_CAP)
     monkeypatch.setattr(search_terms, "MAX_SCHEDULED", 100)
+    monkeypatch.setattr(key_scan, "FIRST_STEP", PAGE)
     set_rules(database, max_pending=1_000_000)
     mail = make_tenant(database).agent()
     p, q = (mail.tenant.projects[slug].id for slug in "pq")
@@ -56,6 +57,8 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
     for filters, count, budget in (
         ({}, PAGE, PAGE_ROWS),
         *(({name: value}, PAGE, PAGE_ROWS) for name, value in rare.items()),
+        ({"correlation_id": "none", "partial": ("correlation_id",)}, 0, PAGE_ROWS),
+        ({"ordering_key": "ke", "partial": ("ordering_key",)}, PAGE, PAGE_ROWS),
         ({"type": "none"}, 0, 50),
         ({"sender": "none"}, 0, 50),
         ({"project_id": q}, PAGE, PAGE_ROWS),

@@ -33,7 +33,9 @@ from restante.reporting.event_search import (
     EventPage,
     find_matches,
     list_tenant_events,
+    widen_unknown_keys,
 )
+from restante.reporting.key_scan import get_step_size
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.payload_query import PayloadQuery, decode_escapes
 from restante.reporting.payload_search import PayloadResults, read_payloads, search_payloads
@@ -112,7 +114,9 @@ def redirect_to_list(session: Session) -> Response:
 
 
 def _parse_filter(session: Session) -> ParsedFilter:
-    return parse_event_filter(session, current_user.admin.tenant_id, request.args)
+    admin = current_user.admin
+    parsed = parse_event_filter(session, admin.tenant_id, request.args)
+    return replace(parsed, filter=widen_unknown_keys(session, admin, parsed.filter))
 
 
 def _list_events(session: Session, parsed: ParsedFilter) -> EventPage:
@@ -142,6 +146,7 @@ def _render(
     recipients = [event.recipient_id for event in (*page.events, selected) if event is not None]
     names = display_names(session, admin.tenant_id, recipients)
     inbox_id = parsed.filter.recipient_id
+    scans_keys = parsed.filter.partial and parsed.filter.status is not Status.SCHEDULED
     return render_page(
         "inboxes/events.html",
         session,
@@ -157,7 +162,8 @@ def _render(
         content=content,
         has_scheduled=_has_scheduled_matches(session, parsed, page),
         choices=_list_choices(session, page),
-        scan_limit=SCAN_LIMIT,
+        partial=parsed.filter.partial,
+        scan_limit=get_step_size(is_first="page" not in request.args) if scans_keys else SCAN_LIMIT,
         max_text_length=MAX_TEXT_LENGTH,
         **context,
     )

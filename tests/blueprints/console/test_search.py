@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
+from restante.reporting import key_scan
 from restante_server.jobs.search_index import SearchIndexJob
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
@@ -33,6 +34,8 @@ def test_search_finds_parts_of_names_and_event_fields(
         ("üBERnight", {"Agents": ["Übernight-batch"]}),
         ("RECON", {"Event types": ["invoice.reconcile"]}),
         ("order-7", {"Conversations": ["Order-77"]}),
+        ("DER-7", {"Conversations": ["Order-77"]}),
+        ("t/9", {"Ordering keys": ["acct/9"]}),
         ("acct", {"Ordering keys": ["acct/9"]}),
         ("bo", {"Agents": ["bob"], "Events by sender": ["bob"]}),
         ("othe", {"Projects": ["other"]}),
@@ -76,3 +79,63 @@ def test_suggestions_are_escaped_options(world: World, alice: Caller, bob: Calle
     browser.get("/search/suggestions?q=urg", headers={"HX-Request": "true"})
     options = [option.text for option in browser.page.all("a", role="option")]
     assert options == ["<b>urgent</b>", "Show all results"]
+
+
+def filter_events(browser: Browser, path: str) -> list[str]:
+    assert browser.get(path).status_code == 200
+    return [cell.one("a").attributes["href"][8:] for cell in browser.page.all("th", scope="row")]
+
+
+def find_older_url(browser: Browser) -> str:
+    (link,) = (a for a in browser.page.all("a") if a.text == "Search older events")
+    return link.attributes["href"]
+
+
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_event_filter_matches_part_of_a_key_unless_it_is_a_whole_key(
+    world: World, alice: Caller, bob: Caller, *, is_indexed: bool
+) -> None:
+    (long,) = bob.publish(alice, correlation_id="Über-7707-eu", ordering_key="ü" * 70 + "end")
+    (short,) = bob.publish(alice, correlation_id="7707-eu")
+    bob.publish(alice, type="7707")
+    (later,) = bob.publish(alice, correlation_id="a-7707", delay_seconds=600)
+    if is_indexed:
+        SearchIndexJob(world.state.database).run_once()
+    browser = signed_in(world)
+    for query, expected in (
+        ("correlation_id=7707-eu", [short]),
+        ("correlation_id=7707&state=scheduled", [later]),
+        ("correlation_id=7707&state=pending&inbox=alice", [short, long]),
+        ("correlation_id=null", []),
+        ("correlation_id=%25%00", []),
+        ("correlation_id=üBER", [long]),
+        ("ordering_key=END", [long]),
+    ):
+        assert filter_events(browser, f"/events?{query}") == [e["event_id"] for e in expected], query
+    assert 'whose ordering key contains "END"' in browser.page.text
+    assert "Cancel all" not in browser.page.text
+    assert list(search(browser, "üend")) == ["Ordering keys"]
+    world.tenant("rival", "main")
+    rival = signed_in(world, tenant="rival", email="rival@example.com")
+    assert search(rival, "707") == {}
+    assert filter_events(rival, f"/events?correlation_id=707&inbox={alice.id}") == []
+
+
+def test_key_scan_says_how_far_it_looked_and_continues(
+    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_scan, "FIRST_STEP", 2)
+    (event,) = bob.publish(alice, correlation_id="checkout-7707-eu")
+    for _ in range(2):
+        bob.publish(alice)
+    SearchIndexJob(world.state.database).run_once()
+    browser = signed_in(world)
+    assert search(browser, "7707") == {}
+    assert "of 2 events, back to" in browser.page.text
+    browser.get(find_older_url(browser))
+    assert browser.page.one("main").one("li").text == "checkout-7707-eu"
+    assert "Search older events" not in browser.page.text
+    assert filter_events(browser, "/events?correlation_id=7707") == []
+    assert "Searched 2 events, back to" in browser.page.text
+    assert filter_events(browser, find_older_url(browser)) == [event["event_id"]]
+    assert filter_events(browser, "/events?correlation_id=checkout-77") == [event["event_id"]]

@@ -147,7 +147,7 @@ def test_event_list_cancels_only_what_it_shows(world: World, alice: Caller, bob:
     browser = signed_in(world)
     browser.get(f"/events?correlation_id=+c&sender={bob.id}")
     assert browser.page.one("input", name="event").attributes["value"] == shown["event_id"]
-    (link,) = [a for a in browser.page.all("a") if a.text == "Cancel all pending that match…"]
+    (link,) = [a for a in browser.page.all("a") if a.text == "Cancel all matching pending events…"]
     browser.get(link.attributes["href"])
     start_cancel(browser)
     statuses = [status_of(bob, event) for event in (shown, *hidden)]
