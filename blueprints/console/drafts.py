@@ -27,7 +27,7 @@ _SAVABLE_FIELDS = frozenset(
         *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
         *("change", "agent", "grant", "shown", "alone", "agents", "from", "project", "template"),
         *("description", "answered_by", f"{FINGERPRINT_PREFIX}answered_by"),
-        *("new_project", "capabilities", "next", "requested", "client"),
+        *("new_project", "keep_payloads", "capabilities", "next", "requested", "client"),
         *("had", "scheme", *_SOURCE_SETTINGS),
         *(f"{FINGERPRINT_PREFIX}{name}" for name in _SOURCE_SETTINGS),
         *(f"{column}-{row}" for column in ("pattern", "verb") for row in range(100)),

@@ -20,10 +20,6 @@ from restante.storage.transaction import Session
 
 FORM_KEY_FIELD = "form_key"
 _MAX_FORM_KEY_LENGTH = 64
-ALREADY_SUBMITTED = (
-    "You submitted this form a moment ago, so nothing new was created. A secret is shown only "
-    "once. If you did not copy the secret, revoke it and create a new secret."
-)
 FINGERPRINT_PREFIX = "was-"
 INVALID_DATETIME = "Enter a date (2031-05-01) or a date and time in UTC (2031-05-01T09:30)"
 

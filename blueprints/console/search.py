@@ -106,7 +106,12 @@ def index(session: Session) -> Response:
     if list(groups) == ["Events"] and len(texts) == 1:
         return redirect(groups["Events"][0].url)
     return render_page(
-        "search.html", session, section="search", q=query, groups=groups, limit=MAX_RESULTS,
+        "search.html",
+        session,
+        section="search",
+        q=query,
+        groups=groups,
+        limit=MAX_RESULTS,
         scanned=get_step_size(is_first=token is None),
         scanned_to=scanned_to and scanned_to.available_at,
         next_page_token=encode_position(session, current_user.admin, EventFilter(), scanned_to),
@@ -161,7 +166,9 @@ def _find_groups(
     return {title: results for title, results in groups if results}, values.scanned_to
 
 
-def _iter_groups(session: Session, query: str, limit: int, values: EventValues) -> Iterator[tuple[str, list[Result]]]:
+def _iter_groups(
+    session: Session, query: str, limit: int, values: EventValues
+) -> Iterator[tuple[str, list[Result]]]:
     admin = current_user.admin
     if short_id := _SHORT_EVENT_ID.fullmatch(query.lower()):
         ids = complete_event_id(session, admin, short_id[1], limit=limit)
@@ -173,7 +180,10 @@ def _iter_groups(session: Session, query: str, limit: int, values: EventValues) 
             yield _PAGES[prefix].title, links
     for field, (title, endpoint) in _EVENT_VALUES.items():
         path = url_for(endpoint)
-        yield title, [Result(with_query(path, {field: value}), value) for value in values.by_field[field]]
+        yield (
+            title,
+            [Result(with_query(path, {field: value}), value) for value in values.by_field[field]],
+        )
     if current_user.can(Permission.QUARANTINE_READ):
         errors = find_errors(session, admin, query, limit=limit)
         yield "Errors", [Result(_build_error_url(error), error=error) for error in errors]

@@ -221,10 +221,14 @@ class ProjectPage:
     next_page_token: str | None
 
 
-def add_project(session: Session, admin: Administrator, slug: str) -> ProjectSettings:
+def add_project(
+    session: Session, admin: Administrator, slug: str, *, keep_payload_seconds: int = 0
+) -> ProjectSettings:
     """Create a project on behalf of an administrator, or raise ValidationFailed."""
     admin.require(Permission.AGENTS_WRITE)
     create_project(session, admin.tenant_id, slug, audit=admin.audit)
+    if keep_payload_seconds:
+        return change_project(session, admin, slug, {"keep_payload_seconds": keep_payload_seconds})
     return _find_settings(session, admin, slug)
 
 

@@ -89,7 +89,11 @@ class EventFilter:
             "correlation_id": self.correlation_id,
             "ordering_key": self.ordering_key,
         }
-        wanted = [(envelope_contains if name in self.partial else has_field)(envelope, name, value) for name, value in fields.items() if value]
+        wanted = [
+            (envelope_contains if name in self.partial else has_field)(envelope, name, value)
+            for name, value in fields.items()
+            if value
+        ]
         if wanted and table is agent_inbox:
             content = select(and_(*wanted)).where(
                 event_content.c.recipient_id == table.c.recipient_id,

@@ -15,7 +15,18 @@ from itertools import islice
 from typing import Any
 
 import orjson
-from sqlalchemy import ColumnElement, Select, and_, case, false, func, select, true, union_all
+from sqlalchemy import (
+    ColumnElement,
+    FromClause,
+    Select,
+    and_,
+    case,
+    false,
+    func,
+    select,
+    true,
+    union_all,
+)
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -381,18 +392,26 @@ class _Search:
         self, index: str, condition: ColumnElement[bool], after: EventKey | None, limit: int
     ) -> Select[Any]:
         entry, query = search_entry.c, self._select_entries(index, condition, after, limit)
-        return query.with_only_columns(entry.available_at, entry.event_id, self._entry_matches())
+        return query.with_only_columns(
+            entry.available_at, entry.event_id, self._entry_matches(search_entry)
+        )
 
     def _scan_keys(
         self, index: str, condition: ColumnElement[bool]
     ) -> tuple[list[EventKey], EventKey | None]:
         """Return the same as `_collect`, for a filter with a part of a key."""
-        entry, filters = search_entry.c, self.filters
         entries = self._select_entries(index, condition, self.after, self.limit + 1)
         step, horizon = limit_to_step(self.session, entries, is_first=self.after is None)
-        has_parts = and_(*(entry_contains(name, getattr(filters, name)) for name in filters.partial))
-        query = step.with_only_columns(entry.available_at, entry.event_id).where(
-            case((has_parts, self._entry_matches()), else_=false())  # Most events are not read.
+        parts = (
+            entry_contains(step, name, getattr(self.filters, name)) for name in self.filters.partial
+        )
+        query = (
+            select(step.c.available_at, step.c.event_id)
+            .where(
+                case((and_(*parts), self._entry_matches(step)), else_=false())
+            )  # Reads few events.
+            .order_by(step.c.available_at.desc(), step.c.event_id.desc())
+            .limit(self.limit + 1)
         )
         keys = [EventKey(*row) for row in self.session.connection().execute(query)]
         return keys, None if len(keys) > self.limit else horizon
@@ -409,14 +428,13 @@ class _Search:
             .limit(PREFIX_MATCHES)
         )
 
-    def _entry_matches(self) -> ColumnElement[bool]:
-        entry = search_entry.c
+    def _entry_matches(self, entries: FromClause) -> ColumnElement[bool]:
         is_match = select(agent_inbox.c.event_id).where(
-            indexes.is_event_of(search_entry),
-            entry.tenant_id == self.administrator.tenant_id,
+            indexes.is_event_of(entries),
+            entries.c.tenant_id == self.administrator.tenant_id,
             *self.filters.conditions(agent_inbox, self.now),
         )
-        return is_match.correlate(search_entry).scalar_subquery().is_not(None)
+        return is_match.correlate(entries).scalar_subquery().is_not(None)
 
     def _find_recent_changes(self, oldest: EventKey | None) -> tuple[list[EventKey], bool]:
         """Return the matches that have another state in the index, and whether more may exist."""

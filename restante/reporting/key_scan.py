@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import ColumnElement, LargeBinary, Select, func, literal, select
+from sqlalchemy import ColumnElement, LargeBinary, Select, Subquery, func, literal, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.search_index import fold_key
@@ -26,9 +26,9 @@ def get_step_size(*, is_first: bool) -> int:
     return FIRST_STEP if is_first else LATER_STEP
 
 
-def entry_contains(field: str, text: str) -> ColumnElement[bool]:
-    """Return the condition that a key of a `search_entry` row contains `text`, ignoring case."""
-    entry = search_entry.c
+def entry_contains(step: Subquery, field: str, text: str) -> ColumnElement[bool]:
+    """Return the condition that a key of an entry in `step` contains `text`, ignoring case."""
+    entry = step.c
     in_envelope = select(envelope_contains(event_content.c.envelope, field, text)).where(
         event_content.c.recipient_id == entry.recipient_id,
         event_content.c.sequence_number == entry.sequence_number,
@@ -36,7 +36,7 @@ def entry_contains(field: str, text: str) -> ColumnElement[bool]:
     # The index has only the start of a long key.
     is_cut = func.length(entry[field]) == KEY_BYTES
     return (func.instr(entry[field], literal(fold_key(text), LargeBinary)) > 0) | (
-        is_cut & in_envelope.correlate(search_entry).scalar_subquery()
+        is_cut & in_envelope.correlate(step).scalar_subquery()
     )
 
 
@@ -48,17 +48,14 @@ def entry_starts_with(field: str, text: str) -> ColumnElement[bool]:
 
 def limit_to_step(
     session: Session, entries: Select[Any], *, is_first: bool
-) -> tuple[Select[Any], EventKey | None]:
+) -> tuple[Subquery, EventKey | None]:
     """Restrict a query for `search_entry` rows, newest first, to the entries of one step.
 
     Returns:
-        The restricted query, and the step's last entry, or None if no entry follows the step.
+        The step's rows, and the step's last entry, or None if no entry follows the step.
     """
-    at, event_id = search_entry.c.available_at, search_entry.c.event_id
-    edge = entries.with_only_columns(at, event_id).offset(get_step_size(is_first=is_first) - 1)
-    rows = session.connection().execute(edge.limit(2)).all()
-    if len(rows) < 2:
-        return entries, None
-    last = EventKey(*rows[0])
-    is_newer = (at > last.available_at) | (event_id >= last.event_id)
-    return entries.where(at >= last.available_at, is_newer), last
+    entry, size = search_entry.c, get_step_size(is_first=is_first)
+    edge = entries.with_only_columns(entry.available_at, entry.event_id).offset(size - 1).limit(2)
+    rows = session.connection().execute(edge).all()
+    step = entries.with_only_columns(search_entry).limit(size).subquery("step")
+    return step, EventKey(*rows[0]) if len(rows) == 2 else None

@@ -68,7 +68,12 @@ def rank_matches(text: str, values: Iterable[str]) -> list[str]:
 
 
 def find_event_values(
-    session: Session, administrator: Administrator, text: str, *, limit: int, after: EventKey | None = None
+    session: Session,
+    administrator: Administrator,
+    text: str,
+    *,
+    limit: int,
+    after: EventKey | None = None,
 ) -> EventValues:
     """Return up to `limit` matching values for each envelope field, ignoring case.
 
@@ -93,9 +98,11 @@ def find_event_values(
     )
     step, scanned_to = limit_to_step(session, newest, is_first=after is None)
     for field in KEY_FIELDS:
-        one_per_key = step.with_only_columns(func.min(entry.event_id)).order_by(None)
-        # Grouping by the column itself would make SQLite read the key's whole index.
-        scan = one_per_key.where(entry_contains(field, text)).group_by(func.hex(entry[field]))
+        scan = (
+            select(func.min(step.c.event_id))
+            .where(entry_contains(step, field, text))
+            .group_by(step.c[field])
+        )
         ids = _find_by_prefix(session, tenant_id, field, text, limit)
         ids = sorted({*ids, *session.connection().scalars(scan.limit(limit))})
         examples = [orjson.loads(row.envelope) for row in iter_envelopes(session, ids)]

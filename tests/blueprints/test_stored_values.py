@@ -134,7 +134,8 @@ def test_awkward_values_stay_usable_after_the_limit_is_lowered(
         browser = signed_in(later)
         assert browser.get("/quarantine").status_code == 200
         for path in (f"{done}/payload", f"{failed}/payload", f"{failed}/amend"):
-            assert browser.post(f"/events/{path}", {"csrf": browser.token()}).status_code == 200
+            browser.post(f"/events/{path}", {"csrf": browser.token()})
+            assert browser.follow().status_code == 200
 
 
 def test_huge_integer_in_the_amend_form_is_a_form_error(world: World, alice: Caller) -> None:

@@ -27,6 +27,7 @@ from blueprints.console.forms import (
 )
 from blueprints.console.guard import is_background_request, permission_required
 from blueprints.console.layout import render_page
+from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -72,10 +73,6 @@ MAX_AUDIT_ENTRIES = 12
 FAILING = "failing"
 FILTERS = (FAILING, *(status.value for status in Status if status is not Status.REMOVED))
 PENDING = Status.PENDING_APPROVAL
-ALREADY_ROTATED = (
-    "You submitted this form a moment ago, and the new secret cannot be shown again. "
-    "If you did not copy it, rotate the secret again."
-)
 _NOTICES = {
     "retrying": "The retry has started. Its result appears under Delivery attempts in a few seconds.",
     "not-waiting": "No delivery is waiting for a retry. Pending events are sent as they arrive.",
@@ -127,7 +124,7 @@ def index(session: Session) -> Response:
 @permission_required(Permission.CALLBACKS_READ)
 def show(session: Session, callback_id: str) -> Response:
     """Show a callback's health, lifecycle, last challenge, delivery attempts and history."""
-    return _render_callback(session, callback_id)
+    return _render_callback(session, callback_id, secret=take_secret(session))
 
 
 def _render_callback(
@@ -317,14 +314,15 @@ def suspend(session: Session, callback_id: str) -> Response:
     changes=Affects.CALLBACKS,
 )
 def create_secret(session: Session, callback_id: str) -> Response:
-    """Rotate the secret, and show the new one only in this response."""
+    """Rotate the secret, and show the new one once."""
+    url = url_for("console.callbacks.show", callback_id=callback_id, new="secret")
     if previous_result(session) is not None:
-        return _render_callback(session, callback_id, status=409, error=ALREADY_ROTATED)
+        return redirect_with_secret(session, url, None)
     secret, _ = rotate_secret(
         session, current_user.admin, callback_id, app_state().challenger.secrets
     )
     save_result(session, callback_id.encode())
-    return _render_callback(session, callback_id, secret=secret)
+    return redirect_with_secret(session, url, secret)
 
 
 def _decide(session: Session, callback_id: str, step: CallbackTransition) -> Response:

@@ -9,7 +9,6 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.api.call import Affects
 from blueprints.console.forms import (
-    ALREADY_SUBMITTED,
     field_errors,
     new_form_key,
     previous_result,
@@ -17,6 +16,7 @@ from blueprints.console.forms import (
 )
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
+from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.onboarding.snippets import format_environment
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -111,19 +111,22 @@ def new(session: Session) -> Response:
 @blueprint.post("/services/new")
 @permission_required(Permission.GRANTS_WRITE, sudo_label="Create service")
 def create(session: Session) -> Response:
-    """Create a service, and show its secret only in this response."""
+    """Create a service, and show its secret once."""
     name, scopes = request.form.get("name", "").strip(), _parse_scopes(request.form)
     try:
         service = add_service(session, current_user.admin, name=name, scopes=scopes)
     except ValidationFailed as error:
         return _render_form(session, status=422, errors=field_errors(error))
-    return _render_secret(session, service.public_id, service.client_secret, is_new=True)
+    url = url_for("console.services.show", service_id=service.public_id, new="service")
+    return redirect_with_secret(session, url, service.client_secret)
 
 
 @blueprint.get("/services/<service_id>")
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, service_id: str) -> Response:
-    """Show a service's scopes and credentials."""
+    """Show a service's scopes and credentials, or the secret that was just created."""
+    if secret := take_secret(session):
+        return _render_secret(session, service_id, secret, is_new=request.args["new"] == "service")
     return _render_service(session, service_id)
 
 
@@ -135,14 +138,15 @@ def show(session: Session, service_id: str) -> Response:
 )
 def create_secret(session: Session, service_id: str) -> Response:
     """Create another secret and show it once. Earlier secrets stay valid until they are revoked."""
+    url = url_for("console.services.show", service_id=service_id, new="secret")
     if previous_result(session) is not None:
-        return _render_service(session, service_id, status=409, error=ALREADY_SUBMITTED)
+        return redirect_with_secret(session, url, None)
     try:
         credential = add_secret(session, current_user.admin, SERVICE, service_id)
     except TooManyKeys as error:
         return _render_service(session, service_id, status=409, error=error.detail)
     save_result(session, credential.public_id.encode())
-    return _render_secret(session, service_id, credential.secret or "", is_new=False)
+    return redirect_with_secret(session, url, credential.secret)
 
 
 @blueprint.post("/services/<service_id>/credentials/<credential_id>/revoke")

@@ -8,9 +8,10 @@ from typing import Any
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import ALREADY_SUBMITTED, new_form_key, previous_result, save_result
+from blueprints.console.forms import new_form_key, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
+from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.onboarding.snippets import format_environment
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -42,7 +43,7 @@ INVALID_JWK = (
 @permission_required(Permission.AGENTS_READ)
 def index(session: Session, agent_id: str) -> Response:
     """List the agent's valid credentials."""
-    return _render_list(session, agent_id)
+    return _render_list(session, agent_id, secret=take_secret(session))
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
@@ -50,17 +51,15 @@ def index(session: Session, agent_id: str) -> Response:
     Permission.CREDENTIALS_WRITE, sudo_label="Create client secret", changes=Affects.AGENTS
 )
 def create_secret(session: Session, agent_id: str) -> Response:
-    """Create a client secret, and show it only in this response."""
-    if previous_result(session) is not None:
-        return _render_list(session, agent_id, status=409, error=ALREADY_SUBMITTED)
+    """Create a client secret, and show it once."""
+    if (created_id := previous_result(session)) is not None:
+        return _redirect_to_secret(session, agent_id, created_id.decode(), None)
     try:
         credential = add_secret(session, current_user.admin, AGENT, agent_id)
     except TooManyKeys as exc:
         return _render_list(session, agent_id, status=409, error=exc.detail)
     save_result(session, credential.public_id.encode())
-    return _render_list(
-        session, agent_id, secret=credential.secret, created_id=credential.public_id
-    )
+    return _redirect_to_secret(session, agent_id, credential.public_id, credential.secret)
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")
@@ -94,6 +93,15 @@ def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     return redirect(url_for("console.credentials.index", agent_id=agent_id))
 
 
+def _redirect_to_secret(
+    session: Session, agent_id: str, credential_id: str, secret: str | None
+) -> Response:
+    url = url_for(
+        "console.credentials.index", agent_id=agent_id, created=credential_id, new="secret"
+    )
+    return redirect_with_secret(session, url, secret)
+
+
 def _parse_json_object(text: str) -> dict[str, Any] | None:
     """Parse a JSON object, or return None. Never echo the input, which might be a private key."""
     try:
@@ -110,7 +118,6 @@ def _render_list(
     status: int = 200,
     error: str | None = None,
     secret: str | None = None,
-    created_id: str | None = None,
 ) -> Response:
     inbox = load_inbox(session, agent_id)
     page = list_credentials(
@@ -136,5 +143,5 @@ def _render_list(
         form_key=new_form_key(),
         secret=secret,
         environment=format_environment(app_state().settings.public_url, agent_id, secret),
-        created_id=created_id or request.args.get("created"),
+        created_id=request.args.get("created"),
     )

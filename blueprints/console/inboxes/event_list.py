@@ -20,6 +20,7 @@ from blueprints.console.json_format import with_redaction_labels
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
 from blueprints.console.responses import redirect
+from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
@@ -58,19 +59,33 @@ def render_event_list(session: Session) -> Response:
 
 
 @blueprint.post("/events/payloads")
+@blueprint.post("/events/selected")
 @permission_required(Permission.EVENTS_READ, changes=())
-def show_payloads(session: Session) -> Response:
-    """List events with their payloads. With `text`, list only the events whose payload matches.
+def open_payloads(session: Session) -> Response:
+    """Redirect to the same URL with `view`, which lets this session see the payloads.
 
-    This is a POST because it writes audit entries, and because the text must stay out of URLs.
+    This is a POST so that no other site can cause an audited read, and because the search text must
+    stay out of URLs. `view` holds the text in encrypted form.
     """
-    admin, parsed = current_user.admin, _parse_filter(session)
     text = request.form.get("text", "").strip()
     if len(text) > MAX_TEXT_LENGTH:
         error = f"Enter at most {MAX_TEXT_LENGTH} characters, not {len(text):,}"
+        parsed = _parse_filter(session)
         parsed = replace(parsed, errors={**parsed.errors, "payload text": error})
-    if parsed.errors:
         return _render(session, parsed, EventPage([]), status=422, text=text[:2_000])
+    view = seal(session, text, purpose=request.path)
+    return redirect(with_query(request.path, _read_parameters(), {"view": view}))
+
+
+@blueprint.get("/events/payloads")
+@permission_required(Permission.EVENTS_READ)
+def show_payloads(session: Session) -> Response:
+    """List events with their payloads, or only those that match the search. Every load is audited."""
+    if (text := _read_view(session)) is None:
+        return _render_without_view(session)
+    admin, parsed = current_user.admin, _parse_filter(session)
+    if parsed.errors:
+        return _render(session, parsed, EventPage([]), text=text)
     results: PayloadResults | None = None
     query = PayloadQuery(text)
     if text:
@@ -92,25 +107,37 @@ def show_payloads(session: Session) -> Response:
         wanted=query.value,
         results=results,
         previews=previews,
+        view=request.args["view"],
     )
 
 
-@blueprint.post("/events/selected")
-@permission_required(Permission.EVENTS_READ, changes=())
+@blueprint.get("/events/selected")
+@permission_required(Permission.EVENTS_READ)
 def show_selected_payload(session: Session) -> Response:
     """List events, and show the payload of the selected event in the side panel."""
+    if _read_view(session) is None:
+        return _render_without_view(session)
     parsed = _parse_filter(session)
     return _render(session, parsed, _list_events(session, parsed), reads_selected=True)
 
 
-@blueprint.get("/events/payloads")
-@blueprint.get("/events/selected")
-@permission_required(Permission.EVENTS_READ)
-def redirect_to_list(session: Session) -> Response:
-    """Redirect to the list when the browser loads the URL of one of its forms with a GET."""
-    names = (*FILTER_FIELDS, "page", "selected")
-    fields = {name: request.args.get(name, "")[:500] for name in names}
-    return redirect(with_query(url_for("console.events.index"), fields))
+def _read_view(session: Session) -> str | None:
+    return unseal(session, request.args.get("view", ""), purpose=request.path)
+
+
+def _render_without_view(session: Session) -> Response:
+    if "view" not in request.args:
+        return redirect(_build_list_url())
+    parsed = _parse_filter(session)
+    return _render(session, parsed, _list_events(session, parsed), is_view_expired=True)
+
+
+def _read_parameters() -> dict[str, str]:
+    return {name: request.args.get(name, "")[:500] for name in (*FILTER_FIELDS, "page", "selected")}
+
+
+def _build_list_url() -> str:
+    return with_query(url_for("console.events.index"), _read_parameters())
 
 
 def _parse_filter(session: Session) -> ParsedFilter:
@@ -151,6 +178,7 @@ def _render(
         "inboxes/events.html",
         session,
         section="events",
+        live_url=_build_list_url(),  # A live update must not read payloads again.
         page=page,
         filters=parsed.fields,
         errors=parsed.errors,
@@ -161,6 +189,9 @@ def _render(
         selected=selected,
         content=content,
         has_scheduled=_has_scheduled_matches(session, parsed, page),
+        projects_without_payloads=_list_projects_without_payloads(session, parsed)
+        if context.get("results")
+        else [],
         choices=_list_choices(session, page),
         partial=parsed.filter.partial,
         scan_limit=get_step_size(is_first="page" not in request.args) if scans_keys else SCAN_LIMIT,
@@ -178,6 +209,16 @@ def _has_scheduled_matches(session: Session, parsed: ParsedFilter, page: EventPa
         session, current_user.admin, scheduled, limit=1, after=None, scan_limit=MAX_SCHEDULED
     )
     return bool(found.keys)
+
+
+def _list_projects_without_payloads(session: Session, parsed: ParsedFilter) -> list[str]:
+    """Return the slugs of the filter's projects that delete a payload on completion."""
+    projects = load_projects(session, current_user.admin.tenant_id).values()
+    return sorted(
+        project.slug
+        for project in projects
+        if not project.keep_payload_seconds and parsed.filter.project_id in (None, project.id)
+    )
 
 
 def _list_choices(session: Session, page: EventPage) -> dict[str, Any]:

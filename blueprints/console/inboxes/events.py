@@ -13,6 +13,7 @@ from blueprints.console.inboxes.timeline import build_timeline, find_replacement
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import add_security_headers, redirect
+from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
@@ -83,10 +84,11 @@ def show(session: Session, event_id: str) -> Response:
 
 @blueprint.post("/events/<event_id>/payload")
 @permission_required(Permission.EVENTS_READ, changes=Affects.EVENTS)
-def show_payload(session: Session, event_id: str) -> Response:
-    """Show an event with its payload and result. This is a POST because it writes an audit entry."""
-    content = read_content(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
-    return _render_event(session, event_id, content=content)
+def open_payload(session: Session, event_id: str) -> Response:
+    """Redirect to the event with its payload. As a POST, no other site can cause the audited read."""
+    inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))  # Or NotFound.
+    view = seal(session, "", purpose=request.path)
+    return redirect(url_for("console.events.show_payload", event_id=event_id, view=view))
 
 
 @blueprint.get("/events/<event_id>/cancel")
@@ -98,11 +100,12 @@ def confirm_cancel(session: Session, event_id: str) -> Response:
 
 @blueprint.get("/events/<event_id>/payload")
 @permission_required(Permission.EVENTS_READ)
-def redirect_from_payload(session: Session, event_id: str) -> Response:
-    """Redirect to the event when the browser loads the payload form's URL with a GET."""
-    inspect_event(
-        session, current_user.admin, decode_id(Prefix.EVENT, event_id)
-    )  # Raises NotFound.
+def show_payload(session: Session, event_id: str) -> Response:
+    """Show an event with its payload and result, and audit it. Without a valid `view`, redirect."""
+    admin, raw_id = current_user.admin, decode_id(Prefix.EVENT, event_id)
+    if unseal(session, request.args.get("view", ""), purpose=request.path) is not None:
+        return _render_event(session, event_id, content=read_content(session, admin, raw_id))
+    inspect_event(session, admin, raw_id)  # Raises NotFound.
     return redirect(url_for("console.events.show", event_id=event_id))
 
 

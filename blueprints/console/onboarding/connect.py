@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import ALREADY_SUBMITTED, new_form_key, previous_result, save_result
+from blueprints.console.forms import new_form_key, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_grants, load_inbox, render_agent_page
+from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.onboarding.snippets import ConnectionDetails, build_guides
 from blueprints.console.user import current_user
 from restante.accounts.grants import ALL_PROJECTS, list_granted_projects
@@ -30,8 +33,8 @@ LOGIN_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, Scope
 @blueprint.get("/inboxes/<agent_id>/connect")
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
-    """Show the snippets with a placeholder for the secret. `client` and `project` select them."""
-    return render_connect_tab(session, agent_id, project=request.args.get("project"))
+    """Show the snippets with a new secret or a placeholder. `client` and `project` select them."""
+    return _render_tab(session, agent_id, secret=take_secret(session))
 
 
 @blueprint.post("/inboxes/<agent_id>/connect")
@@ -39,38 +42,34 @@ def show(session: Session, agent_id: str) -> Response:
     Permission.CREDENTIALS_WRITE, sudo_label="Create client secret", changes=Affects.AGENTS
 )
 def create_secret(session: Session, agent_id: str) -> Response:
-    """Create a client secret, and show it inside the snippets of this response only."""
-    project = request.form.get("project")
+    """Create a client secret, and show it inside the snippets once."""
+    chosen: dict[str, Any] = {
+        name: request.form.get(name, "")[:64] or None for name in ("project", "client")
+    }
+    url = url_for("console.connect.show", agent_id=agent_id, new="secret", **chosen)
     if previous_result(session) is not None:
-        return render_connect_tab(session, agent_id, project=project, conflict=ALREADY_SUBMITTED)
+        return redirect_with_secret(session, url, None)
     try:
         credential = add_secret(session, current_user.admin, PrincipalKind.AGENT, agent_id)
     except TooManyKeys as error:
-        return render_connect_tab(session, agent_id, project=project, conflict=error.detail)
+        return _render_tab(session, agent_id, conflict=error.detail)
     save_result(session, credential.public_id.encode())
-    return render_connect_tab(session, agent_id, project=project, secret=credential.secret)
+    return redirect_with_secret(session, url, credential.secret)
 
 
-def render_connect_tab(
-    session: Session,
-    agent_id: str,
-    *,
-    project: str | None,
-    secret: str | None = None,
-    is_new: bool = False,
-    conflict: str | None = None,
+def _render_tab(
+    session: Session, agent_id: str, *, secret: str | None = None, conflict: str | None = None
 ) -> Response:
     """Render the tab, or raise NotFound.
 
     Args:
-        project: The preferred project. If the agent cannot claim there, another one is used.
-        secret: A client secret that this request created.
-        is_new: Whether this request created the agent.
+        secret: A client secret that was just created.
         conflict: The reason why no secret was created. The status code is then 409.
     """
     inbox, tenant_id = load_inbox(session, agent_id), current_user.admin.tenant_id
     agent = inbox.agent
     projects = list_granted_projects(session, tenant_id, agent.id, ScopeAction.CLAIM)
+    project = request.values.get("project")
     project = project if project in projects else next(iter(projects), None)
     grants, scopes = load_grants(session, agent), []
     if project is not None:
@@ -93,13 +92,18 @@ def render_connect_tab(
         inbox,
         tab="connect",
         status=409 if conflict else 200,
-        live_url=url_for("console.connect.show", agent_id=agent.public_id, project=project),
+        live_url=url_for(
+            "console.connect.show",
+            agent_id=agent.public_id,
+            project=project,
+            new=request.args.get("new"),
+        ),
         guides=guides,
         selected=next((guide for guide in guides if guide.name == client), guides[0]),
         projects=projects,
         project=project,
         has_secret=secret is not None,
-        is_new=is_new,
+        is_new=request.args.get("new") == "agent",
         conflict=conflict,
         allows_mcp=AgentProtocol.MCP in load_protocols(session, tenant_id),
         form_key=new_form_key(),

@@ -14,7 +14,6 @@ from flask import Blueprint, Response, abort, request, url_for
 
 from blueprints.console.access.scope_labels import BUILTIN_TEMPLATES, BUILTIN_TEMPLATES_BY_NAME
 from blueprints.console.forms import (
-    ALREADY_SUBMITTED,
     field_errors,
     new_form_key,
     previous_result,
@@ -24,8 +23,9 @@ from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, parse_list
 from blueprints.console.layout import render_page
 from blueprints.console.login.device import render_review
-from blueprints.console.onboarding.connect import render_connect_tab
+from blueprints.console.new_secrets import redirect_with_secret
 from blueprints.console.responses import NEXT_FIELD, match_rule, redirect, safe_next_url
+from blueprints.console.tenant.projects import read_payload_retention
 from blueprints.console.user import current_user
 from restante.accounts.agents import add_agent
 from restante.accounts.enrollment import EnrolledClient
@@ -97,14 +97,8 @@ def create(session: Session) -> Response:
     public_id = encode_id(Prefix.AGENT, agent_id)
     if approval_url is not None:
         return _resume_approval(session, approval_url, public_id)
-    return render_connect_tab(
-        session,
-        public_id,
-        project=project,
-        secret=secret,
-        is_new=True,
-        conflict=None if secret else ALREADY_SUBMITTED,
-    )
+    url = url_for("console.connect.show", agent_id=public_id, project=project, new="agent")
+    return redirect_with_secret(session, url, secret)
 
 
 def _load_choices(session: Session) -> Choices:
@@ -143,7 +137,8 @@ def _prepare_scopes(session: Session, choices: Choices, project: str) -> list[Pr
     if project not in choices.slugs:
         if request.form.get("project"):
             raise ValidationFailed.at("/project", "does not exist. Choose a project from the list")
-        add_project(session, current_user.admin, project)
+        seconds = read_payload_retention()
+        add_project(session, current_user.admin, project, keep_payload_seconds=seconds)
     return _expand_template(choices.templates, project, {*choices.slugs, project})
 
 

@@ -12,6 +12,7 @@ from blueprints.api.call import Affects
 from blueprints.console.forms import field_errors, new_form_key, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
+from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
@@ -23,17 +24,22 @@ from restante_server.extensions import app_state
 
 blueprint = Blueprint("source_secrets", __name__)
 
-ALREADY_GENERATED = (
-    "You submitted this form a moment ago, and a secret is shown only once. If you did not copy "
-    "it, generate another secret"
-)
-
 
 @blueprint.get("/sources/<source_id>/secret")
 @permission_required(Permission.SOURCES_WRITE)
 def edit(session: Session, source_id: str) -> Response:
-    """Show the form that sets or replaces the secret."""
-    return _render_form(session, get_source(session, current_user.admin, source_id))
+    """Show the form that sets or replaces the secret, or the secret that was just generated."""
+    source = get_source(session, current_user.admin, source_id)
+    if (secret := take_secret(session)) is None:
+        return _render_form(session, source)
+    return render_page(
+        "publishing/source_secret_shown.html",
+        session,
+        section="sources",
+        source=source,
+        secret=secret,
+        url=source.build_url(app_state().settings.public_url),
+    )
 
 
 @blueprint.post("/sources/<source_id>/secret")
@@ -65,23 +71,17 @@ def revoke_old(session: Session, source_id: str) -> Response:
 
 
 def _generate(session: Session, source: SourceDetails) -> Response:
+    url = url_for("console.source_secrets.edit", source_id=source.public_id, new="secret")
     if previous_result(session) is not None:
-        return _render_form(session, source, status=409, error=ALREADY_GENERATED)
+        return redirect_with_secret(session, url, None)
     secret = generate_secret(source.scheme)
-    updated = _save_secret(session, source, secret)
+    _save_secret(session, source, secret)
     save_result(session, source.id)
-    return render_page(
-        "publishing/source_secret_shown.html",
-        session,
-        section="sources",
-        source=updated,
-        secret=secret,
-        url=source.build_url(app_state().settings.public_url),
-    )
+    return redirect_with_secret(session, url, secret)
 
 
-def _save_secret(session: Session, source: SourceDetails, secret: str) -> SourceDetails:
-    return update_source(
+def _save_secret(session: Session, source: SourceDetails, secret: str) -> None:
+    update_source(
         session,
         current_user.admin,
         app_state().source_secrets,

@@ -56,7 +56,9 @@ def create(session: Session) -> Response:
     """Create a project and redirect to its settings."""
     slug = request.form.get("slug", "").strip()
     try:
-        project = add_project(session, current_user.admin, slug)
+        project = add_project(
+            session, current_user.admin, slug, keep_payload_seconds=read_payload_retention()
+        )
     except ValidationFailed as error:
         return _render_list(session, status=422, slug=slug[:64], errors=field_errors(error))
     return redirect(url_for("console.projects.show", slug=project.slug))
@@ -92,6 +94,11 @@ def update(session: Session, slug: str) -> Response:
         errors = {"unread_escalate_to": message}
         return _render_project(session, project, status=422, errors=errors, submitted=form)
     return redirect(url_for("console.projects.show", slug=project.slug, set="yes"))
+
+
+def read_payload_retention() -> int:
+    """Return the seconds for which a new project keeps payloads, from the form's checkbox."""
+    return 7 * UNIT_SECONDS["d"] if request.form.get("keep_payloads") == "yes" else 0
 
 
 def _render_conflict(session: Session, project: ProjectSettings, changes: FormChanges) -> Response:

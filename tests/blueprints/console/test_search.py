@@ -111,7 +111,9 @@ def test_event_filter_matches_part_of_a_key_unless_it_is_a_whole_key(
         ("correlation_id=üBER", [long]),
         ("ordering_key=END", [long]),
     ):
-        assert filter_events(browser, f"/events?{query}") == [e["event_id"] for e in expected], query
+        assert filter_events(browser, f"/events?{query}") == [e["event_id"] for e in expected], (
+            query
+        )
     assert 'whose ordering key contains "END"' in browser.page.text
     assert "Cancel all" not in browser.page.text
     assert list(search(browser, "üend")) == ["Ordering keys"]

@@ -21,9 +21,11 @@ def admin(world: World) -> Browser:
 def submit_twice(browser: Browser, page: str, path: str) -> None:
     browser.get(page)
     form = browser.page.form(path)
-    assert browser.post(path, form).status_code == 200
-    assert browser.post(path, form).status_code == 409
-    assert "moment ago" in browser.page.text
+    url = browser.post(path, form).location
+    assert browser.post(path, form).location == url
+    assert "will not be shown again" in browser.get(url).text
+    assert "The new secret is no longer shown." in browser.get(url).text
+    assert browser.page.form(path), "the page offers a new secret"
 
 
 def test_double_submit_creates_one_agent_secret(

@@ -200,7 +200,8 @@ def test_challenges_are_rate_limited_per_host(hooked: CallbackSetup) -> None:
 
 def test_rotated_secret_is_shown_once_and_old_one_stays_valid(hooked: CallbackSetup) -> None:
     callback_id = registered(hooked.agent)
-    response = hooked.does(callback_id, "secret")
+    hooked.does(callback_id, "secret")
+    response = hooked.admin.follow()
     assert response.status_code == 200
     assert "no-store" in response.headers["Cache-Control"]
     found = sorted(set(re.findall(r"whsec_[A-Za-z0-9+/=]+", response.text)))

@@ -126,7 +126,7 @@ def test_new_secret_is_shown_once_and_authenticates(
 ) -> None:
     base = f"/inboxes/{alice.id}/credentials"
     assert alice.secret not in open_tab(admin, alice, "credentials")
-    response = admin.send(f"{base}/secret")
+    response = admin.submit(f"{base}/secret")
     assert response.status_code == 200
     assert "no-store" in response.headers["Cache-Control"]
     variables = admin.page.one("pre").raw
@@ -139,7 +139,7 @@ def test_new_secret_is_shown_once_and_authenticates(
     assert world.narrowed(alice, verbs("main", "read")).get("A/inbox").status_code == 200
     open_tab(admin, alice, "credentials")
     assert admin.send(f"{base}/secret").status_code == 409
-    assert "moment ago" not in admin.page.text
+    assert "no longer shown" not in admin.page.text
     assert "client secrets" in admin.page.one("div", role="alert").text
     assert admin.page.all("pre") == []
 

@@ -152,5 +152,5 @@ def test_event_list_cancels_only_what_it_shows(world: World, alice: Caller, bob:
     start_cancel(browser)
     statuses = [status_of(bob, event) for event in (shown, *hidden)]
     assert statuses == ["cancelled", "scheduled", "pending"]
-    browser.post("/events/payloads", {"csrf": browser.token(), "text": "{"})
+    browser.post("/events/payloads", {"csrf": browser.token(), "text": "{"}, follow_redirects=True)
     assert "Cancel all" not in browser.page.text

@@ -204,3 +204,17 @@ def test_follow_ups_need_no_correlation_id(
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="admin@example.com")
     assert rival.get(f"/conversations?correlation_id={request}").status_code == 404
+
+
+def test_cause_and_conversation_lead_to_a_reply_without_a_correlation_id(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    request = send(alice, bob, correlation_id="conv-1")
+    bob.claim()
+    reply = send(bob, alice, causation_id=request)
+    browser = signed_in(world)
+    browser.get("/search?q=conv-1")
+    browser.get(browser.page.one("main").one("li").one("a").attributes["href"])
+    assert [item.attributes["id"] for item in list_messages(browser)] == [request, reply]
+    browser.get(f"/events/{request}")
+    assert browser.page.all("a", href=f"/events/{reply}")

@@ -111,10 +111,12 @@ def test_kept_payload_is_shown_only_to_operators_until_it_expires(
     for event_id in (event["event_id"] for event in events):
         assert MARKER not in alice.get(f"A/inbox/{event_id}").text
         assert MARKER not in bob.get(f"events/{event_id}").text
-        shown = operator.post(f"/events/{event_id}/payload", form).text
+        shown = operator.post(f"/events/{event_id}/payload", form, follow_redirects=True).text
         assert (MARKER in shown, "4111x" in shown) == (True, False)
     assert actions(world).count(("payload.read", "done")) == 2
     world.pass_time(61)
-    assert MARKER not in operator.post(f"/events/{event_id}/payload", form).text
+    assert (
+        MARKER not in operator.post(f"/events/{event_id}/payload", form, follow_redirects=True).text
+    )
     CleanupJob(world.state.database).run_once()
     assert not find_marker(world.state.database, MARKER)

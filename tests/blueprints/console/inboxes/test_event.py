@@ -36,7 +36,7 @@ def test_timeline_is_shown_and_payload_only_on_request(
     ]
     assert page.json_texts() == []
     assert ("payload.read", "done") not in actions(world)
-    browser.send(f"/events/{event}/payload#payload")
+    browser.submit(f"/events/{event}/payload#payload")
     assert browser.answer.status_code == 200
     assert browser.page.json_texts() == ['{"n": 1}']
     entry = audit_entries(world)[-1]
@@ -162,7 +162,7 @@ def test_wu_030_large_payload_is_truncated(world: World, alice: Caller, bob: Cal
     (event,) = bob.publish(alice, payload={"type": "large", "text": "<&" * 100_000})
     browser = signed_in(world)
     browser.get(f"/events/{event['event_id']}")
-    browser.send(f"/events/{event['event_id']}/payload#payload")
+    browser.submit(f"/events/{event['event_id']}/payload#payload")
     assert browser.answer.status_code == 200
     assert len(browser.answer.data) < 1_300_000
     assert len(browser.page.one("div", **{"class": "json-tree"}).raw) < MAX_TREE_BYTES + 100
@@ -192,7 +192,7 @@ def test_wu_027_event_fields_are_escaped(world: World, attack: str) -> None:
         shown = [parse(browser.get(path).text) for path in pages]
         browser.get(f"/search?q={name}")
         browser.get(pages[0])
-        browser.send(f"{pages[0]}/payload#payload")
+        browser.submit(f"{pages[0]}/payload#payload")
         shown.append(browser.page)
         browser.send(f"{pages[0]}/amend")
         shown.append(browser.page)
@@ -287,7 +287,9 @@ def test_any_result_is_shown_and_a_long_one_is_marked_as_cut(
     alice.claim()
     alice.post(f"A/inbox/{event_id}/ack", {"claim_generation": 1, "result": result})
     browser = signed_in(world)
-    response = browser.post(f"/events/{event_id}/payload", {"csrf": browser.token()})
+    response = browser.post(
+        f"/events/{event_id}/payload", {"csrf": browser.token()}, follow_redirects=True
+    )
     assert browser.page.one("pre").text.startswith(shown)
     assert ("The tree shows only the first values" in response.text) == (len(str(result)) > 65_536)
 

@@ -8,7 +8,13 @@ from restante.permissions.roles import Role
 from restante.reporting import payload_search
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
-from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    actions,
+    audit_entries,
+    make_operator,
+    signed_in,
+)
 from tests.blueprints.support.assignments import settle
 from tests.blueprints.support.world import Caller, World
 
@@ -16,7 +22,8 @@ from tests.blueprints.support.world import Caller, World
 def search(browser: Browser, text: str, path: str = "/events/payloads") -> list[str]:
     """Search payloads, and return the IDs of the listed events."""
     browser.get("/events")
-    assert browser.post(path, {"csrf": browser.token(), "text": text}).status_code == 200
+    assert browser.post(path, {"csrf": browser.token(), "text": text}).status_code == 303
+    assert browser.follow().status_code == 200
     return [cell.one("a").attributes["href"][8:] for cell in browser.page.all("th", scope="row")]
 
 
@@ -27,7 +34,7 @@ def test_one_click_on_the_results_page_searches_payloads(
     bob.publish(alice, payload={"customer": "Other"})
     browser = signed_in(world)
     browser.get("/search?q=nordvik")
-    browser.send("/events/payloads")
+    browser.submit("/events/payloads")
     assert browser.page.one("mark").text == "Nordvik"
     assert "1 match. Searched 2 events." in browser.page.text
     searched, read = audit_entries(world)[-2:]
@@ -64,6 +71,7 @@ def test_completed_events_match_only_if_their_payload_is_kept(
     browser = signed_in(world)
     assert search(browser, "needle") == [kept["event_id"]]
     assert "1 event has no payload" in browser.page.text
+    assert browser.page.one("a", href="/projects/other#payloads")
     world.pass_time(61)
     assert search(browser, "needle") == []
 
@@ -79,8 +87,9 @@ def test_search_stops_at_its_limit_and_continues(
     browser = signed_in(world)
     assert search(browser, "needle") == []
     assert "Searched 2 events, back to" in browser.page.text
-    (more,) = (b for b in browser.page.all("button") if b.text == "Search older events")
-    assert search(browser, "needle", more.attributes["formaction"]) == [oldest["event_id"]]
+    (more,) = (a for a in browser.page.all("a") if a.text == "Search older events")
+    browser.get(more.attributes["href"])
+    assert browser.page.one("th", scope="row").one("a", href=f"/events/{oldest['event_id']}")
 
 
 def test_search_stays_within_the_filter_and_the_tenant(
@@ -101,3 +110,25 @@ def test_search_stays_within_the_filter_and_the_tenant(
     rival = signed_in(world, tenant="rival", email="rival@example.com")
     for query in ("", f"cause={signature}", f"inbox={alice.id}", f"inbox={bob.id}&state=scheduled"):
         assert search(rival, "n", f"/events/payloads?{query}") == [], query
+
+
+def test_results_can_be_loaded_again_only_by_the_same_session_for_a_while(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    bob.publish(alice, payload={"customer": "Nordvik AS"})
+    operator = make_operator(world)
+    browser, other = signed_in(world, operator), signed_in(world, operator)
+    url = browser.post("/events/payloads", {"csrf": browser.token(), "text": "nordvik"}).location
+    assert "nordvik" not in url
+    for _ in range(2):
+        browser.get(url)
+        assert browser.page.one("mark").text == "Nordvik"
+    assert browser.page.one("main").attributes["data-url"] == "/events"
+    for invalid in (url, url[:-9], "/events/payloads?view=é%00", "/events/payloads?view=AQ"):
+        assert "Nordvik" not in other.get(invalid).text
+        assert "has expired" in other.page.text
+    for _ in range(2):
+        browser.get("/events")
+        world.pass_time(16 * 60)
+    assert "has expired" in browser.get(url).text
+    assert actions(world).count(("payload.read", "done")) == 2

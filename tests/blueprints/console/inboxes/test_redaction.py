@@ -19,7 +19,7 @@ def set_redacted_paths(world: World, *paths: str) -> None:
 
 def open_payload(browser: Browser, event_id: str) -> Browser:
     browser.get(f"/events/{event_id}")
-    browser.send(f"/events/{event_id}/payload#payload")
+    browser.submit(f"/events/{event_id}/payload#payload")
     assert browser.answer.status_code == 200
     return browser
 
@@ -79,7 +79,9 @@ def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, b
     assert alice.post(f"A/inbox/{done['event_id']}/ack", settled).status_code == 200
     browser.get(f"/events/{done['event_id']}")
     assert "Only a tenant admin can see the result" in browser.page.text
-    response = browser.post(f"/events/{done['event_id']}/payload", {"csrf": browser.token()})
+    response = browser.post(
+        f"/events/{done['event_id']}/payload", {"csrf": browser.token()}, follow_redirects=True
+    )
     assert IBAN not in response.text
     admin = open_payload(
         signed_in(world, role=Role.TENANT_ADMIN, email="a@example.com"), done["event_id"]
@@ -174,7 +176,7 @@ def test_progress_is_hidden_like_a_result(world: World, alice: Caller, bob: Call
     assert IBAN not in admin.get(f"/events/{event}").text
     assert "Show progress" in admin.page.buttons()
     before = actions(world).count(("payload.read", "done"))
-    admin.send(f"/events/{event}/payload#progress")
+    admin.submit(f"/events/{event}/payload#progress")
     assert IBAN in admin.page.one("section", id="progress").text
     assert actions(world).count(("payload.read", "done")) == before + 1
 

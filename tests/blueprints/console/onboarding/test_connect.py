@@ -11,9 +11,9 @@ def test_secret_is_created_once_and_shown_once(world: World, admin: Browser, ali
     path = f"/inboxes/{alice.id}/connect"
     assert "RESTANTE_CLIENT_SECRET=YOUR_CLIENT_SECRET" in admin.get(path).text
     form = admin.page.form(path) | {"client": "curl"}
-    assert "RESTANTE_CLIENT_SECRET=rst_" in admin.post(path, form).text
+    assert "RESTANTE_CLIENT_SECRET=rst_" in admin.post(path, form, follow_redirects=True).text
     assert admin.page.one("input", name="client", checked="").attributes["value"] == "curl"
-    assert admin.post(path, form).status_code == 409
+    assert "no longer shown" in admin.post(path, form, follow_redirects=True).text
     assert "rst_" not in admin.answer.text
     assert admin.send(path).status_code == 409, "an agent can have two secrets"
     assert actions(world).count(("credential.create", "done")) == 1

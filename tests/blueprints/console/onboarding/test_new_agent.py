@@ -32,7 +32,7 @@ PATH = "/inboxes/new"
 
 def create(browser: Browser, **typed: Any) -> TestResponse:
     browser.get(PATH)
-    return browser.send(PATH, **{"name": "packer", "project": "main", **typed})
+    return browser.submit(PATH, **{"name": "packer", "project": "main", **typed})
 
 
 def read_grants(world: World) -> set[str] | None:
@@ -74,7 +74,8 @@ def test_new_agent_in_a_new_project_gets_a_working_secret(world: World, admin: B
 def test_double_submit_creates_one_agent_and_one_secret(world: World, admin: Browser) -> None:
     admin.get(PATH)
     form = admin.page.form(PATH) | {"name": "packer", "project": "main"}
-    assert [admin.post(PATH, form).status_code for _ in range(2)] == [200, 409]
+    pages = [admin.post(PATH, form, follow_redirects=True).text for _ in range(2)]
+    assert ["no longer shown" in page for page in pages] == [False, True]
     assert "rst_" not in admin.answer.text
     assert count_credentials(world) == 1
 
@@ -173,3 +174,19 @@ def test_invalid_project_and_name_are_reported_together(world: World, admin: Bro
     assert "The project's name must be" in admin.page.text
     assert create(admin, project="", new_project="a b").status_code == 422
     assert read_grants(world) is None
+
+
+@pytest.mark.parametrize(("typed", "seconds"), [({}, 0), ({"keep_payloads": "yes"}, 7 * 86_400)])
+def test_new_projects_keep_payloads_only_on_request(
+    world: World, admin: Browser, typed: dict[str, str], seconds: int
+) -> None:
+    for path in ("/projects", PATH):
+        admin.get(path)
+        assert "checked" not in admin.page.one("input", name="keep_payloads").attributes
+    create(admin, project="", new_project="shop", **typed)
+    create(admin, name="other", project="main", **typed)
+    admin.get("/projects")
+    admin.send("/projects", 0, slug="depot", **typed)
+    projects = world.state.database.run(lambda s: load_projects(s, world.tenants["acme"]))
+    kept = [projects[slug].keep_payload_seconds for slug in ("shop", "depot", "main")]
+    assert kept == [seconds, seconds, 0]

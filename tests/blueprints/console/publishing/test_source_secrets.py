@@ -37,9 +37,11 @@ def test_generated_secret_works_and_is_shown_once(
     path = f"/sources/{source_id}/secret"
     admin.get(path)
     form = admin.page.form(path)
-    admin.post(path, form)
+    admin.post(path, form, follow_redirects=True)
     secret = admin.page.one("p", id="generated-secret").text
-    assert admin.post(path, form).status_code == 409, "a double click must not replace it"
+    assert "no longer shown" in admin.post(path, form, follow_redirects=True).text, (
+        "a double click must not replace it"
+    )
     assert secret not in admin.answer.text + admin.get(f"/sources/{source_id}").text
     assert "old secret" not in admin.page.text
     assert secret not in dump_database(world)

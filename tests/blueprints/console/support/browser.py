@@ -73,6 +73,11 @@ class Browser:
         location = self.answer.headers.get("Location")
         return self.answer if location is None else self.get(location)
 
+    def submit(self, action: str, **typed: str) -> TestResponse:
+        """Send a form of the page, and follow its redirect."""
+        self.send(action, 0, **typed)
+        return self.follow()
+
     def token(self) -> str:
         """Return the session's CSRF token."""
         return parse(self.get("/account").text).form("/sign-out")["csrf"]

@@ -75,7 +75,9 @@ def test_service_is_created_and_its_secret_shown_once(world: World, admin: Brows
     assert "No services yet" in admin.page.text
     admin.get("/services/new")
     form = {**admin.page.form("/services/new"), "name": "ci", "more": "agent:main:read"}
-    response = admin.post("/services/new", {**form, "scope": "tenant:events:publish"})
+    response = admin.post(
+        "/services/new", {**form, "scope": "tenant:events:publish"}, follow_redirects=True
+    )
     assert response.status_code == 200
     assert response.headers["Cache-Control"] == "no-store"
     service_id = admin.page.one("p", id="client-id").text
@@ -87,7 +89,7 @@ def test_service_is_created_and_its_secret_shown_once(world: World, admin: Brows
     assert "Publish events to any agent" in admin.page.text
     assert caller.secret not in admin.answer.text
     # A service has at most two secrets. The old one is valid until it is revoked.
-    response = admin.send(f"/services/{service_id}/credentials")
+    response = admin.submit(f"/services/{service_id}/credentials")
     second = admin.page.one("p", id="client-secret").text
     assert second != caller.secret
     full = admin.post(f"/services/{service_id}/credentials", {"csrf": admin.token()})
