@@ -25,7 +25,7 @@ def submit_twice(browser: Browser, page: str, path: str) -> None:
     assert browser.post(path, form).location == url
     assert "will not be shown again" in browser.get(url).text
     assert "The new secret is no longer shown." in browser.get(url).text
-    assert browser.page.form(path), "the page offers a new secret"
+    assert "If you did not copy it," in browser.page.text
 
 
 def test_double_submit_creates_one_agent_secret(

@@ -134,7 +134,7 @@ def test_form_survives_reauthentication(world: World) -> None:
     link = world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN))
     browser.send("/sign-in/again", link=str(link))
     browser.follow()
-    assert browser.send(PATH).status_code == 200
+    assert browser.submit(PATH).status_code == 200
     assert read_grants(world) == set(verbs("shop", "read", "claim", "publish"))
 
 
