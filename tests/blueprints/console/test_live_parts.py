@@ -16,7 +16,7 @@ from tests.blueprints.support.world import Caller, World
 TEMPLATES = Path(__file__).parents[3] / "templates" / "console"
 FIXED_BY_URL = {
     "is_first_page",
-    "is_get and not page_token",
+    "not (shows_payloads or page_token)",
     "payload is none",
     "result is none",
     "progress is none",
