@@ -24,76 +24,77 @@ HEIGHT = 900
 BUSY = "Server is busy"
 
 
-BARE = ("/", "/sign-in", "/signed-out", "/docs", "/problems", "/problems/stale-claim")
+PUBLIC_PAGES = ("/", "/sign-in", "/signed-out", "/docs", "/problems", "/problems/stale-claim")
 """Pages that need no sign-in."""
-GONE = "/inboxes/nobody"
+MISSING_PAGE = "/inboxes/nobody"
 DEVICE = "/device"
-PART = "/progress"
+FRAGMENT_SUFFIX = "/progress"
 """The suffix of page fragments, which are skipped."""
 
 
 def main(words: list[str]) -> None:
-    """Capture all pages, or those whose path contains one of `words`."""
+    """Capture all pages, or those whose path contains server of `words`."""
     for full in (True, False):
         with tempfile.TemporaryDirectory(prefix="restante-") as folder:
             url = f"sqlite:///{folder}/mail.db"
-            with chromium() as browser, seeded_server(url, Path(folder), full=full) as one:
-                one.ids |= _examples(one)
-                _take(one, browser, FOLDER / ("full" if full else "empty"), words)
+            with chromium() as browser, seeded_server(url, Path(folder), full=full) as server:
+                server.ids |= _create_example_ids(server)
+                _capture_pages(server, browser, FOLDER / ("full" if full else "empty"), words)
 
 
-def _examples(one: SeededServer) -> dict[str, str]:
-    """What more pages can show one of."""
-    found = {"operator_id": one.operators[Role.OPERATOR].public_id}
-    if one.boss is not None:
+def _create_example_ids(server: SeededServer) -> dict[str, str]:
+    """Return example IDs for the pages that the seed data does not cover."""
+    found = {"operator_id": server.operators[Role.OPERATOR].public_id}
+    if server.boss is not None:
         order = {"filter": {}, "reason": "the field is there now", "stagger_seconds": 60}
-        found["job_id"] = one.boss.post("admin/quarantine/redrive", order).json["job_id"]
-        found["entry_id"] = latest_entry_id(one.world, TENANT)
+        found["job_id"] = server.boss.post("admin/quarantine/redrive", order).json["job_id"]
+        found["entry_id"] = latest_entry_id(server.world, TENANT)
     return found
 
 
-def _take(one: SeededServer, browser: Browser, folder: Path, words: list[str]) -> None:
-    app = one.world.app
-    root = [path for path in pages_of(app, Role.PLATFORM_ADMIN, one.ids) if "/platform" in path]
-    own = [path for path in pages_of(app, Role.TENANT_ADMIN, one.ids) if path not in root]
+def _capture_pages(server: SeededServer, browser: Browser, folder: Path, words: list[str]) -> None:
+    app = server.world.app
+    root = [path for path in pages_of(app, Role.PLATFORM_ADMIN, server.ids) if "/platform" in path]
+    own = [path for path in pages_of(app, Role.TENANT_ADMIN, server.ids) if path not in root]
     for role, paths in (
-        (Role.TENANT_ADMIN, [*own, GONE]),
+        (Role.TENANT_ADMIN, [*own, MISSING_PAGE]),
         (Role.PLATFORM_ADMIN, root),
-        (None, list(BARE)),
+        (None, list(PUBLIC_PAGES)),
     ):
         wanted = [
             path
             for path in paths
-            if not path.endswith(PART) and (not words or any(word in path for word in words))
+            if not path.endswith(FRAGMENT_SUFFIX)
+            and (not words or any(word in path for word in words))
         ]
         for theme in ("light", "dark"):
             for width in WIDTHS:
                 how = {"color_scheme": theme, "viewport": {"width": width, "height": HEIGHT}}
                 if role is None:
-                    context = browser.new_context(base_url=one.served.url, **how)
+                    context = browser.new_context(base_url=server.served.url, **how)
                 else:
-                    context = one.context(browser, role, **how)
+                    context = server.context(browser, role, **how)
                 page = context.new_page()
                 for path in wanted:
                     name = path.strip("/").replace("/", "-") or "home"
-                    _show(page, path)
+                    _open_page(page, path)
                     page.screenshot(path=folder / f"{name}-{theme}-{width}.png", full_page=True)
                     if path == DEVICE:
-                        _look_up(one, page)
+                        _enter_device_code(server, page)
                         picture = folder / f"device-looked-up-{theme}-{width}.png"
                         page.screenshot(path=picture, full_page=True)
                 context.close()
     sys.stdout.write(f"{folder}\n")
 
 
-def _look_up(one: SeededServer, page: Page) -> None:
-    """What an operator sees of a device before it is let in."""
-    page.get_by_label("Code").fill(device(one.world).user_code)
+def _enter_device_code(server: SeededServer, page: Page) -> None:
+    """Open the approval page of a new device login."""
+    page.get_by_label("Code").fill(device(server.world).user_code)
     page.get_by_label("Code").press("Enter")
     page.wait_for_load_state("load")
 
 
-def _show(page: Page, path: str) -> None:
+def _open_page(page: Page, path: str) -> None:
     """Open a page, retrying while the server is busy."""
     for _ in range(5):
         page.goto(path, wait_until="load")

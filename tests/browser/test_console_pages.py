@@ -13,9 +13,10 @@ import pytest
 from playwright.sync_api import Browser, Page
 
 from restante.permissions.roles import Role
+from tests.blueprints.console.support.resources import latest_entry_id
 from tests.browser.pages import pages_of
 from tests.browser.seeded_conversation import CORRELATION_ID
-from tests.browser.seeded_server import SeededServer, seeded_server
+from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.axe_core import OF_COLOUR, found_by, script
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty
@@ -23,6 +24,8 @@ from tests.support.session import known_url
 from tests.support.unavailable import had
 
 pytestmark = pytest.mark.timeout(400)
+SHARDS = 4
+"""The pages are split among this many tests, so that each ends well before its timeout."""
 DOCS = (
     *(
         "/docs",
@@ -43,8 +46,10 @@ def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
     """A seeded server, on MySQL if available."""
     kind = next(one for one in ("mysql", "mariadb", "sqlite") if one == "sqlite" or known_url(one))
     url = create_empty(kind, f"restante_{worker_name}_pages", worker_folder)
-    with seeded_server(url, worker_folder) as one:
-        yield one
+    with seeded_server(url, worker_folder) as seeded:
+        seeded.ids["operator_id"] = seeded.operators[Role.OPERATOR].public_id
+        seeded.ids["entry_id"] = latest_entry_id(seeded.world, TENANT)
+        yield seeded
 
 
 @pytest.fixture(scope="module")
@@ -71,8 +76,9 @@ def find_problems(page: Page) -> Iterator[str]:
             yield from (f"{theme} {width}: {line}" for line in found_by(page, rules))
 
 
+@pytest.mark.parametrize("shard", range(SHARDS))
 def test_pages_pass_axe_and_do_not_overflow(
-    browser: Browser, server: SeededServer, axe: str
+    browser: Browser, server: SeededServer, axe: str, shard: int
 ) -> None:
     faults: list[str] = []
     for role, mine in ((Role.TENANT_ADMIN, True), (Role.PLATFORM_ADMIN, False)):
@@ -80,8 +86,8 @@ def test_pages_pass_axe_and_do_not_overflow(
         context.set_default_timeout(STEP_MILLISECONDS)
         page = context.new_page()
         page.add_init_script(axe)
-        page.on("console", lambda message, told=faults: told.append(message.text))
-        page.on("pageerror", lambda error, told=faults: told.append(str(error)))
+        page.on("console", lambda message, found=faults: found.append(message.text))
+        page.on("pageerror", lambda error, found=faults: found.append(str(error)))
         paths = [
             path
             for path in pages_of(server.world.app, role, server.ids)
@@ -92,7 +98,8 @@ def test_pages_pass_axe_and_do_not_overflow(
         if mine:
             paths.append(f"/conversations?correlation_id={CORRELATION_ID}")
             paths.append(f"/events/{server.ids['failed_event_id']}")
-        for path in paths:
+            paths += ["/search?q=invoice", "/events?type=invoice.reconcile"]
+        for path in paths[shard::SHARDS]:
             response = page.goto(path)
             assert response is not None
             if response.status != 200 or "text/html" not in response.headers["content-type"]:

@@ -85,7 +85,9 @@ def complete_test_event(page: Page) -> None:
     with page.context.expect_page() as opened:
         page.locator("#connection").get_by_role("link", name="Send test event").click()
     opened.value.get_by_role("button", name="Send event").click()
-    expect(opened.value.get_by_role("heading", level=1)).to_contain_text("completed", ignore_case=True)
+    expect(opened.value.get_by_role("heading", level=1)).to_contain_text(
+        "completed", ignore_case=True
+    )
 
 
 @pytest.mark.parametrize(
