@@ -25,7 +25,7 @@ from restante.reporting.name_search import find_by_name
 from restante.reporting.search_terms import EventValues, find_event_values
 from restante.storage.ids import Prefix
 from restante.storage.transaction import Session
-from restante_server.extensions import app_state
+from restante_server.extensions import app_state, htmx
 
 blueprint = Blueprint("search", __name__)
 
@@ -123,7 +123,7 @@ def index(session: Session) -> Response:
 def suggestions(session: Session) -> Response:
     """Return the first results as the options of the search box's list."""
     query = _read_query()
-    if "HX-Request" not in request.headers:
+    if not htmx:
         return redirect(with_query(url_for("console.search.index"), {"q": query}))
     found = _find_id(session, query)
     groups = {found[0]: [found[1]]} if found else _find_groups(session, query, MAX_SUGGESTIONS)[0]

@@ -42,6 +42,7 @@ PUBLIC = {
     "/sign-in/<secret>",
     "/sign-in/oidc",
     "/sign-in/oidc/return",
+    "/sign-in/passkey/options",
     "/signed-out",
     "/static/<path:filename>",
 }

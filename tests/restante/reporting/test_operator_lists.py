@@ -74,7 +74,7 @@ def test_assignments_are_sorted_by_state_then_newest(mail: Mailbox) -> None:
     assert mail.run(lambda s: assignments.list_assignments(s, stranger, limit=3)) == ([], None)
 
 
-def test_rooms_and_posts_are_listed_newest_first(mail: Mailbox) -> None:
+def test_room_posts_show_contents_only_after_the_room_is_opened(mail: Mailbox) -> None:
     agent = mail.agent
     room_id = mail.run(lambda s: create_room(s, agent, project="p", name="r", members=[mail.id]))
     for number in range(3):
@@ -84,10 +84,16 @@ def test_rooms_and_posts_are_listed_newest_first(mail: Mailbox) -> None:
     (line,), token = mail.run(lambda s: rooms.list_rooms(s, who, limit=5))
     assert (line.members, line.room.last_number, token) == (1, 3, None)
     assert line.posted_at is not None
-    heads = mail.run(lambda s: rooms.list_post_headers(s, who, line.room, before=3, limit=5))
-    assert [(item.number, item.size) for item in heads] == [(2, 3), (1, 3)]
-    result = mail.run(lambda s: rooms.read_post_contents(s, who, line.room, before=None, limit=1))
-    assert result == {3: b'"2"'}
+    posts = mail.run(lambda s: rooms.list_room_posts(s, who, line.room, before=3, limit=5))
+    assert [(post.number, post.size, post.content) for post in posts] == [
+        (1, 3, None),
+        (2, 3, None),
+    ]
+    token = mail.run(lambda s: rooms.open_room(s, who, line.room))
+    (latest,) = mail.run(
+        lambda s: rooms.list_room_posts(s, who, line.room, before=None, limit=1, access_token=token)
+    )
+    assert (latest.number, latest.content) == (3, b'"2"')
 
 
 def test_causes_come_from_the_latest_events(mail: Mailbox, monkeypatch) -> None:

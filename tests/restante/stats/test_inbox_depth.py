@@ -90,7 +90,7 @@ def test_each_inbox_appears_once_under_any_filter(seven: list[Mailbox], by: Inbo
             found = paged(first, 2, sort_by=by, reverse=backwards, category=which)
             assert sorted(found) == [seven[int(n)].id for n in expected], (which, backwards)
         name = seven[5].agent.name
-        assert paged(first, 2, sort_by=by, reverse=backwards, name_prefix=name) == [seven[5].id]
+        assert paged(first, 2, sort_by=by, reverse=backwards, name_part=name) == [seven[5].id]
 
 
 def test_emptied_and_new_inboxes_sort_as_empty(

@@ -9,7 +9,7 @@ import pytest
 
 from restante.audit.entries import IN_PROCESS
 from restante.errors import ChallengeFailed
-from restante.webhooks import relay as relays
+from restante.webhooks import sending
 from restante.webhooks.callbacks import CallbackTransition
 from restante.webhooks.delivery import prepare_batch
 from restante.webhooks.scheduler import Capacity
@@ -126,7 +126,9 @@ def test_error_before_the_call_releases_the_event(
 ) -> None:
     event_id = mail.publish().event_id
     hooks.active(mail)
-    monkeypatch.setattr(relays, "build_signed_headers", lambda *_, **__: int("nobody foresaw this"))
+    monkeypatch.setattr(
+        sending, "build_signed_headers", lambda *_, **__: int("nobody foresaw this")
+    )
     with pytest.raises(ValueError, match="foresaw"):
         hooks.pass_once()
     event = mail.read(event_id)

@@ -81,7 +81,9 @@ def reauthenticate(visitor: Visitor, **claims: Any) -> tuple[dict[str, str], Tes
 
 def is_in_sudo_mode(visitor: Visitor) -> bool:
     visitor.get("/account")
-    return "/sign-in/again" not in visitor.post("/account/sessions/revoke-others").location
+    return "/sign-in/again" not in visitor.post("/account/passkeys/unknown/remove").headers.get(
+        "Location", ""
+    )
 
 
 @pytest.mark.parametrize(
