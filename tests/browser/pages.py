@@ -13,6 +13,8 @@ from restante.permissions.roles import Role, role_allows
 
 NO_PAGES = frozenset({"/live", "/consent"})
 """A stream, and a redirect that needs an OAuth request. See test_consent_page.py for its target."""
+FRAGMENT_SUFFIX = "/progress"
+"""The suffix of HTML fragments. The page that contains a fragment shows it too."""
 ORDERS = frozenset(f"/quarantine/{verb}" for verb in ("redrive", "amend", "discard"))
 """Bulk action pages, which are opened for all quarantined events."""
 

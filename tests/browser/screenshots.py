@@ -14,7 +14,7 @@ from playwright.sync_api import Browser, Page
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import device
 from tests.blueprints.console.support.resources import latest_entry_id
-from tests.browser.pages import pages_of
+from tests.browser.pages import FRAGMENT_SUFFIX, pages_of
 from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.chromium import chromium
 
@@ -28,8 +28,6 @@ PUBLIC_PAGES = ("/", "/sign-in", "/signed-out", "/docs", "/problems", "/problems
 """Pages that need no sign-in."""
 MISSING_PAGE = "/inboxes/nobody"
 DEVICE = "/device"
-FRAGMENT_SUFFIX = "/progress"
-"""The suffix of page fragments, which are skipped."""
 
 
 def main(words: list[str]) -> None:

@@ -148,8 +148,8 @@ def test_values_of_scheduled_events_are_found(database: TestDatabase, mail: Mail
     make_tenant(database).agent().publish(type="yearly.foreign", delay_seconds=3_600)
     administrator = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     search = partial(find_event_values, administrator=administrator, limit=5)
-    assert mail.run(partial(search, text="EARLY"))["type"] == ["yearly.report"]
-    assert mail.run(partial(search, text='yearly "ü'))["ordering_key"] == ['Yearly "ü"']
+    assert mail.run(partial(search, text="EARLY")).by_field["type"] == ["yearly.report"]
+    assert mail.run(partial(search, text='yearly "ü')).by_field["ordering_key"] == ['Yearly "ü"']
 
 
 def test_erasing_and_archiving_clear_the_index(database: TestDatabase, mail: Mailbox) -> None:
