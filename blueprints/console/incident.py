@@ -25,7 +25,7 @@ blueprint = Blueprint("incident", __name__)
 
 LIFETIME = timedelta(hours=8)
 """The banner returns after this time, even if the same spike is still going on."""
-_TIME_FORMAT = "%Y%m%dT%H%M%S"
+_TIME_FORMAT = "%Y%m%dT%H%M%S%f"
 _MAX_COOKIE_LENGTH = 2_000
 
 
