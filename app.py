@@ -15,7 +15,7 @@ from blueprints.admin import admin
 from blueprints.agents import EventConverter, KeyConverter, agents
 from blueprints.api import middleware, problems
 from blueprints.api.admission import install_admission
-from blueprints.api.auth import needs_token
+from blueprints.api.auth import is_public
 from blueprints.api.body_limits import SMALL_BODY_BYTES
 from blueprints.api.call import REQUEST_ID_HEADER, request_id
 from blueprints.api.endpoint import LATENCY_START_KEY
@@ -25,6 +25,7 @@ from blueprints.public import health, home, manual, openapi, reference
 from blueprints.public import problems as problem_pages
 from blueprints.public.static_files import serve_static
 from restante import __version__
+from restante.cooperation import checkpoint
 from restante_server import extensions
 from restante_server.app_root import APP_ROOT
 from restante_server.config import Settings, load_settings
@@ -59,6 +60,7 @@ class StripIndentation(Extension):
 
     def preprocess(self, source: str, name: str | None, filename: str | None = None) -> str:
         """Return the source without leading spaces. Jinja calls this once per template."""
+        checkpoint()  # The first page compiles dozens of templates.
         return self._INDENTATION.sub(r"\1", source)
 
 
@@ -84,7 +86,7 @@ def create_app(settings: Settings | None = None, *, local_demo: bool = False) ->
     app.jinja_env.policies["json.dumps_kwargs"] = {"sort_keys": False, "ensure_ascii": False}
     app.jinja_env.add_extension(StripIndentation)
     state = extensions.install(app, settings)
-    install_admission(app, needs_token)
+    install_admission(app, is_public)
     problems.install(app)
     problems.install_raw_problems(app)
     for blueprint in BLUEPRINTS:

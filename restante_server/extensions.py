@@ -63,7 +63,7 @@ from restante.webhooks.challenger import Challenger
 from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
-from restante_server.fairness.scheduler import Scheduler, join_group, use_connection
+from restante_server.fairness.scheduler import Scheduler, end_turn, join_group, use_connection
 from restante_server.fairness.semaphore import Owner
 from restante_server.metrics import Metrics
 from restante_server.tracing import make_tracer_provider
@@ -116,7 +116,9 @@ def make_egress(settings: Settings) -> Egress:
     connector = Connector(
         create_tls_context(settings.egress_ca_file), ConnectionTimeouts(), proxy=forward
     )
-    return Egress(settings.egress_policy, resolver=resolver, connect=connector)
+    return Egress(
+        settings.egress_policy, resolver=resolver, connect=connector, before_wait=end_turn
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +137,7 @@ class AppState:
         read_marks: Read marks that have not been written yet.
         counters: Event counts that have not been added to the tenants' history yet.
         scheduler: Shares the process fairly between tenants.
-        known_clients: The tenants of the client secrets and webhook sources that were accepted.
+        known_clients: The tenants of the client secrets and console sessions that were accepted.
         oidc_flow: Sign-in through the identity provider, or None if none is configured.
         relying_party: Sign-in with passkeys, or None if they are unavailable.
         egress: The client for outbound HTTP requests.

@@ -57,7 +57,7 @@ def check_stream_limits(call: A2ACall) -> None:
         RateLimited: The caller has its share. The rest is for other callers and for inboxes.
     """
     streams, caller_id = call.state.streams, call.req.principal.id
-    if not streams.has_room:
+    if not streams.has_room(call.req.principal.tenant_id):
         raise Overloaded(_NO_ROOM)
     limit = max(MAX_STREAMS_PER_AGENT, int(streams.limit * CALLER_SHARE))
     if sum(stream.subscriber.principal_id == caller_id for stream in streams.all()) >= limit:
@@ -92,7 +92,9 @@ def stream_task(
         ]
         task, snapshot = start()
         check_stream_limits(call)  # Other streams may have opened in the meantime.
-        stream = state.streams.open(task.task_id, [OUTCOME], subscriber=claims)
+        stream = state.streams.open(
+            task.task_id, [OUTCOME], tenant_id=call.req.principal.tenant_id, subscriber=claims
+        )
         if stream is None:
             raise Overloaded(_NO_ROOM)
         attach_slots(stream, *slots)

@@ -230,13 +230,15 @@ def subscribe(agent_id: str) -> Response:
     projects = [project.id for project in principal.require_any(ScopeAction.READ)]
     count_request(caller)
     slot = take_slot(caller, Quota.STREAMS)
-    stream = state.streams.open(principal.id, projects, subscriber=claims)
+    stream = state.streams.open(
+        principal.id, projects, tenant_id=principal.tenant_id, subscriber=claims
+    )
     if stream is None:
         slot.release()
         if state.hub.draining:
             raise Overloaded("This server is shutting down. Reconnect to open a new stream.")
         raise Overloaded(
-            "This server has reached its limit of open streams. Retry later, or poll instead."
+            "This server has no room for another stream of your tenant. Retry later, or poll instead."
         )
     attach_slots(stream, slot)
     try:

@@ -46,6 +46,7 @@ from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.extensions import app_state
+from restante_server.fairness.semaphore import Owner
 
 View = TypeVar("View", bound=Callable[..., Any])
 _ACCESS_ATTRIBUTE = "restante_access"
@@ -154,10 +155,10 @@ def get_access(view: Callable[..., Any]) -> Access | None:
     return access
 
 
-def needs_token(view: Callable[..., Any]) -> bool:
-    """Return whether a view authenticates its caller with an access token."""
+def is_public(view: Callable[..., Any]) -> bool:
+    """Return whether a view needs neither an access token nor a console session."""
     access = get_access(view)
-    return access is not None and not access.public_reason and not access.session
+    return access is None or bool(access.public_reason)
 
 
 def identify(request: Request, audience: Audience = Audience.API) -> Caller:
@@ -172,7 +173,7 @@ def identify(request: Request, audience: Audience = Audience.API) -> Caller:
     request.environ[_AUDIENCE_KEY] = audience
     authenticator = app_state().authenticator
     caller = admit_caller(
-        request, lambda: authenticator.identify(read_bearer_token(request), audience)
+        request, lambda: authenticator.identify(read_bearer_token(request), audience), _get_owner
     )
     request.environ[_CALLER_KEY] = caller
     return caller
@@ -181,8 +182,12 @@ def identify(request: Request, audience: Audience = Audience.API) -> Caller:
 def authenticate_claims(request: Request, claims: Claims) -> Caller:
     """Return the confirmed caller of a stream ticket or a push token. Raises Unauthenticated."""
     load = partial(app_state().authenticator.load_caller, claims)
-    caller = request.environ[_CALLER_KEY] = admit_caller(request, load)
+    caller = request.environ[_CALLER_KEY] = admit_caller(request, load, _get_owner)
     return caller
+
+
+def _get_owner(caller: Caller) -> Owner:
+    return Owner(caller.principal.tenant_id, caller.principal.id)
 
 
 def confirm_now(caller: Caller) -> bool:

@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 from flask import Blueprint, Response, request
 from pydantic import BaseModel, ValidationError
 
-from blueprints.api.admission import end_turn, share_cost
+from blueprints.api.admission import share_cost
 from blueprints.api.agent_path import resolve_own_agent
 from blueprints.api.auth import (
     SAFE_METHODS,
@@ -78,6 +78,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.group_commit import Operation, Postponed
 from restante.storage.transaction import MAX_ATTEMPTS, Session
 from restante_server.extensions import app_state, run_in_db_session
+from restante_server.fairness.scheduler import end_turn
 
 Handler = Callable[[Session, ApiRequest], ApiResponse]
 SessionlessHandler = Callable[[ApiRequest], ApiResponse]

@@ -12,13 +12,16 @@ from urllib.parse import urlsplit
 
 import flask_login
 from flask import Response, current_app, request, url_for
+from werkzeug.exceptions import HTTPException
 
+from blueprints.api.admission import admit_remembered, readmit_client
 from blueprints.api.auth import requires, signed_in
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, read_form
 from blueprints.console.cookies import SESSION_COOKIE, csrf_token, read_cookie
 from blueprints.console.drafts import save_form, save_interrupted_triage
 from blueprints.console.responses import (
+    Page,
     htmx_redirect,
     match_rule,
     redirect,
@@ -83,7 +86,7 @@ def permission_required(
     sudo_resume: str | None = None,
     changes: Sequence[Topic] = Affects.TENANT,
     polled: bool = False,
-    outbound: bool = False,
+    own_transactions: bool = False,
     max_bytes: int | BodyLimit = MAX_FORM_BYTES,
 ) -> Callable[[View], GuardedView]:
     """Require a signed-in operator, and run the view in one transaction on `db.session`.
@@ -102,8 +105,8 @@ def permission_required(
         sudo_resume: The endpoint that receives the saved form instead of this view.
         changes: The live-update topics that a POST changes.
         polled: The page sends this request by itself, so it does not extend the session.
-        outbound: The view makes an outbound HTTP request, which no transaction may wait for. It
-            runs after the transaction, and receives no database session.
+        own_transactions: The view makes an outbound request or a long computation, which no
+            transaction may wait for. It runs after the transaction, and receives no database session.
         max_bytes: The size limit of the form.
 
     """
@@ -116,7 +119,7 @@ def permission_required(
             if (error := _check_access(session, permission, needs_sudo=needs_sudo)) is not None:
                 return error
             _notify_watchers(session, changes)
-            return None if outbound else view(session, **path)
+            return None if own_transactions else view(session, **path)
 
         protected = flask_login.login_required(authorize)
 
@@ -124,8 +127,11 @@ def permission_required(
         def guarded(**path: str) -> Response:
             try:
                 result = _run_request(protected, path, polled=polled, max_bytes=max_bytes)
+                readmit_client()
                 if result is None:
                     result = view(**path)
+                if isinstance(result, Page):
+                    result.render()
             finally:
                 forget_user()
             if isinstance(result, RestanteError):
@@ -213,6 +219,7 @@ def _run_request(
     """Check the host and the CSRF token, then load the user and run the view in one transaction."""
     check_host()
     token = read_cookie(request, SESSION_COOKIE)
+    admit_remembered(f"session {token}")
     csrf_ok = _passes_csrf_check(token, max_bytes)
     if token is None:
         if csrf_ok:
@@ -227,7 +234,12 @@ def _run_request(
             return deny(session, CsrfFailed())
         raise CsrfFailed
 
-    return run_in_db_session(work)
+    try:
+        return run_in_db_session(work)
+    except HTTPException as aborted:
+        if isinstance(aborted.response, Page):  # The view called `abort(page)` to roll back.
+            return aborted.response
+        raise
 
 
 def _check_access(

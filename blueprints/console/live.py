@@ -71,7 +71,7 @@ def stream(session: Session) -> Response | RestanteError:
     state = app_state()
     channel = current_user.operator.tenant_id or PLATFORM_ID
     stream = state.console_streams.open(
-        channel, ALL_TOPIC_IDS, subscriber=Watcher.from_session(current_user)
+        channel, ALL_TOPIC_IDS, tenant_id=channel, subscriber=Watcher.from_session(current_user)
     )
     if stream is None:
         raise Overloaded("The server has too many open streams. The page will poll instead.")

@@ -27,6 +27,7 @@ from blueprints.console.cookies import (
     read_cookie,
 )
 from blueprints.console.user import current_user
+from restante.cooperation import checkpoint
 from restante_server.extensions import app_state
 
 SECURITY_HEADERS = {
@@ -51,6 +52,23 @@ _PATH = re.compile(r"/[A-Za-z0-9_.~-][A-Za-z0-9_.~/-]*")
 _QUERY = re.compile(r"[A-Za-z0-9_.~!$&'()*+,;=:@/?%-]*")
 
 
+class Page(Response):
+    """An HTML response whose body is empty until `render` is called.
+
+    `permission_required` renders a page after the commit. A large page then holds no database
+    connection, and can let other requests run even on SQLite.
+    """
+
+    def __init__(self, template: str, status: int, **context: Any) -> None:
+        super().__init__(status=status)
+        self._template, self._context = template, context
+
+    def render(self) -> None:
+        """Fill the body from the template."""
+        checkpoint()
+        self.set_data(render_template(self._template, **self._context))
+
+
 def render(
     template: str, status: int = 200, *, visitor: str | None = None, **context: Any
 ) -> Response:
@@ -64,14 +82,17 @@ def render(
 
     """
     cookie = read_cookie(request, SESSION_COOKIE) if current_user.is_authenticated else visitor
-    html = render_template(
+    page = Page(
         f"console/{template}",
+        status,
         csrf=None if cookie is None else csrf_token(cookie),
         request_id=request_id(request),
         theme=get_theme(request),
         **context,
     )
-    return add_security_headers(make_response(html, status))
+    if not current_user.is_authenticated:
+        page.render()
+    return add_security_headers(page)
 
 
 def redirect(url: str) -> Response:

@@ -11,11 +11,13 @@ from dataclasses import fields, replace
 import flask_login
 from flask import Request, current_app, g, request
 
+from blueprints.api.admission import forget_client, remember_client
 from blueprints.api.call import request_id
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.login.sessions import SignedIn, resume_session
+from restante.notifications.console_feed import PLATFORM_ID
 from restante.permissions.roles import Permission, role_allows
 from restante_server.config import is_loopback
 from restante_server.extensions import app_state, db, login_manager
@@ -101,7 +103,9 @@ def _load_user(http_request: Request) -> ConsoleUser | None:
         return None
     login = resume_session(db.session(), token, extend=g.extend_session)
     if login is None:
+        forget_client()
         return None
+    remember_client(login.operator.tenant_id or PLATFORM_ID, login.operator.id)
     if is_local_demo():
         login = replace(login, in_sudo_mode=True)
     return ConsoleUser(**{field.name: getattr(login, field.name) for field in fields(login)})

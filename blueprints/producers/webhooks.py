@@ -6,12 +6,12 @@ a provider's addresses are shared with everyone else who uses that provider.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 import orjson
 from flask import Blueprint, Response, request
 
-from blueprints.api.admission import remember_client
+from blueprints.api.admission import admit_caller, read_admitted
 from blueprints.api.auth import public, requires
 from blueprints.api.call import Affects, ApiResponse
 from blueprints.api.middleware import record_published
@@ -35,6 +35,7 @@ from restante.sources.receive import SourceVerifier, load_verifier, receive_deli
 from restante.sources.schemes import Content, describe_delivery
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
+from restante_server.fairness.semaphore import Owner
 
 blueprint = Blueprint("webhooks", __name__)
 
@@ -50,27 +51,40 @@ _CAUSES: dict[type[RestanteError], Outcome] = {
 }
 
 
+class _SignedRequest(NamedTuple):
+    """A request whose signature is valid."""
+
+    verifier: SourceVerifier
+    headers: dict[str, bytes]
+    body: bytes
+
+    def get_owner(self) -> Owner:
+        return Owner(self.verifier.source.tenant_id, self.verifier.source.id)
+
+
 @blueprint.post("/in/<source_id>", strict_slashes=False)
 @requires(public("authenticated by the provider's signature"))
 def receive_webhook(source_id: str) -> Response:
     """Publish a provider's delivery, and return 200 once it is committed."""
-    state = app_state()
     if (raw_id := decode_id(Prefix.SOURCE, source_id)) is None:
         raise NotFound
+    try:
+        signed = admit_caller(request, lambda: _verify(raw_id), _SignedRequest.get_owner)
+        return ApiResponse(_receive(*signed)).to_flask()
+    except RestanteError as error:
+        _count_refusal(raw_id, error)
+        raise
+
+
+def _verify(source_id: bytes) -> _SignedRequest:
+    state = app_state()
     # Read the body first, so that a slow sender cannot keep an expired secret or timestamp valid.
-    try:
-        body = _read_body(state.settings.payload_limit_bytes)
-    except RestanteError as error:
-        _count_refusal(
-            state.database.run(lambda session: load_receiving_source(session, raw_id)), error
-        )
-        raise
-    verifier = state.database.run(lambda s: load_verifier(s, state.source_secrets, raw_id))
-    try:
-        return ApiResponse(_receive(verifier, body)).to_flask()
-    except RestanteError as error:
-        _count_refusal(verifier.source, error)
-        raise
+    body = _read_body(state.settings.payload_limit_bytes)
+    verifier = state.database.run(lambda s: load_verifier(s, state.source_secrets, source_id))
+    # WSGI decodes headers as Latin-1, so this restores the bytes that were signed.
+    headers = {name.lower(): text.encode("latin-1", "replace") for name, text in request.headers}
+    verifier.verify(headers, body)
+    return _SignedRequest(verifier, headers, body)
 
 
 def _read_body(limit: int) -> bytes:
@@ -85,14 +99,11 @@ def _read_body(limit: int) -> bytes:
         ) from None
 
 
-def _receive(verifier: SourceVerifier, body: bytes) -> dict[str, Any]:
+def _receive(verifier: SourceVerifier, headers: dict[str, bytes], body: bytes) -> dict[str, Any]:
     source = verifier.source
-    # WSGI decodes headers as Latin-1, so this restores the bytes that were signed.
-    headers = {name.lower(): text.encode("latin-1", "replace") for name, text in request.headers}
-    verifier.verify(headers, body)
-    # Only now, so that forged requests cannot use up the tenant's rate.
+    # Only now, so that forged requests cannot use up the tenant's rate or memory.
     app_state().tenant_limiter.count_request(source.tenant_id, verifier.quota_limits)
-    remember_client(source.tenant_id, source.id)
+    read_admitted(lambda: body, len(body))
     delivery = describe_delivery(source.scheme, headers, _parse_body(body))
     outcome, events = app_state().database.run(
         lambda session: receive_delivery(session, source, delivery, body)
@@ -126,10 +137,11 @@ def _parse_body(body: bytes) -> Content:
     return content
 
 
-def _count_refusal(source: Source, error: RestanteError) -> None:
+def _count_refusal(source_id: bytes, error: RestanteError) -> None:
     """Count an error that refuses a delivery. Others, such as a database outage, are not counted."""
     if (cause := _CAUSES.get(type(error))) is not None:
         state = app_state()
+        source = state.database.run(lambda session: load_receiving_source(session, source_id))
         state.source_refusals.record(state.database, source.id, cause, str(error))
         _announce(source, cause)
 

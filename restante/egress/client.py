@@ -204,11 +204,21 @@ class EgressResponse:
 
 
 class Egress:
-    """The client for all outbound requests. Do not use it while a transaction is open."""
+    """The client for all outbound requests. Do not use it while a transaction is open.
+
+    `before_wait` is called at the start of each check or request.
+    """
 
     def __init__(
-        self, policy: Policy, *, resolver: Resolver, connect: Connect, clock: Clock = time.monotonic
+        self,
+        policy: Policy,
+        *,
+        resolver: Resolver,
+        connect: Connect,
+        clock: Clock = time.monotonic,
+        before_wait: Callable[[], None] = lambda: None,
     ) -> None:
+        self._before_wait = before_wait
         self.policy = policy
         self._resolver = resolver
         self._connect = connect
@@ -304,6 +314,7 @@ class Egress:
 
     def _resolve_route(self, url: str, purpose: Purpose, deadline: Deadline) -> CheckedRoute:
         target = check_url(url, self.policy, purpose=purpose)
+        self._before_wait()
         if target.literal is not None:
             return CheckedRoute(target, (target.literal,))
         resolved = self._resolver(target.host, target.port, deadline.next_timeout(LOOKUP_SECONDS))

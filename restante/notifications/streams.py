@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import StrEnum
@@ -15,6 +16,8 @@ from restante.notifications.notify import OUTCOME
 from restante.storage.ids import new_id
 
 MAX_STREAMS_PER_AGENT = 8
+STREAMS_PER_FREE_PLACE = 4
+"""A tenant leaves one place free for each four that it holds, so the first can take 80%."""
 MIN_SWEEP_SECONDS = 1.0
 MAX_SWEEP_SECONDS = 60.0
 SubscriberT = TypeVar("SubscriberT")
@@ -94,6 +97,7 @@ class Stream(Subscription, Generic[SubscriberT]):
         "subscriber",
         "sweep_at",
         "sweep_interval_seconds",
+        "tenant_id",
     )
 
     def __init__(
@@ -102,12 +106,14 @@ class Stream(Subscription, Generic[SubscriberT]):
         recipient_id: bytes,
         project_ids: Iterable[bytes],
         *,
+        tenant_id: bytes,
         subscriber: SubscriberT,
         ends_at: float,
         now: float,
     ) -> None:
         super().__init__(hub, recipient_id, project_ids)
         self.stream_id = new_id()
+        self.tenant_id = tenant_id
         self.subscriber = subscriber
         self.opened_at = now
         self.ends_at = ends_at
@@ -191,6 +197,7 @@ class OpenStreams(Generic[SubscriberT]):
         self.clock = clock
         self._lock = threading.Lock()
         self._streams: dict[bytes, Stream[SubscriberT]] = {}
+        self._by_tenant: Counter[bytes] = Counter()
         self._opened: list[Stream[SubscriberT]] = []
         self._closed: list[bytes] = []
         hub.on_wake = self._on_wake
@@ -198,15 +205,20 @@ class OpenStreams(Generic[SubscriberT]):
     def __len__(self) -> int:
         return len(self._streams)
 
-    @property
-    def has_room(self) -> bool:
-        """Whether the process accepts another stream."""
-        return len(self._streams) < self.limit and not self.hub.draining
+    def has_room(self, tenant_id: bytes) -> bool:
+        """Return whether the process accepts another stream of this tenant."""
+        free = self.limit - len(self._streams)
+        return self._by_tenant[tenant_id] < STREAMS_PER_FREE_PLACE * free and not self.hub.draining
 
     def open(
-        self, recipient_id: bytes, project_ids: Iterable[bytes], *, subscriber: SubscriberT
+        self,
+        recipient_id: bytes,
+        project_ids: Iterable[bytes],
+        *,
+        tenant_id: bytes,
+        subscriber: SubscriberT,
     ) -> Stream[SubscriberT] | None:
-        """Open and subscribe a stream. Return None if the process is full or shutting down.
+        """Open and subscribe a stream. Return None if `has_room` is false.
 
         Call `limit_to_token` next. If the agent now has nine streams in this process, the oldest is
         ended. `registry` enforces the same limit across processes.
@@ -218,14 +230,16 @@ class OpenStreams(Generic[SubscriberT]):
             self.hub,
             recipient_id,
             project_ids,
+            tenant_id=tenant_id,
             subscriber=subscriber,
             ends_at=now + lifetime,
             now=now,
         )
         stream.heartbeat_at = now + self.heartbeat_seconds * random.uniform(0.5, 0.9)  # noqa: S311 - jitter
         with self._lock:
-            if not self.has_room:
+            if not self.has_room(tenant_id):
                 return None
+            self._by_tenant[tenant_id] += 1
             self._streams[stream.stream_id] = stream
             self._opened.append(stream)
         self.hub.add(stream)
@@ -245,6 +259,7 @@ class OpenStreams(Generic[SubscriberT]):
             slot.release()
         with self._lock:
             if self._streams.pop(stream.stream_id, None) is not None:
+                self._by_tenant[stream.tenant_id] -= 1
                 self._closed.append(stream.stream_id)
 
     def all(self) -> list[Stream[SubscriberT]]:

@@ -29,6 +29,7 @@ class LaneRules(NamedTuple):
         max_running: How many requests may run at once.
         max_running_paced: The same, while the tenant is paced.
         max_rest_seconds: The longest time for which a paced lane starts no request.
+        max_queued: The length of the queue from which an owner can have only one request in it.
     """
 
     label: str
@@ -36,6 +37,7 @@ class LaneRules(NamedTuple):
     max_running: float
     max_running_paced: int
     max_rest_seconds: float
+    max_queued: float = inf
 
 
 class LaneKind(Enum):
@@ -44,10 +46,14 @@ class LaneKind(Enum):
     SETTLE = LaneRules("settle", 1, inf, 4, 0.5)
     NORMAL = LaneRules("normal", 1, inf, 4, 1.0)
     BULK = LaneRules("bulk", 16, 4, 1, 30.0)
-    ANONYMOUS = LaneRules("anonymous", 8, inf, 2, 1.0)
+    CONSOLE = LaneRules("console", 4, 6, 1, 2.0)
+    """The pages of signed-in members, who need them most when their tenant's other lanes are full."""
+    ANONYMOUS = LaneRules("anonymous", 8, inf, 2, 1.0, 300)
     """Requests without valid credentials, which are paced even on a single busy connection."""
+    HEALTH = LaneRules("health", 8, inf, 2, 1.0, 100)
+    """Health checks and metrics, which must not wait behind other anonymous requests."""
     TOKEN = LaneRules("token", 0, 6, 6, 0.0)
-    """The first lookup of an access token, whose tenant is not known yet. It is never paced."""
+    """The check of a new token or a webhook's signature, which finds the tenant. It is never paced."""
 
 
 class Lane:
@@ -86,7 +92,9 @@ class Lane:
             return not self.queued and self._start_if_allowed()
 
     def wait_to_start(self, owner: Owner, timeout: float) -> bool:
-        """Start a request when its turn comes. Return False after `timeout` seconds."""
+        """Start a request when its turn comes. Return False after `timeout` seconds, or if full."""
+        if self.queued >= self._rules.max_queued and self._front.is_waiting(owner):
+            return False
         deadline = self._clock() + timeout
         self._count_queued(1)
         try:

@@ -17,6 +17,8 @@ import zlib
 from math import exp, inf
 from pathlib import Path
 
+from restante_server.fairness.semaphore import ANONYMOUS
+
 AVERAGE_SECONDS = 1.0
 ACTIVE_SECONDS = 3.0
 """How long after its last request a tenant counts as active."""
@@ -34,6 +36,9 @@ _SIZE_BYTES = 16 * (len(_LIGHTEST) + _ROWS)
 def find_row(tenant: bytes) -> int:
     """Return the position of a tenant's row. Tenants that collide count as one."""
     return 2 * (len(_LIGHTEST) + zlib.crc32(tenant) % _ROWS)
+
+
+_ANONYMOUS_ROW = find_row(ANONYMOUS)
 
 
 class LoadTable:
@@ -73,11 +78,15 @@ class LoadTable:
         self._cells[entry], self._cells[entry + 1] = row, now
 
     def is_heavy(self, row: int, now: float) -> bool:
-        """Return whether a tenant has a high load while a much lighter tenant is active."""
+        """Return whether a tenant has a high load while a much lighter tenant is active.
+
+        Anonymous callers make room for any active tenant, because slowing it down raises its load.
+        """
         load = self.get(row, now)
-        return load >= HEAVY_LOAD and any(
-            HEAVY_RATIO * self._get_active(entry, now) <= load for entry in _LIGHTEST
-        )
+        if load < HEAVY_LOAD:
+            return False
+        lightest = min(self._get_active(entry, now) for entry in _LIGHTEST)
+        return lightest < inf if row == _ANONYMOUS_ROW else HEAVY_RATIO * lightest <= load
 
     def _get_active(self, entry: int, now: float) -> float:
         """Return the load of the tenant in an entry of `_LIGHTEST`, or infinity if it is idle."""

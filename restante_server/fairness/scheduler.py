@@ -6,7 +6,7 @@ Every request has a `Ticket` that names its tenant. With it, the request
 2. waits for a turn in one of its tenant's lanes before parsing or querying, and
 3. takes its connections from a pool that no tenant or principal can use up.
 
-A request gives up its turn while it waits for its client or for a notification.
+A request gives up its turn while it waits for its client, a notification or another server.
 """
 
 from __future__ import annotations
@@ -67,6 +67,12 @@ def use_connection() -> AbstractContextManager[None]:
     """Hold a connection for the current request, if there is one. This is `Database.gate`."""
     ticket = current_ticket.get()
     return nullcontext() if ticket is None else ticket.use_connection()
+
+
+def end_turn() -> None:
+    """Give up the current request's turn before a long wait. Its next transaction takes a new one."""
+    if (ticket := current_ticket.get()) is not None:
+        ticket.end_turn()
 
 
 def join_group() -> Hashable:
@@ -150,10 +156,9 @@ class Ticket:
 
     Args:
         scheduler: The process's scheduler.
-        owner: The tenant and principal, or a class of anonymous requests and a client address.
+        owner: The tenant and principal, or `ANONYMOUS` and a client address.
         route: Requests of one owner to one route are expected to cost about the same.
         kind: The lane to use, unless the request turns out to be bulk work.
-        may_be_bulk: Whether a costly request moves to the bulk lane.
     """
 
     def __init__(
@@ -162,11 +167,10 @@ class Ticket:
         owner: Owner,
         route: Hashable,
         kind: LaneKind = LaneKind.NORMAL,
-        *,
-        may_be_bulk: bool = True,
     ) -> None:
         self._scheduler, self.owner, self.kind = scheduler, owner, kind
         self._cost_key = owner, route
+        may_be_bulk = kind in (LaneKind.NORMAL, LaneKind.SETTLE)
         self._expected_cost = (scheduler.costs.get(self._cost_key) or 0.0) if may_be_bulk else 0.0
         self._may_be_bulk = may_be_bulk
         if self._expected_cost >= BULK_CPU_SECONDS and kind is LaneKind.NORMAL:

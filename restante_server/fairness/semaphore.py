@@ -8,6 +8,9 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+ANONYMOUS = b"anonymous"
+"""The stand-in tenant of all callers that are not authenticated."""
+
 
 class Owner(NamedTuple):
     """The holder of a resource: a tenant, and a member of it such as a principal."""
@@ -28,6 +31,7 @@ class FairSemaphore:
     The last fifth is reserved for tenants that hold less than a fifth. The tenth before that is
     reserved for members that hold less than a tenth. Free units go to the waiting tenant that holds
     the fewest. Tenants that hold equally many take turns, and so do the members of a tenant.
+    `ANONYMOUS` never holds more than a third.
     """
 
     def __init__(self, capacity: int) -> None:
@@ -43,10 +47,14 @@ class FairSemaphore:
         with self._mutex:
             return sum(len(q) for queues in self._waiting.values() for q in queues.values())
 
+    def is_waiting(self, owner: Owner) -> bool:
+        """Return whether a call for this owner waits in `acquire`."""
+        return owner in self._waiting.get(owner.tenant, ())
+
     def acquire(self, owner: Owner, amount: int = 1, *, timeout: float) -> bool:
         """Take `amount` units. Return False if they were not granted within `timeout` seconds."""
         with self._mutex:
-            if owner not in self._waiting.get(owner.tenant, ()) and self._may_take(owner, amount):
+            if not self.is_waiting(owner) and self._may_take(owner, amount):
                 self._add(owner, amount)
                 return True
             waiter = _Waiter(amount)
@@ -72,6 +80,8 @@ class FairSemaphore:
                 pass
 
     def _may_take(self, owner: Owner, amount: int) -> bool:
+        if owner.tenant == ANONYMOUS and self._held.get(ANONYMOUS, 0) >= max(1, self.capacity // 3):
+            return False
         reserved = 0
         tenant_reserve, member_reserve = max(1, self.capacity // 5), self.capacity // 10
         if self._held.get(owner.tenant, 0) >= tenant_reserve:

@@ -37,8 +37,10 @@ os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(folder))
 # objects after the fork.
 from restante_server import metrics
 from restante_server.app_root import import_app
+from restante_server.extensions import AppState
 from restante_server.jobs.runtime import Runtime
 from restante_server.logs import configure_logging, make_formatter
+from restante_server.serving.connections import OpenConnections
 from restante_server.serving.worker import RestanteWorker
 
 app = import_app()
@@ -50,6 +52,9 @@ GRACEFUL_SECONDS = 30
 WORKER_TIMEOUT_SECONDS = 60
 REQUEST_CONNECTIONS = 1_000
 """The connections that a worker accepts in addition to its streams."""
+SPARE_CONNECTIONS = 200
+"""Kept free for the database, for webhooks and for clients that are just connecting."""
+MIN_ANONYMOUS_BYTES = 32 * 1024 * 1024
 
 
 class GunicornLogger(Logger):
@@ -79,6 +84,12 @@ class GunicornApplication(BaseApplication):
         self._flask = app.create_app(settings, local_demo=self._local_demo)
         return self._flask
 
+    @property
+    def state(self) -> AppState:
+        """The state of this worker's application."""
+        state: AppState = self._flask.extensions["restante"]
+        return state
+
     def render_parse_error(self, status: int) -> bytes:
         """Return the raw HTTP error response for a request that gunicorn could not parse."""
         response: bytes = self._flask.extensions["restante.unread"](status)
@@ -86,7 +97,7 @@ class GunicornApplication(BaseApplication):
 
     def make_runtime(self) -> Runtime:
         """Create this worker's background jobs, and fit its stream limit to the open file limit."""
-        streams = self._flask.extensions["restante"].streams
+        streams = self.state.streams
         # Each stream uses a file descriptor, and requests and the database need some too.
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if files != resource.RLIM_INFINITY and files < streams.limit + REQUEST_CONNECTIONS:
@@ -95,7 +106,21 @@ class GunicornApplication(BaseApplication):
                 "Lowered the stream limit to fit the limit on open files.",
                 extra={"verb": "streams_limited", "to": streams.limit, "files": files},
             )
-        return Runtime(self._flask.extensions["restante"], folder, self._mark)
+        return Runtime(self.state, folder, self._mark)
+
+    def make_connections(self) -> OpenConnections:
+        """Create the table of this worker's client connections."""
+        state, (files, _) = self.state, resource.getrlimit(resource.RLIMIT_NOFILE)
+
+        def get_capacity() -> int:
+            # A stream leaves gunicorn's pool, but keeps its file descriptor.
+            free_files = files - len(state.streams) - len(state.console_streams)
+            limit: int = min(self.cfg.worker_connections, free_files)
+            return max(limit - SPARE_CONNECTIONS, limit // 2)
+
+        anonymous_bytes = max(MIN_ANONYMOUS_BYTES, 8 * settings.payload_limit_bytes)
+        on_evict = partial(state.metrics.record_wait, "client", 0, granted=False)
+        return OpenConnections(get_capacity, anonymous_bytes, on_evict)
 
 
 def gunicorn_options(host: str, port: int, workers: int, banner: str) -> dict[str, Any]:
@@ -107,6 +132,7 @@ def gunicorn_options(host: str, port: int, workers: int, banner: str) -> dict[st
         "worker_connections": settings.max_streams + REQUEST_CONNECTIONS,
         "worker_tmp_dir": SHARED_MEMORY_DIR if os.access(SHARED_MEMORY_DIR, os.W_OK) else None,
         "max_requests": 0,
+        "sendfile": False,  # It would bypass `ClientConnection`, and gevent only imitates it.
         "keepalive": KEEPALIVE_SECONDS,
         "graceful_timeout": GRACEFUL_SECONDS,
         "timeout": WORKER_TIMEOUT_SECONDS,
@@ -145,10 +171,15 @@ def on_worker_exit(arbiter: Any, worker: RestanteWorker) -> None:
 
 
 def raise_file_limit() -> None:
-    """Raise the soft limit on open files to the hard limit."""
+    """Raise the soft limit on open files as far as the system allows."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    # macOS reports no hard limit, but rejects a soft limit above the kernel's own maximum.
+    files = 2**20 if hard == resource.RLIM_INFINITY else hard
+    while files > soft:
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
+            return
+        files //= 2
 
 
 def main() -> None:

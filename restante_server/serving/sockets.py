@@ -7,7 +7,6 @@ reading a request body, and `ErrorPageSocket` replaces gunicorn's HTML error pag
 from __future__ import annotations
 
 import re
-import socket
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -32,15 +31,12 @@ class BufferedSocket:
     """A socket wrapper for one request that sends the response's headers and body in one write.
 
     gunicorn writes them separately. The second system call and client wake-up took a tenth of a
-    small request's time. The wrapper also tries `send` first, because gevent's `sendall` queries
-    the socket's buffer size on every call. Any other use of the socket flushes the headers first.
+    small request's time. Any other use of the socket flushes the headers first.
     """
 
     __slots__ = ("_buffer", "_connection", "_is_first_write", "raw_headers")
 
-    def __init__(
-        self, connection: socket.socket, raw_headers: Sequence[tuple[str, str]] = ()
-    ) -> None:
+    def __init__(self, connection: Any, raw_headers: Sequence[tuple[str, str]] = ()) -> None:
         # The request's headers as received. WSGI merges repeated headers.
         self.raw_headers = raw_headers
         self._connection = connection
@@ -62,9 +58,7 @@ class BufferedSocket:
     def _send(self, data: bytes) -> None:
         if self._buffer:
             data, self._buffer = self._buffer + data, b""
-        sent = self._connection.send(data)
-        if sent < len(data):
-            self._connection.sendall(data[sent:])
+        self._connection.sendall(data)
 
     def __getattr__(self, name: str) -> Any:
         self.flush()

@@ -15,25 +15,44 @@ from gunicorn.workers.ggevent import GeventWorker
 
 from restante.notifications.streams import EndReason
 from restante_server.jobs.runtime import Runtime
+from restante_server.serving.connections import ClientConnection, OpenConnections
 from restante_server.serving.sockets import BufferedSocket, DeadlineBody, ErrorPageSocket
 from restante_server.serving.stream_handoff import with_detached_streams
 
 GC_THRESHOLD = 20_000
 """The net number of container allocations that triggers a young-generation collection."""
+MAX_RUN_SECONDS = 0.01
+"""The CPU time after which a connection lets others run before its next request."""
 DRAIN_SECONDS = 10.0
 SLICE_SECONDS = 0.25
 LAST_FRAMES_SECONDS = 2.0
 MIN_DRAIN_SECONDS = 1.0
 """The minimum time to accept requests at shutdown, so that /health/ready can report it."""
 
-KEEPALIVE_OPTIONS = (
-    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 60),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 15),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 4),
-    # Drop a peer that acknowledges no data for a minute, even if the server is not reading.
-    (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 60_000),
-)
+KEEPALIVE_OPTIONS = [
+    (level, getattr(socket, name), value)
+    for level, name, value in (
+        (socket.SOL_SOCKET, "SO_KEEPALIVE", 1),
+        (socket.IPPROTO_TCP, "TCP_KEEPIDLE", 60),
+        (socket.IPPROTO_TCP, "TCP_KEEPALIVE", 60),  # This is TCP_KEEPIDLE on macOS.
+        (socket.IPPROTO_TCP, "TCP_KEEPINTVL", 15),
+        (socket.IPPROTO_TCP, "TCP_KEEPCNT", 4),
+        # Drop a peer that acknowledges no data for a minute, even if the server is not reading.
+        (socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", 60_000),
+    )
+    if hasattr(socket, name)
+]
+
+
+def tune_garbage_collector() -> None:
+    """Stop scanning the objects that exist now, which live until exit, and collect less often.
+
+    Scanning them took an eighth of the time of publishing 100 events. The threshold is higher than
+    the number of objects that one request allocates.
+    """
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(GC_THRESHOLD, 10, 10)
 
 
 class RestanteWorker(GeventWorker):
@@ -44,47 +63,45 @@ class RestanteWorker(GeventWorker):
     """
 
     runtime: Runtime
+    connections: OpenConnections
     wsgi: Any  # gunicorn does not declare a type for the application.
     _is_draining = False
-
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        self._idle: set[socket.socket] = set()
 
     def load_wsgi(self) -> None:
         super().load_wsgi()
         self.wsgi = with_detached_streams(self.wsgi)
         # A failure here stops the server. After this point, gunicorn would restart workers forever.
         self.runtime = self.app.make_runtime()
+        self.connections = self.app.make_connections()
         self.runtime.start()
 
     def run(self) -> None:
         # gunicorn reads dozens of settings for each request, each through a slow `__getattr__`.
         config: Any = self.cfg
         config.__dict__.update({name: item.get() for name, item in config.settings.items()})
-        # Objects that exist now live until exit. Scanning them took an eighth of the time of
-        # publishing 100 events. The threshold is higher than the number of objects that one request
-        # allocates.
-        gc.collect()
-        gc.freeze()
-        gc.set_threshold(GC_THRESHOLD, 10, 10)
+        tune_garbage_collector()
         try:
             super().run()
         finally:
             self.runtime.stop()
 
     def handle(self, listener: Any, client: socket.socket, addr: Any) -> None:
-        if client.family != socket.AF_UNIX:
+        with suppress(OSError):  # macOS rejects options once the client has reset the connection.
             for option in KEEPALIVE_OPTIONS:
                 client.setsockopt(*option)
-        self._idle.add(client)
+        connection = self.connections.add(client)
         try:
-            super().handle(listener, client, addr)
+            super().handle(listener, connection, addr)
         finally:
-            self._idle.discard(client)
+            self.connections.remove(connection)
 
-    def handle_request(self, listener_name: Any, req: Any, sock: socket.socket, addr: Any) -> None:
-        self._idle.discard(sock)
+    def handle_request(
+        self, listener_name: Any, req: Any, sock: ClientConnection, addr: Any
+    ) -> None:
+        # A client whose next request has always arrived would otherwise keep the event loop.
+        if self.app.state.scheduler.cpu.has_run_for(MAX_RUN_SECONDS):
+            gevent.sleep(0.001)
+        sock.start_request()
         # HTTP/1.1 requires a Host header (RFC 9112, section 3.2), but gunicorn does not check.
         if req.version == (1, 1) and all(name != "HOST" for name, _ in req.headers):
             raise InvalidHeader("HOST", req=req)
@@ -94,9 +111,10 @@ class RestanteWorker(GeventWorker):
             super().handle_request(listener_name, req, buffered, addr)
         finally:
             buffered.flush()
-        self._idle.add(sock)
+        sock.has_response = True
         if not body.discard():
             raise StopIteration  # This makes gunicorn close the connection.
+        sock.end_request()
 
     def handle_error(self, req: Any, client: socket.socket, addr: Any, exc: BaseException) -> None:
         super().handle_error(req, ErrorPageSocket(client, self.app.render_parse_error), addr, exc)
@@ -131,8 +149,6 @@ class RestanteWorker(GeventWorker):
                 stream.connection.hang_up()
         self.alive = False
         # Idle keep-alive connections would delay the exit until they time out.
-        for client in list(self._idle):
-            with suppress(OSError):
-                # gevent's shutdown() would raise in the reading greenlet. The raw socket gives it
-                # EOF.
-                getattr(client, "_sock", client).shutdown(socket.SHUT_RD)
+        for connection in self.connections.all:
+            if connection.has_response or not connection.has_request:
+                connection.hang_up(socket.SHUT_RD)

@@ -43,7 +43,7 @@ REASONS = {
         "gevent.socket",
     ): "the caller's own connection, once it is a stream",
     ("restante_server/serving/worker.py", "socket"): "options of accepted connections",
-    ("restante_server/serving/sockets.py", "socket"): "the caller's own connection",
+    ("restante_server/serving/connections.py", "socket"): "the caller's own connection",
     ("restante_server/cli/serve.py", "socket"): "listens, to see whether the port is free",
 }
 

@@ -133,10 +133,12 @@ def give_jobs_work(state: AppState, mail: Mailbox) -> None:
     mail.ack(mail.take_one())
     agent, project_id = mail.agent, mail.tenant.projects["p"].id
     claims = Claims("token", "kid", mail.id, agent.kind, new_id(), agent.scopes, 0, 2**40)
-    checked = state.streams.open(mail.id, [project_id], subscriber=claims)
-    swept = state.streams.open(mail.id, [project_id], subscriber=claims)
+    checked = state.streams.open(mail.id, [project_id], tenant_id=b"tenant", subscriber=claims)
+    swept = state.streams.open(mail.id, [project_id], tenant_id=b"tenant", subscriber=claims)
     watcher = Watcher(new_id(), mail.tenant.id, "operator")
-    console = state.console_streams.open(mail.tenant.id, [], subscriber=watcher)
+    console = state.console_streams.open(
+        mail.tenant.id, [], tenant_id=b"tenant", subscriber=watcher
+    )
     assert checked is not None
     assert swept is not None
     assert console is not None

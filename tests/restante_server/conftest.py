@@ -72,7 +72,7 @@ def subscribe(
     def open_one(mail: Mailbox) -> Stream[Claims]:
         claims = database.run(lambda session: issue(session, mail))
         projects = [p.id for p in mail.tenant.projects.values()]
-        stream = streams.open(mail.id, projects, subscriber=claims)
+        stream = streams.open(mail.id, projects, tenant_id=b"tenant", subscriber=claims)
         assert stream is not None
         return stream
 

@@ -203,7 +203,7 @@ def _next_pending_id(session: Session, callback: Callback) -> str | None:
 @blueprint.post("/callbacks/<callback_id>/approve")
 @permission_required(
     Permission.CALLBACKS_WRITE,
-    outbound=True,
+    own_transactions=True,
     sudo_label="Approve webhook",
     changes=Affects.CALLBACKS,
 )
@@ -215,7 +215,7 @@ def approve(callback_id: str) -> Response:
 @blueprint.post("/callbacks/<callback_id>/resume")
 @permission_required(
     Permission.CALLBACKS_WRITE,
-    outbound=True,
+    own_transactions=True,
     sudo_label="Resume webhook",
     changes=Affects.CALLBACKS,
 )
@@ -227,7 +227,7 @@ def resume(callback_id: str) -> Response:
 @blueprint.post("/callbacks/<callback_id>/challenge")
 @permission_required(
     Permission.CALLBACKS_WRITE,
-    outbound=True,
+    own_transactions=True,
     sudo_label="Retry challenge",
     changes=Affects.CALLBACKS,
 )
@@ -240,7 +240,7 @@ def challenge(callback_id: str) -> Response:
 
 
 @blueprint.post("/callbacks/<callback_id>/test")
-@permission_required(Permission.CALLBACKS_DEBUG, outbound=True, changes=Affects.CALLBACKS)
+@permission_required(Permission.CALLBACKS_DEBUG, own_transactions=True, changes=Affects.CALLBACKS)
 def send_test_delivery(callback_id: str) -> Response:
     """Send a signed test request to an approved callback, and show the result."""
     admin, state = current_user.admin, app_state()
@@ -278,7 +278,7 @@ def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes
 
 
 @blueprint.post("/callbacks/<callback_id>/retry")
-@permission_required(Permission.CALLBACKS_DEBUG, outbound=True, changes=Affects.CALLBACKS)
+@permission_required(Permission.CALLBACKS_DEBUG, own_transactions=True, changes=Affects.CALLBACKS)
 def retry(callback_id: str) -> Response:
     """End the callback's backoff. The view has its own transaction, so that an error undoes it."""
     try:

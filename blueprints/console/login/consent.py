@@ -124,7 +124,7 @@ def _find_sign_in_url(session: Session) -> str | None:
     return None
 
 
-@permission_required(Permission.DEVICES_APPROVE, outbound=True)
+@permission_required(Permission.DEVICES_APPROVE, own_transactions=True)
 def _start() -> Response:
     try:
         pending = _save_request(request.args)
@@ -138,7 +138,7 @@ def _start() -> Response:
 
 
 @blueprint.get("/consent")
-@permission_required(Permission.DEVICES_APPROVE, outbound=True)
+@permission_required(Permission.DEVICES_APPROVE, own_transactions=True)
 def resume() -> Response:
     """Continue with the request that waited while the operator signed in.
 

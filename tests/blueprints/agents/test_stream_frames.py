@@ -39,7 +39,7 @@ def streams() -> OpenStreams[object]:
 
 @pytest.fixture
 def stream(streams: OpenStreams[object]) -> Stream[object]:
-    found = streams.open(AGENT_ID, [PROJECT_ID], subscriber=None)
+    found = streams.open(AGENT_ID, [PROJECT_ID], tenant_id=b"tenant", subscriber=None)
     assert found is not None
     return found
 

@@ -36,11 +36,11 @@ def clock() -> Clock:
 
 @pytest.fixture
 def streams(clock: Clock) -> OpenStreams[str]:
-    return OpenStreams(Hub(), limit=20, heartbeat_seconds=30, clock=clock)
+    return OpenStreams(Hub(), limit=30, heartbeat_seconds=30, clock=clock)
 
 
 def opened(streams: OpenStreams[str], number: int = 1) -> Stream[str]:
-    stream = streams.open(agent(number), [P], subscriber="token")
+    stream = streams.open(agent(number), [P], tenant_id=b"tenant", subscriber="token")
     assert stream is not None
     return stream
 
@@ -57,17 +57,20 @@ def test_a_ninth_stream_of_an_agent_closes_its_oldest(
     assert ends == [EndReason.REPLACED, EndReason.REPLACED] + [None] * MAX_STREAMS_PER_AGENT
 
 
-def test_a_full_process_opens_no_more_until_one_closes(streams: OpenStreams[str]) -> None:
-    some = [opened(streams, number) for number in range(20)]
-    assert streams.open(agent(99), [P], subscriber="token") is None
-    streams.close(some[0])
-    opened(streams, 99)
-    assert len(streams) == 20
+def test_each_tenant_leaves_streams_for_the_next(streams: OpenStreams[str]) -> None:
+    def take_all(tenant: bytes) -> int:
+        tries = (streams.open(agent(n), [P], tenant_id=tenant, subscriber="t") for n in range(30))
+        return sum(stream is not None for stream in tries)
+
+    assert [take_all(tenant) for tenant in (b"a", b"b", b"c", b"d")] == [24, 5, 1, 0]
+    for stream in streams.all():
+        streams.close(stream)
+    assert take_all(b"a") == 24
 
 
 def test_a_draining_process_opens_none(streams: OpenStreams[str]) -> None:
     streams.hub.drain()
-    assert streams.open(agent(1), [P], subscriber="token") is None
+    assert streams.open(agent(1), [P], tenant_id=b"tenant", subscriber="token") is None
 
 
 def test_a_stream_ends_before_its_token(streams: OpenStreams[str], clock: Clock) -> None:

@@ -13,7 +13,7 @@ from restante_server.fairness.cpu import CpuMeter, CpuUsage
 from restante_server.fairness.lanes import SHORT_QUEUE, LaneKind
 from restante_server.fairness.load import ACTIVE_SECONDS, LoadTable, find_row
 from restante_server.fairness.scheduler import Scheduler, Ticket
-from restante_server.fairness.semaphore import Owner
+from restante_server.fairness.semaphore import ANONYMOUS, Owner
 
 NOISY, QUIET = b"noisy", b"quiet"
 MIB = 1024 * 1024
@@ -87,6 +87,20 @@ def test_tenant_is_paced_only_beside_a_much_lighter_one(
     for number, load in enumerate(others):
         process.set_load(b"other %d" % number, load)
     assert process.count_starts(LaneKind.NORMAL) == starts
+
+
+def test_anonymous_callers_are_paced_beside_a_busy_tenant() -> None:
+    process = Process()
+    process.scheduler.loads.add(find_row(ANONYMOUS), 16, 100, process.now)
+    lane = process.scheduler.get_lane(ANONYMOUS, LaneKind.ANONYMOUS)
+    assert not lane.is_paced()
+    process.set_load(NOISY, 8)
+    assert lane.is_paced()
+
+
+def test_anonymous_callers_share_a_third_of_the_connections() -> None:
+    connections = Process().scheduler.connections
+    assert sum(connections.acquire(Owner(ANONYMOUS, n), timeout=0) for n in range(10)) == 3
 
 
 def test_running_requests_make_a_tenant_heavy() -> None:

@@ -239,7 +239,10 @@ def test_many_streams_are_checked_in_batches_and_on_time(
     streams.limit = 2 * SLICING_THRESHOLD
     standing, projects = subscribe(mail).subscriber, [p.id for p in mail.tenant.projects.values()]
     for number in range(SLICING_THRESHOLD):
-        assert streams.open(number.to_bytes(16), projects, subscriber=standing) is not None
+        assert (
+            streams.open(number.to_bytes(16), projects, tenant_id=b"tenant", subscriber=standing)
+            is not None
+        )
     for number, stream in enumerate(streams.all()):
         stream.heartbeat_at = clock.now + 0.9 * HEARTBEAT_SECONDS * number / SLICING_THRESHOLD
     beats = []

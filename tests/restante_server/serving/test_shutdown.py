@@ -29,17 +29,19 @@ class DrainingWorker:
         monkeypatch.setattr(worker, "time", SimpleNamespace(monotonic=lambda: self.now))
         monkeypatch.setattr(worker, "gevent", SimpleNamespace(sleep=self.sleep))
         self.streams: OpenStreams[None] = OpenStreams(
-            Hub(), limit=count + 1, heartbeat_seconds=30, clock=lambda: self.now
+            Hub(), limit=2 * count, heartbeat_seconds=30, clock=lambda: self.now
         )
         for number in range(count):
-            made = self.streams.open(number.to_bytes(16, "big"), [b"p" * 16], subscriber=None)
+            made = self.streams.open(
+                number.to_bytes(16, "big"), [b"p" * 16], tenant_id=b"tenant", subscriber=None
+            )
             assert made is not None
             made.connection = SimpleNamespace(
                 hang_up=lambda made=made: self.hung_up.append(made.stream_id)
             )
         self.worker = object.__new__(RestanteWorker)
         self.worker.runtime = SimpleNamespace(streams=self.streams, hub=self.streams.hub)
-        self.worker._idle, self.worker.alive = set(), True
+        self.worker.connections, self.worker.alive = SimpleNamespace(all=()), True
 
     def sleep(self, seconds: float) -> None:
         ending = [stream for stream in self.streams.all() if stream.ending is not None]

@@ -1,0 +1,152 @@
+"""Keep clients that send or read slowly from using up a worker's connections and memory.
+
+The server cannot tell a stranger from a tenant before a request has arrived, so it must always
+accept the next connection. It makes room by closing a connection that is waiting for its client.
+"""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from gunicorn.http.errors import LimitRequestHeaders
+
+from restante_server.fairness.semaphore import ANONYMOUS
+
+MAX_HEAD_BYTES = 64 * 1024
+"""The limit for a request line and its headers. gunicorn's own is 800 KB."""
+FREE_BYTES = 8 * 1024
+"""The size up to which a request does not count against the allowance for anonymous callers."""
+MAX_SILENT_CONNECTIONS = 1_000
+SILENT_SECONDS = 5.0
+"""How long an anonymous client may be silent while more than `MAX_SILENT_CONNECTIONS` are."""
+
+
+class OpenConnections:
+    """The client connections of one worker.
+
+    Args:
+        get_capacity: Returns how many connections may be open.
+        anonymous_bytes: The memory that all requests share until they are authenticated.
+        on_evict: Called for each connection that is closed to make room.
+
+    Attributes:
+        waiting: By tenant, the connections that wait for their client, and since when.
+    """
+
+    def __init__(
+        self, get_capacity: Callable[[], int], anonymous_bytes: int, on_evict: Callable[[], None]
+    ) -> None:
+        self._get_capacity, self._on_evict = get_capacity, on_evict
+        self._free_bytes = anonymous_bytes
+        self._charged: dict[ClientConnection, int] = {}
+        self.all: set[ClientConnection] = set()
+        self.waiting: defaultdict[bytes, dict[ClientConnection, float]] = defaultdict(dict)
+
+    def add(self, client: socket.socket) -> ClientConnection:
+        """Make room for a new connection, and return it."""
+        anonymous, cutoff = self.waiting[ANONYMOUS], time.monotonic() - SILENT_SECONDS
+        while len(anonymous) > MAX_SILENT_CONNECTIONS and next(iter(anonymous.values())) < cutoff:
+            self._evict(next(iter(anonymous)))
+        capacity = self._get_capacity()
+        while len(self.all) >= capacity and (largest := max(self.waiting.values(), key=len)):
+            self._evict(next(iter(largest)))
+        connection = ClientConnection(client, self)
+        self.all.add(connection)
+        return connection
+
+    def remove(self, connection: ClientConnection) -> None:
+        """Free the place and the memory of a connection that has ended."""
+        self.all.discard(connection)
+        self.waiting[connection.tenant].pop(connection, None)
+        self.refund(connection)
+
+    def charge(self, connection: ClientConnection, size: int) -> None:
+        """Count `size` more bytes for an anonymous request. The oldest unfinished ones make room."""
+        self._charged[connection] = self._charged.get(connection, 0) + size
+        self._free_bytes -= size
+        while self._free_bytes < 0:
+            unfinished = (other for other in self._charged if other in self.waiting[other.tenant])
+            self._evict(next(unfinished, connection))
+
+    def refund(self, connection: ClientConnection) -> None:
+        """Stop counting a request's bytes."""
+        self._free_bytes += self._charged.pop(connection, 0)
+
+    def _evict(self, connection: ClientConnection) -> None:
+        self.remove(connection)
+        connection.hang_up(socket.SHUT_RDWR)
+        self._on_evict()
+
+
+class ClientConnection:
+    """A client's socket, which reports its waits and its traffic to `OpenConnections`.
+
+    Attributes:
+        tenant: The tenant of the latest request, or `ANONYMOUS`.
+        has_request: Whether the headers of a request have arrived, and it has not ended yet.
+        has_response: Whether the request's response has been sent. Its body may still arrive.
+    """
+
+    __slots__ = ("_connections", "_size", "_socket", "has_request", "has_response", "tenant")
+
+    def __init__(self, client: socket.socket, connections: OpenConnections) -> None:
+        self._socket, self._connections = client, connections
+        self.tenant, self._size = ANONYMOUS, 0
+        self.has_request = self.has_response = False
+
+    def start_request(self) -> None:
+        """Treat the caller as anonymous, because a proxy uses one connection for many callers."""
+        self.tenant, self.has_request = ANONYMOUS, True
+
+    def assign_tenant(self, tenant: bytes) -> None:
+        """Record that the request is authenticated. The scheduler counts its memory from now on."""
+        self.tenant = tenant
+        self._connections.refund(self)
+
+    def end_request(self) -> None:
+        """Free the request's memory."""
+        self.has_request = self.has_response = False
+        self._size = 0
+        self._connections.refund(self)
+
+    def hang_up(self, how: int) -> None:
+        """Shut the socket down, even if another greenlet is waiting for it."""
+        with suppress(OSError):
+            # gevent's shutdown() would raise in the waiting greenlet. The raw socket gives it EOF.
+            getattr(self._socket, "_sock", self._socket).shutdown(how)
+
+    def recv(self, size: int) -> bytes:
+        """Receive up to `size` bytes. Raises LimitRequestHeaders, which gunicorn turns into 431."""
+        if not self.has_request and self._size >= MAX_HEAD_BYTES:
+            raise LimitRequestHeaders("The request headers are too large.")
+        data: bytes = self._wait_for_client(self._socket.recv, size)
+        self._count(len(data))
+        return data if self in self._connections.all else b""
+
+    def sendall(self, data: bytes) -> None:
+        """Send all data. It tries `send` first, because gevent's `sendall` is slower."""
+        self._count(len(data))
+        sent = self._wait_for_client(self._socket.send, data)
+        if sent < len(data):
+            self._wait_for_client(self._socket.sendall, memoryview(data)[sent:])
+
+    def _count(self, size: int) -> None:
+        self._size += size
+        if self._size > FREE_BYTES and (self.tenant == ANONYMOUS or not self.has_request):
+            self._connections.charge(self, size)
+
+    def _wait_for_client(self, transfer: Callable[[Any], Any], argument: Any) -> Any:
+        waiting = self._connections.waiting[self.tenant]
+        waiting[self] = time.monotonic()
+        try:
+            return transfer(argument)
+        finally:
+            waiting.pop(self, None)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._socket, name)
