@@ -21,6 +21,7 @@ from bench.harness.servers import database_settings
 from bench.peers import PEERS
 from bench.scenarios import (
     ask,
+    awkward,
     console,
     console_data,
     doorbell,
@@ -52,6 +53,7 @@ SCENARIOS = {
     "polls": polls.run,
     "herd": herd.run,
     "noisy_neighbor": noisy_neighbor.run,
+    "awkward": awkward.run,
     "webhooks": webhooks.run,
     "console": console.run,
 }

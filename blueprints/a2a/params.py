@@ -9,7 +9,6 @@ from pydantic import BeforeValidator, Field, ValidationError
 
 from blueprints.api.fields import coerce_whole_float
 from blueprints.api.raw_json import RawJson
-from restante.a2a import exact_json
 from restante.a2a.errors import InvalidParams
 from restante.a2a.models import (
     CallerMessage,
@@ -19,6 +18,7 @@ from restante.a2a.models import (
     TaskState,
     describe_error,
 )
+from restante.inbox.json_text import parse_exactly
 
 DEFAULT_PAGE_SIZE = 50
 MAX_PAGE_SIZE = 100
@@ -45,7 +45,7 @@ def _read_timestamp(value: Any) -> datetime:
 
 
 def _read_exactly(value: Any) -> Any:
-    return exact_json.loads(value.text) if isinstance(value, RawJson) else value
+    return parse_exactly(value.text) if isinstance(value, RawJson) else value
 
 
 HistoryLength = Annotated[int, Field(ge=0, lt=2**31), BeforeValidator(_read_integer)]

@@ -37,7 +37,7 @@ from blueprints.console.inboxes import (
     rooms,
 )
 from blueprints.console.inboxes import listing as inboxes
-from blueprints.console.json_viewer import read_json_string, view_json
+from blueprints.console.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.login import account, consent, device, oidc, passkeys, sign_in, sudo
 from blueprints.console.onboarding import checklist, connect, new_agent, send_event
 from blueprints.console.publishing import schedules, source_secrets, sources
@@ -84,6 +84,7 @@ def install(app: Flask) -> None:
         untrusted_block=filters.untrusted_block,
         error_summary=summarize_error,
         error_trace=filters.error_trace,
+        read_json=read_json,
         view_json=view_json,
         json_string=read_json_string,
         elapsed=filters.elapsed,

@@ -5,10 +5,13 @@ from __future__ import annotations
 import re
 import shlex
 import unicodedata
+from collections.abc import Iterable
 from datetime import datetime, timedelta
+from itertools import groupby
 
 from markupsafe import Markup, escape
 
+from restante.cooperation import checkpoint, cooperative
 from restante.inbox.error_text import clean_error, parse_error
 from restante.storage.ids import Prefix, decode_id
 
@@ -62,38 +65,38 @@ def highlight(text: str, wanted: str) -> Markup:
 
 def untrusted_block(text: str) -> Markup:
     """Escape multi-line text as `untrusted` does, keeping line breaks, tabs and its full length."""
-    parts = re.split("([\n\t])", text.replace("\r\n", "\n"))
-    return escape("".join(part if part in "\n\t" else escape_invisible(part) for part in parts))
+    return escape(escape_invisible(text.replace("\r\n", "\n"), keep="\n\t"))
 
 
 def error_trace(message: str | None) -> Markup:
     """Escape an error message for a `<pre>` element, and mark the line that names the exception."""
-    lines = [untrusted_block(line) for line in clean_error(message or "").split("\n")]
+    lines = untrusted_block(clean_error(message or "")).split("\n")
     if (parsed := parse_error(message or "")).is_trace:
         lines[parsed.line] = Markup("<mark>{}</mark>").format(lines[parsed.line])
     return Markup("\n").join(lines)
 
 
-def escape_invisible(text: str) -> str:
-    """Replace control characters and excess combining marks with Unicode escapes."""
+def escape_invisible(text: str, keep: str = "") -> str:
+    """Replace excess combining marks, and control characters except `keep`, with Unicode escapes."""
     if text.isascii() and text.isprintable():
         return text
-    if text.isascii() and text.isprintable():
-        return text
-    parts, marks = [], 0
-    for character in text:
-        kind = unicodedata.category(character)
-        marks = marks + 1 if kind in ("Mn", "Me") else 0
-        if marks > _MAX_COMBINING_MARKS or kind.startswith("C") or kind in ("Zl", "Zp"):
-            parts.append(_escape_character(character))
-        else:
-            parts.append(character)
-    return "".join(parts)
+    checkpoint()
+    kinds = {character: unicodedata.category(character) for character in set(text).difference(keep)}
+    marks = {character for character, kind in kinds.items() if kind in ("Mn", "Me")}
+    invisible = (c for c, kind in kinds.items() if kind[0] == "C" or kind in ("Zl", "Zp"))
+    if marks:
+        escapes = _build_escapes(marks)
+        runs: list[str] = []
+        for is_mark, characters in cooperative(groupby(text, marks.__contains__)):
+            run = "".join(characters)
+            excess = run[_MAX_COMBINING_MARKS:]
+            runs += run[:_MAX_COMBINING_MARKS], excess.translate(escapes) if is_mark else excess
+        text = "".join(runs)
+    return text.translate(_build_escapes(invisible))
 
 
-def _escape_character(character: str) -> str:
-    number = ord(character)
-    return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
+def _build_escapes(characters: Iterable[str]) -> dict[int, str]:
+    return {n: f"\\u{n:04x}" if n < 0x10000 else f"\\U{n:08x}" for n in map(ord, characters)}
 
 
 def is_event_id(text: str | None) -> bool:

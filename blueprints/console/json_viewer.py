@@ -7,17 +7,21 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sized
 from dataclasses import dataclass, field
 from typing import Any
 
 from markupsafe import Markup, escape
 
 from blueprints.console.filters import escape_invisible, plural, untrusted_block
-from restante.accounts.redaction import MARK, TOKEN, split_pointer
+from restante.accounts.redaction import MARK, TOKEN, RedactedJson, split_pointer
+from restante.cooperation import checkpoint, cooperative
 
 MAX_RAW_BYTES = 256 * 1024
 """The raw view shows this much. Longer JSON can be downloaded."""
+MAX_MESSAGE_BYTES = 16 * 1024
+MAX_MESSAGES_BYTES = 96 * 1024
+"""A page with many messages shows this much of them in total."""
 MAX_TREE_BYTES = 64 * 1024
 MAX_TREE_TOKENS = 6_000
 """The tree stops after this many keys, values and brackets."""
@@ -63,20 +67,36 @@ class _Node:
     contains_error: bool = False
 
 
+def choose_message_bytes(messages: Iterable[Sized | None]) -> int:
+    """Return how many bytes of each message a page can show within its budget."""
+    sizes, max_bytes = [len(message) for message in messages if message], MAX_MESSAGE_BYTES
+    while sum(min(size, max_bytes) for size in sizes) > MAX_MESSAGES_BYTES:
+        max_bytes //= 2
+    return max_bytes
+
+
+def read_json(value: Any, max_bytes: int) -> bytes:
+    """Return the text of a value that `view_json` accepts. It may end at any point after `max_bytes`."""
+    if isinstance(value, RedactedJson):
+        return value.read(max_bytes)
+    if isinstance(value, bytes):
+        return value
+    return json.dumps(value, ensure_ascii=False, default=str).encode(errors="backslashreplace")
+
+
 def view_json(value: Any, error: str | None = None, max_bytes: int = MAX_RAW_BYTES) -> JsonView:
     """Prepare JSON for display.
 
     Args:
-        value: JSON text as bytes, which may be redacted, or any value that `json.dumps` accepts.
+        value: JSON text as bytes or `RedactedJson`, or any value that `json.dumps` accepts.
         error: An error message. The first value that a JSON Pointer in it names is highlighted.
         max_bytes: The amount of text to show.
     """
-    if not isinstance(value, bytes):
-        value = json.dumps(value, ensure_ascii=False, default=str).encode(errors="backslashreplace")
+    value = read_json(value, max_bytes)
     text = _decode_start(value, min(max_bytes, MAX_TREE_BYTES))
     tokens = (match[0] for match in TOKEN.finditer(text) if match[0] not in (",", ":"))
     roots, count = _parse(tokens, min(MAX_TREE_TOKENS, max_bytes // _BYTES_PER_TOKEN))
-    for pointer in _POINTER.findall(error or "")[:_MAX_POINTERS]:
+    for pointer in cooperative(_POINTER.findall(error or "")[:_MAX_POINTERS]):
         if roots and _mark_error(roots[0], split_pointer(pointer)):
             break
     fold = count > MAX_UNFOLDED_TOKENS
@@ -142,6 +162,7 @@ def _mark_error(root: _Node, path: tuple[str, ...]) -> bool:
 
 
 def _render(node: _Node, depth: int, *, comma: str, fold: bool) -> Markup:
+    checkpoint()
     key = "" if node.key is None else _span("json-key", _format_string(node.key)) + ": "
     attributes = Markup(' class="error-line"') if node.is_error else ""
     if not node.children or depth >= MAX_TREE_DEPTH:
@@ -221,9 +242,7 @@ def _format_string(token: str) -> str:
 
 def _format_raw(text: str) -> str:
     labelled = _REDACTED.sub(lambda match: json.dumps(f"[redacted: {match[1]}]"), text)
-    visible = "\n".join(
-        escape_invisible(line.replace("\t", "  ")) for line in re.split("\r\n?|\n", labelled)
-    )
+    visible = escape_invisible(re.sub("\r\n?", "\n", labelled).replace("\t", "  "), keep="\n")
     # JSON writes a character above U+FFFF as two escapes.
     return _ASTRAL_ESCAPE.sub(
         lambda match: (

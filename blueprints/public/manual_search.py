@@ -22,6 +22,7 @@ from blueprints.public.manual_pages import (
     list_page_names,
     load_page,
 )
+from restante.cooperation import cooperative
 
 MAX_RESULTS = 30
 MAX_QUERY_LENGTH = 100
@@ -90,7 +91,7 @@ def _score_sections(prefix: str) -> dict[int, int]:
 
 @cache
 def _all_sections() -> list[tuple[ManualPage, ManualSection]]:
-    pages = (load_page(name) for name in list_page_names() if name != INDEX)
+    pages = (load_page(name) for name in cooperative(list_page_names()) if name != INDEX)
     return [(page, section) for page in pages for section in page.sections]
 
 
@@ -98,7 +99,7 @@ def _all_sections() -> list[tuple[ManualPage, ManualSection]]:
 def _search_index() -> list[tuple[str, int, int, int]]:
     """Return sorted entries of (word, section number, score for titles, count in the text)."""
     entries = []
-    for number, (page, section) in enumerate(_all_sections()):
+    for number, (page, section) in enumerate(cooperative(_all_sections())):
         title, heading, text = map(_count_words, (page.title, section.title, section.text))
         for word in title | heading | text:
             score = _PAGE_TITLE_SCORE * (word in title) + _HEADING_SCORE * (word in heading)

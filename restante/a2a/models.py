@@ -10,6 +10,7 @@ import re
 from enum import StrEnum
 from typing import Annotated, Any, Literal, Self
 
+import orjson
 from pydantic import (
     BaseModel,
     BeforeValidator,
@@ -20,8 +21,6 @@ from pydantic import (
     model_validator,
 )
 from pydantic.alias_generators import to_camel
-
-from restante.a2a.exact_json import Number
 
 MAX_ID_LENGTH = 4_096
 _BASE64 = re.compile(r"(?>[\w+/-]{4})*+(?:[\w+/-]{2}(?:==)?|[\w+/-]{3}=?)?", re.ASCII)
@@ -51,9 +50,8 @@ def accept_numbers(*names: str) -> BeforeValidator:
     by_number = {str(number): name for number, name in enumerate(names)}
 
     def convert(value: Any) -> Any:
-        if type(value) is int:
-            return by_number.get(str(value), value)
-        return by_number.get(value.text, value) if isinstance(value, Number) else value
+        is_number = type(value) in (int, orjson.Fragment)
+        return by_number.get(orjson.dumps(value).decode(), value) if is_number else value
 
     return BeforeValidator(convert)
 
@@ -77,7 +75,15 @@ class ProtoModel(BaseModel):
 
     def serialize(self) -> dict[str, Any]:
         """Return the fields that were sent, under their camelCase names."""
-        return self.model_dump(by_alias=True, exclude_unset=True)
+        # `model_dump` would visit each of up to 100,000 values in a part's data.
+        fields = {
+            field.alias or name: getattr(self, name)
+            for name, field in type(self).model_fields.items()
+            if name in self.model_fields_set
+        }
+        if "parts" in fields:
+            fields["parts"] = [part.serialize() for part in fields["parts"]]
+        return fields
 
 
 class Part(ProtoModel):

@@ -8,7 +8,6 @@ from typing import Annotated, Any
 
 from pydantic import ConfigDict, Field, ValidationError, field_validator
 
-from restante.a2a import exact_json
 from restante.a2a.models import (
     TERMINAL_STATES,
     AgentMessage,
@@ -19,7 +18,7 @@ from restante.a2a.models import (
     TaskState,
     describe_error,
 )
-from restante.inbox.json_text import compile_nested
+from restante.inbox.json_text import compile_nested, parse_exactly
 
 MAX_DATA_DEPTH = 32
 """The levels of nesting that clients can parse. Protobuf stops at 100, and needs three for each."""
@@ -75,7 +74,7 @@ class A2AResult(ProtoModel):
 def read_result(result: bytes | None) -> Outcome:
     """Return the outcome for the JSON text of a result. An invalid `a2a` result fails the task."""
     text = (result or b"null").strip()
-    value = exact_json.loads(text)
+    value = parse_exactly(text)
     if value is None:
         return Outcome(TaskState.COMPLETED)
     if type(value) is dict and value.keys() == {"a2a"}:

@@ -6,10 +6,10 @@ import hashlib
 import re
 from typing import Any
 
+import orjson
 from sqlalchemy import insert, select
 from sqlalchemy.orm import Session
 
-from restante.a2a import exact_json
 from restante.a2a.agents import Channel
 from restante.a2a.errors import InvalidParams, UnsupportedOperation
 from restante.a2a.models import CallerMessage, TaskState
@@ -57,11 +57,12 @@ def send_message(
         PayloadTooLarge: The message does not fit into a payload.
         InboxFull: The inbox or the tenant has no room.
     """
+    canonical = orjson.dumps(message.serialize(), option=orjson.OPT_SORT_KEYS)
     hashes = {
         "key_hash": hashlib.sha256(
             channel.caller.id + channel.agent_id + message.message_id.encode()
         ).digest(),
-        "body_hash": hashlib.sha256(exact_json.dumps(message.serialize(), sort_keys=True)).digest(),
+        "body_hash": hashlib.sha256(canonical).digest(),
     }
     # With this lock, a concurrent repeat waits here and then finds the first request's message.
     lock_inboxes(session, [channel.agent_id])
@@ -163,7 +164,7 @@ def _publish(
 
 
 def _serialize_payload(session: Session, payload: dict[str, Any]) -> bytes:
-    text, limit = exact_json.dumps(payload), context(session).limits.max_payload_bytes
+    text, limit = orjson.dumps(payload), context(session).limits.max_payload_bytes
     if len(text) > limit:
         raise PayloadTooLarge(
             f"The message makes a payload of {len(text)} bytes, and the limit is {limit}. Send a "

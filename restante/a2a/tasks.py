@@ -15,10 +15,10 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
+import orjson
 from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.a2a import exact_json
 from restante.a2a.agents import Channel
 from restante.a2a.errors import TaskNotFound
 from restante.a2a.models import (
@@ -216,7 +216,7 @@ class TaskWriter:
         state: str | None = None,
         artifact_hash: bytes | None = None,
     ) -> None:
-        body = None if content is None else exact_json.dumps(content)
+        body = None if content is None else orjson.dumps(content)
         self.task.last_number += 1
         self.task.stored_bytes += len(body or b"")
         self._entries.append(

@@ -8,11 +8,15 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import reduce
 from typing import Any
 
 import orjson
 
+from restante.cooperation import checkpoint
 from restante.errors import ValidationFailed
 
 MARK = "\0"
@@ -22,6 +26,8 @@ MAX_RULE_LENGTH = 200
 ANY = "*"
 TOKEN = re.compile(r'"(?>[^"\\]++|\\.)*+"?|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0]+|\0')
 """Matches a JSON token or the placeholder for a redacted value."""
+_TOKENS_PER_CHECKPOINT = 512
+_SKIPPER = json.JSONDecoder(parse_int=len)  # int() rejects very long numbers.
 
 
 def check_rules(rules: Sequence[str], *, pointer: str) -> tuple[str, ...]:
@@ -49,24 +55,50 @@ def split_pointer(pointer: str) -> tuple[str, ...]:
     return tuple(p.replace("~1", "/").replace("~0", "~") for p in pointer.split("/")[1:])
 
 
-def redact(payload: bytes, rules: Sequence[str]) -> bytes:
-    """Replace each matching value with its rule. A payload that is not JSON is redacted entirely."""
-    if not rules:
-        return payload
-    try:
-        orjson.loads(payload)
-        text = payload.decode()
-    except (orjson.JSONDecodeError, UnicodeDecodeError):
-        return f"{MARK}{rules[0]}{MARK}".encode()
+@dataclass(frozen=True, slots=True)
+class RedactedJson:
+    """Stored JSON that an operator may read only through the tenant's rules.
+
+    Redaction is slow, so read only what is shown, and outside a transaction.
+
+    Attributes:
+        path: Where the value is in its event's payload, to which the rules refer.
+    """
+
+    _stored: bytes = field(repr=False)
+    rules: tuple[str, ...]
+    path: tuple[str, ...] = ()
+
+    def __len__(self) -> int:
+        """Return the stored size in bytes."""
+        return len(self._stored)
+
+    def read(self, max_bytes: int = sys.maxsize) -> bytes:
+        """Return the text with each matching value replaced by its rule.
+
+        The text may end at any point after `max_bytes`. Text that is not JSON is redacted entirely.
+        """
+        checkpoint()
+        if not self.rules:
+            return self._stored
+        root = _Matcher([(rule, split_pointer(rule)) for rule in self.rules])
+        try:
+            orjson.loads(self._stored)
+            matcher = reduce(_Matcher.enter, self.path, root)
+            return _redact(self._stored.decode(), matcher, max_bytes).encode()
+        except (ValueError, RecursionError):
+            return f"{MARK}{self.rules[0]}{MARK}".encode()
+
+
+def _redact(text: str, matcher: _Matcher, max_length: int) -> str:
+    """Redact valid JSON text. `matcher` always belongs to the next value."""
     output: list[str] = []
     # For each open array or object: the rules that can match inside it, and the array index.
     containers: list[_Matcher] = []
     indexes: list[int | None] = []
-    # The matcher for the next value.
-    matcher = _Matcher([(rule, split_pointer(rule)) for rule in rules])
-    tokens = (match[0] for match in TOKEN.finditer(text))
-    previous = ""
-    for token in tokens:
+    previous, position, length = "", 0, 0
+    while length <= max_length and (match := TOKEN.search(text, position)):
+        token, position = match[0], match.end()
         if token in "]}":
             del containers[-1], indexes[-1]
         elif token not in ",:":
@@ -76,14 +108,16 @@ def redact(payload: bytes, rules: Sequence[str]) -> bytes:
             if starts_item and indexes[-1] is None:
                 matcher = containers[-1].enter(_decode_name(token))
             elif matcher.matched is not None:
-                _skip_value(token, tokens)
-                output.append(previous := f"{MARK}{matcher.matched}{MARK}")
-                continue
+                _, position = _SKIPPER.raw_decode(text, match.start())
+                token = f"{MARK}{matcher.matched}{MARK}"
             elif token in "[{":
                 containers.append(matcher)
                 indexes.append(0 if token == "[" else None)
         output.append(previous := token)
-    return "".join(output).encode()
+        length += len(token)
+        if not len(output) % _TOKENS_PER_CHECKPOINT:
+            checkpoint()
+    return "".join(output)
 
 
 class _Matcher:
@@ -110,13 +144,6 @@ class _Matcher:
         return self._steps[name]
 
 
-def _skip_value(first: str, tokens: Iterator[str]) -> None:
-    depth = int(first in "[{")
-    while depth:
-        token = next(tokens)
-        depth += (token in "[{") - (token in "]}")
-
-
 def find_patched_rule(patch: Any, rules: Sequence[str]) -> str | None:
     """Return the first rule whose values a merge patch (RFC 7396) could change, or None.
 
@@ -138,34 +165,29 @@ def _patch_touches(patch: Any, parts: Sequence[str], *, nested: bool) -> bool:
     return any(_patch_touches(value, rest, nested=True) for value in children)
 
 
-def iter_token_paths(text: str) -> Iterator[tuple[re.Match[str], tuple[str, ...] | None]]:
-    """Yield each token of JSON text with the path of the value that it starts, or with None."""
-    stack: list[tuple[str, str | int]] = []
-    is_name = False
-    for match in TOKEN.finditer(text):
+def iter_token_paths(text: str) -> Iterator[tuple[str, tuple[str | int, ...]]]:
+    """Yield the first token of each value in JSON text, with the value's names and indexes."""
+    path: list[str | int] = []
+    previous = ""
+    for count, match in enumerate(TOKEN.finditer(text)):
         token = match[0]
         if token in "]}":
-            if stack:
-                stack.pop()
-            yield match, None
-        elif token in (",", ":"):
-            if stack and token == ",":
-                kind, key = stack[-1]
-                stack[-1] = (kind, key + 1 if isinstance(key, int) else key)
-            is_name = token == "," and bool(stack) and stack[-1][0] == "{"
-            yield match, None
-        elif is_name and stack:
-            stack[-1] = ("{", _decode_name(token))
-            yield match, None
-        else:
-            yield match, tuple(str(key) for _, key in stack)
+            del path[-1:]
+        elif token == "," and path and isinstance(path[-1], int):
+            path[-1] += 1
+        elif previous in ("{", ",") and path and isinstance(path[-1], str):
+            path[-1] = _decode_name(token)
+        elif token not in ",:":
+            yield token, tuple(path)
             if token in "[{":
-                stack.append((token, 0 if token == "[" else ""))
-        is_name = is_name if token in (",", ":") else token == "{"
+                path.append(0 if token == "[" else "")
+        previous = token
+        if not count % _TOKENS_PER_CHECKPOINT:
+            checkpoint()
 
 
 def _decode_name(token: str) -> str:
     try:
-        return str(json.loads(token))
+        return str(json.loads(token)) if "\\" in token else token[1:-1]
     except ValueError:
         return token

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from itertools import accumulate, islice
 from typing import Any, NamedTuple
 
+import orjson
+
 from restante.cooperation import checkpoint
 from restante.errors import ValidationFailed
 
@@ -102,6 +104,17 @@ def check_depth(payload: bytes, pointer: str, *, added_levels: int = 0) -> None:
             f"is nested deeper than {MAX_DEPTH - added_levels} levels. Reduce the nesting, or "
             "encode the deeper part as a string.",
         )
+
+
+def count_values(text: bytes) -> int:
+    """Return an upper bound for the number of nested values, which decides the cost of parsing."""
+    return sum(map(text.count, b",[{"))
+
+
+def parse_exactly(text: bytes) -> Any:
+    """Parse JSON text. Each number becomes an `orjson.Fragment`, which keeps all its digits."""
+    checkpoint()
+    return json.loads(text, parse_int=orjson.Fragment, parse_float=orjson.Fragment)
 
 
 def iter_members(text: bytes) -> Iterator[Member]:

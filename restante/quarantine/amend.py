@@ -30,6 +30,7 @@ from restante.cooperation import cooperative
 from restante.errors import RestanteError
 from restante.inbox import failures, rows
 from restante.inbox.envelope import EventOptions, format_timestamp
+from restante.inbox.json_text import count_values, parse_exactly
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent, hash_key
@@ -178,7 +179,9 @@ def _build_producer(session: Session, by: Actor) -> dict[str, Any]:
 
 def apply_merge_patch(target: bytes | None, patch: bytes) -> bytes:
     """Apply a JSON Merge Patch to a JSON text. `target` is None if there is no value yet."""
-    return orjson.dumps(_merge(None if target is None else _parse(target), _parse(patch)))
+    return orjson.dumps(
+        _merge(None if target is None else parse_exactly(target), parse_exactly(patch))
+    )
 
 
 def find_duplicate_key(patch: bytes) -> str | None:
@@ -205,20 +208,12 @@ def _merge(target: Any, patch: Any) -> Any:
     return result
 
 
-def _parse(text: bytes) -> Any:
-    # Keep numbers as text, because converting them to floats can lose digits.
-    return json.loads(text, parse_int=_raw_number, parse_float=_raw_number)
-
-
-def _raw_number(text: str) -> orjson.Fragment:
-    return orjson.Fragment(text)
-
-
 PREVIEW_LIMIT = 100
 """The maximum number of payloads that a dry run reads."""
+_BYTES_PER_VALUE = 32
+"""What a JSON value counts towards the page that a dry run reads, because each must be parsed."""
 CLEARED_PAYLOADS = {"amended_payload": None, "merge_patch": None}
 """Column values that clear a job's payload data when the job ends."""
-_EMPTY_PATCH = b"{}"
 
 
 class PatchFailure(StrEnum):
@@ -269,9 +264,9 @@ def patch_payload(payload: bytes, patch: bytes, *, max_bytes: int) -> bytes:
         NotPatched: The payload is not an object, would not change, or would exceed `max_bytes`.
     """
     try:
-        if not isinstance(json.loads(payload), dict):
+        if not isinstance(value := parse_exactly(payload), dict):
             raise NotPatched(PatchFailure.NO_OBJECT)
-        before, after = apply_merge_patch(payload, _EMPTY_PATCH), apply_merge_patch(payload, patch)
+        before, after = orjson.dumps(value), orjson.dumps(_merge(value, parse_exactly(patch)))
     except (
         ValueError,
         TypeError,
@@ -315,6 +310,13 @@ def preview_patch(session: Session, events: Sequence[bytes], patch: bytes) -> Pa
         .where(agent_inbox.c.event_id.in_(event_ids))
     )
     payloads = {row.event_id: row.payload for row in rows}
+    patch_values = count_values(patch)
+    event_ids = fit_page(
+        event_ids,
+        lambda event_id: (
+            _BYTES_PER_VALUE * (count_values(payloads.get(event_id) or b"") + patch_values)
+        ),
+    )
     max_bytes, patchable = context(session).limits.max_payload_bytes, []
     failures_by_id: dict[bytes, PatchFailure] = {}
     for event_id in event_ids:

@@ -15,6 +15,7 @@ from restante.context import PAGE_BYTES
 from restante.errors import NotFound
 from restante.inbox import failures
 from restante.inbox.envelope import format_timestamp, serialize_event
+from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.rows import LocatedEvent, find_event
 from restante.lifecycle import State
 from restante.permissions.roles import Permission
@@ -95,6 +96,7 @@ def list_quarantined(
     *,
     limit: int,
     token: str | None = None,
+    with_payloads: bool = True,
 ) -> tuple[list[bytes], str | None]:
     """Return a page of events as JSON objects, latest first, and the next page token.
 
@@ -129,7 +131,9 @@ def list_quarantined(
     size = 0
     for n, row in enumerate(rows[:limit]):
         try:
-            found = find_event(session, row.event_id)
+            found = find_event(
+                session, row.event_id, without=() if with_payloads else CONTENT_COLUMNS
+            )
         except NotFound:
             continue
         if found.state is not State.QUARANTINED:
@@ -170,7 +174,7 @@ def _quarantined_json(session: Session, found: LocatedEvent, at: datetime) -> by
     return serialize_event(
         found.row,
         found.row.envelope,
-        found.row.payload,
+        getattr(found.row, "payload", None),
         status=State.QUARANTINED,
         extra_fields=b"," + orjson.dumps(extra)[1:-1],
     )

@@ -54,9 +54,14 @@ class OpenQuestion:
     public_id: str
     recipient_id: bytes
     asker: dict[str, Any]
-    summary: str
+    payload: bytes
     available_at: datetime
     expires_at: datetime | None
+
+    @property
+    def summary(self) -> str:
+        """The start of the question. A large payload takes time to parse, so this is lazy."""
+        return parse_question(self.payload).summary
 
 
 def list_inboxes(session: Session, person: Operator) -> list[Client]:
@@ -216,7 +221,7 @@ def _build_open(event: rows.LocatedEvent) -> OpenQuestion:
         public_id=encode_id(Prefix.EVENT, event.event_id),
         recipient_id=event.recipient_id,
         asker=orjson.loads(event.row.envelope)["producer"],
-        summary=parse_question(event.row.payload).summary,
+        payload=event.row.payload,
         available_at=event.row.available_at,
         expires_at=event.row.expires_at,
     )

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
+from itertools import islice
 
 from restante.inbox.json_text import Member, iter_members
 
 MAX_SUMMARY_LENGTH = 200
+MAX_CHOICES = 1_000
+MAX_FIELDS = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,21 +55,24 @@ def decode_string(value: bytes | None) -> str | None:
 def parse_question(payload: bytes) -> QuestionContent:
     """Parse `{"text", "proposal"?, "choices"?}`. Any other payload becomes the proposal as a whole.
 
-    That includes a payload with a repeated field name, whose meaning depends on the JSON parser.
+    That includes a payload with a repeated field name, whose meaning depends on the JSON parser,
+    and one with more than `MAX_CHOICES` choices or `MAX_FIELDS` fields.
     """
     whole = QuestionContent(None, payload)
     try:
-        listed = list(iter_members(payload))
+        listed = list(islice(iter_members(payload), MAX_FIELDS + 1))
     except (ValueError, RecursionError):  # Python limits the digits of a number, and the depth.
         return whole
     members = {member.name: member for member in listed}
-    if len(members) < len(listed):
+    if len(members) < len(listed) or len(listed) > MAX_FIELDS:
         return whole
     text, proposal, choices = (members.pop(name, None) for name in ("text", "proposal", "choices"))
     if text is None or not isinstance(text.value, str):
         return whole
     options = [] if choices is None or choices.value is None else choices.value
-    if not isinstance(options, list) or not all(isinstance(option, str) for option in options):
+    if not isinstance(options, list) or len(options) > MAX_CHOICES:
+        return whole
+    if not all(isinstance(option, str) for option in options):
         return whole
     return QuestionContent(
         text.value,

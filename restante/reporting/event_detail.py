@@ -14,7 +14,7 @@ import orjson
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.accounts.redaction import redact
+from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
@@ -144,7 +144,7 @@ class EventContent:
         rules: The redaction rules that apply to the reader.
     """
 
-    payload: bytes | None
+    payload: RedactedJson | None
     result: bytes | None
     progress: bytes | None
     rules: tuple[str, ...] = ()
@@ -172,12 +172,12 @@ def load_content(
     session: Session, found: rows.LocatedEvent, rules: tuple[str, ...]
 ) -> EventContent:
     """Return an event's content after redaction by `rules`. The caller audits the read."""
-    payload = _load_payload(session, found)
-    if not rules:
-        row = found.row
-        return EventContent(payload, getattr(row, "result", None), getattr(row, "progress", None))
-    rules = extend_rules(found.row.envelope, rules)
-    return EventContent(None if payload is None else redact(payload, rules), None, None, rules)
+    row, stored = found.row, _load_payload(session, found)
+    rules = extend_rules(row.envelope, rules)
+    payload = None if stored is None else RedactedJson(stored, rules)
+    if rules:
+        return EventContent(payload, None, None, rules)
+    return EventContent(payload, getattr(row, "result", None), getattr(row, "progress", None))
 
 
 def read_payload(
@@ -198,18 +198,9 @@ def read_payload(
     return payload
 
 
-@dataclass(frozen=True, slots=True)
-class PayloadDiff:
-    """A payload before and after a patch, both redacted by `rules`."""
-
-    before: bytes
-    after: bytes
-    rules: tuple[str, ...]
-
-
 def read_patched(
     session: Session, administrator: Administrator, event_id: bytes | None, patch: bytes
-) -> PayloadDiff:
+) -> tuple[RedactedJson, RedactedJson]:
     """Return the redacted payload before and after a patch, and audit the read.
 
     Raises:
@@ -222,7 +213,7 @@ def read_patched(
     after = patch_payload(before, patch, max_bytes=context(session).limits.max_payload_bytes)
     rules = extend_rules(found.row.envelope, load_redacted_paths(session, administrator))
     _audit_read(session, administrator, found, before)
-    return PayloadDiff(redact(before, rules), redact(after, rules), rules)
+    return RedactedJson(before, rules), RedactedJson(after, rules)
 
 
 def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:
@@ -242,7 +233,7 @@ def extend_rules(envelope: bytes, rules: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _audit_read(
-    session: Session, administrator: Administrator, found: rows.LocatedEvent, content: bytes | None
+    session: Session, administrator: Administrator, found: rows.LocatedEvent, content: object
 ) -> None:
     if content is not None:
         target = encode_id(Prefix.EVENT, found.event_id)

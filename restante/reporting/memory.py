@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
-from restante.accounts.redaction import redact
+from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
@@ -85,7 +85,7 @@ def list_memory(
 
 def read_value(
     session: Session, administrator: Administrator, agent: Client, *, project: str, key: str
-) -> bytes:
+) -> RedactedJson:
     """Return the value of a key with the tenant's redaction rules applied, and audit the read.
 
     Raises:
@@ -113,7 +113,7 @@ def read_value(
         reason=reason,
     )
     record(session, entry)
-    return redact(value, load_redacted_paths(session, administrator))
+    return RedactedJson(value, load_redacted_paths(session, administrator))
 
 
 def _select_entries(agent: Client) -> Select[Any]:

@@ -2,22 +2,24 @@
 
 Payloads have no index. A search reads those of the events that match a filter, up to a limit, and
 says how far it got. It matches the redacted payload, so it reveals nothing about a hidden value.
+Payloads are redacted and matched between transactions, so a search holds no connection for long.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.accounts.redaction import redact
+from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
-from restante.cooperation import cooperative
+from restante.inbox.page_size import fit_page
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
@@ -34,15 +36,13 @@ from restante.reporting.payload_query import PayloadQuery
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox, event_content, kept_payload, scheduled_event
+from restante.storage.transaction import Database
 
 MAX_EVENTS = 5_000
 """The number of events that one search examines."""
 MAX_BYTES = 16 * 2**20
-"""The amount of payload that one search reads."""
-REDACTION_COST = 8
-"""How many times a byte counts if it must be redacted, which is slow."""
+"""The work of one search, in bytes of plain text. See `PayloadQuery.cost`."""
 BATCH_SIZE = 250
-BATCH_BYTES = 2**20
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,22 +64,28 @@ class PayloadResults:
 
 
 def read_payloads(
-    session: Session, administrator: Administrator, filters: EventFilter, page: EventPage
+    database: Database,
+    administrator: Administrator,
+    filters: EventFilter,
+    page: EventPage,
+    *,
+    max_bytes: int,
 ) -> dict[bytes, bytes]:
-    """Return the redacted payloads of a page's events by event id, and audit each read.
+    """Return the start of each redacted payload of a page by event id, and audit each read.
 
     `page` must come from `list_tenant_events` for the same administrator and filter.
     """
     administrator.require(Permission.EVENTS_READ)
-    rules = load_redacted_paths(session, administrator)
-    loaded = _iter_payloads(session, filters, [event.key for event in page.events], rules)
-    payloads = {key.event_id: payload for key, payload, _ in loaded if payload is not None}
-    _audit_reads(session, administrator, payloads)
+    loaded = _iter_payloads(database, administrator, filters, [event.key for event in page.events])
+    payloads = {
+        key.event_id: payload.read(max_bytes)[:max_bytes] for key, payload in loaded if payload
+    }
+    database.run(lambda session: _audit_reads(session, administrator, payloads))
     return payloads
 
 
 def search_payloads(
-    session: Session,
+    database: Database,
     administrator: Administrator,
     filters: EventFilter,
     query: PayloadQuery,
@@ -95,43 +101,60 @@ def search_payloads(
     Raises:
         PageTokenInvalid: The token does not belong to this filter.
     """
-    after = decode_position(session, administrator, filters, token)
-    found = find_matches(session, administrator, filters, limit=MAX_EVENTS, after=after)
-    rules = load_redacted_paths(session, administrator)
-    budget = MAX_BYTES // (REDACTION_COST if rules else 1)
+    after = database.run(lambda session: decode_position(session, administrator, filters, token))
+    found = database.run(
+        lambda session: find_matches(session, administrator, filters, limit=MAX_EVENTS, after=after)
+    )
     keys: list[EventKey] = []
     payloads: dict[bytes, bytes] = {}
     searched = without_payload = 0
     resume_after = found.resume_after
-    for key, payload, size in _iter_payloads(session, filters, found.keys, rules):
-        searched, budget = searched + 1, budget - size
+    for key, payload in _iter_payloads(database, administrator, filters, found.keys):
+        searched += 1
         if payload is None:
             without_payload += 1
-        elif query.matches(payload):
+        elif visible := query.match(payload):
             keys.append(key)
-            payloads[key.event_id] = payload
-        if (len(keys) == limit or budget <= 0) and searched < len(found.keys):
+            payloads[key.event_id] = visible
+        if (len(keys) == limit or query.cost >= MAX_BYTES) and searched < len(found.keys):
             resume_after = key
             break
-    target = filters.recipient_id and encode_id(Prefix.AGENT, filters.recipient_id)
-    reason = f"Events searched: {searched:,}. Matches: {len(keys)}."
-    tenant_id, by = administrator.tenant_id, administrator.audit
-    record(session, AuditEntry(tenant_id, by, Action.PAYLOAD_SEARCH, target or None, reason=reason))
-    _audit_reads(session, administrator, payloads)
-    page = EventPage(
-        load_events(session, filters, keys),
-        encode_position(session, administrator, filters, resume_after),
-        None if resume_after is None else resume_after.available_at,
-        found.omits_recent,
-        found.may_lag,
-    )
-    return PayloadResults(page, payloads, searched, without_payload, bool(rules))
+
+    def audit_and_list(session: Session) -> PayloadResults:
+        target = filters.recipient_id and encode_id(Prefix.AGENT, filters.recipient_id)
+        reason = f"Events searched: {searched:,}. Matches: {len(keys)}."
+        tenant_id, by = administrator.tenant_id, administrator.audit
+        record(
+            session, AuditEntry(tenant_id, by, Action.PAYLOAD_SEARCH, target or None, reason=reason)
+        )
+        _audit_reads(session, administrator, payloads)
+        page = EventPage(
+            load_events(session, filters, keys),
+            encode_position(session, administrator, filters, resume_after),
+            None if resume_after is None else resume_after.available_at,
+            found.omits_recent,
+            found.may_lag,
+        )
+        is_redacted = bool(load_redacted_paths(session, administrator))
+        return PayloadResults(page, payloads, searched, without_payload, is_redacted)
+
+    return database.run(audit_and_list)
 
 
 def _iter_payloads(
-    session: Session, filters: EventFilter, keys: Sequence[EventKey], rules: tuple[str, ...]
-) -> Iterator[tuple[EventKey, bytes | None, int]]:
-    """Yield each key with its redacted payload or None, and the stored size in bytes."""
+    database: Database, administrator: Administrator, filters: EventFilter, keys: Sequence[EventKey]
+) -> Iterator[tuple[EventKey, RedactedJson | None]]:
+    """Yield each key with its payload, or with None if the event no longer has one."""
+    while keys:
+        batch = database.run(partial(_load_batch, administrator, filters, keys[:BATCH_SIZE]))
+        yield from batch
+        keys = keys[len(batch) :]
+
+
+def _load_batch(
+    administrator: Administrator, filters: EventFilter, keys: Sequence[EventKey], session: Session
+) -> list[tuple[EventKey, RedactedJson | None]]:
+    """Return the leading keys whose payloads fit into one page, with those payloads."""
     if filters.status is Status.SCHEDULED:
         table = scheduled_event
         sizes = select(table.c.event_id, table.c.payload_bytes)
@@ -147,33 +170,17 @@ def _iter_payloads(
         contents = join_content(
             select_by_event_id(table.c.event_id, event_content.c.envelope, stored)
         )
-    connection = session.connection()
-    for start in range(0, len(keys), BATCH_SIZE):
-        chunk = keys[start : start + BATCH_SIZE]
-        rows = connection.execute(sizes.where(table.c.event_id.in_([k.event_id for k in chunk])))
-        for batch in _split_by_size(chunk, {row.event_id: row.payload_bytes for row in rows}):
-            listed = table.c.event_id.in_([key.event_id for key in batch])
-            found = {row.event_id: row for row in connection.execute(contents.where(listed))}
-            for key in cooperative(batch):
-                row = found.get(key.event_id)
-                # Erasing a scheduled event leaves a JSON null.
-                if row is None or row.payload in (None, b"null"):
-                    yield key, None, 0
-                else:
-                    hidden = extend_rules(row.envelope, rules)
-                    yield key, redact(row.payload, hidden), len(row.payload)
-
-
-def _split_by_size(keys: Sequence[EventKey], sizes: dict[bytes, int]) -> Iterator[list[EventKey]]:
-    batch, total = [], 0
-    for key in keys:
-        batch.append(key)
-        total += sizes.get(key.event_id, 0)
-        if total >= BATCH_BYTES:
-            yield batch
-            batch, total = [], 0
-    if batch:
-        yield batch
+    connection, rules = session.connection(), load_redacted_paths(session, administrator)
+    rows = connection.execute(sizes.where(table.c.event_id.in_([key.event_id for key in keys])))
+    size_by_id = {row.event_id: row.payload_bytes for row in rows}
+    keys = fit_page(keys, lambda key: size_by_id.get(key.event_id, 0))
+    listed = table.c.event_id.in_([key.event_id for key in keys])
+    payloads = {
+        row.event_id: RedactedJson(row.payload, extend_rules(row.envelope, rules))
+        for row in connection.execute(contents.where(listed))
+        if row.payload not in (None, b"null")  # Erasing a scheduled event leaves a JSON null.
+    }
+    return [(key, payloads.get(key.event_id)) for key in keys]
 
 
 def _audit_reads(

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
-from restante.accounts.redaction import redact
+from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.coordination.rooms import Room
 from restante.errors import NotFound
@@ -56,7 +56,7 @@ class ListedPost:
     author: str
     created_at: datetime
     size: int
-    content: bytes | None
+    content: RedactedJson | None
 
 
 def list_rooms(
@@ -125,23 +125,14 @@ def list_room_posts(
         query = query.where(columns.number < before)
     rows = session.connection().execute(query.order_by(columns.number.desc()).limit(limit)).all()
     return [
-        ListedPost(number, author, at, size, _redact_content(content, rules) if shown else None)
+        ListedPost(
+            number, author, at, size, RedactedJson(content, rules, _POST_PATH) if shown else None
+        )
         for number, author, at, size, content in reversed(rows)
     ]
 
 
-def _redact_content(content: bytes, rules: Sequence[str]) -> bytes:
-    if not rules:
-        return content
-    redacted = redact(_PAYLOAD_PREFIX + content + b"}", rules)
-    return (
-        redacted.removeprefix(_PAYLOAD_PREFIX).removesuffix(b"}")
-        if redacted.startswith(_PAYLOAD_PREFIX)
-        else redacted
-    )
-
-
-_PAYLOAD_PREFIX = b'{"content":'
+_POST_PATH = ("content",)
 """Redaction rules apply to the event payload, which has the post under `content`."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.accounts.redaction import redact
+from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
@@ -15,16 +15,16 @@ from restante.schedules.manage import get_schedule, load_publication
 
 def read_schedule_payload(
     session: Session, administrator: Administrator, schedule_id: bytes | None
-) -> tuple[bytes, tuple[str, ...]]:
-    """Return the redacted payload and the redaction rules, and audit the read. Raises NotFound."""
+) -> RedactedJson:
+    """Return the redacted payload, and audit the read. Raises NotFound."""
     administrator.require(Permission.EVENTS_READ)
     found = get_schedule(session, administrator, schedule_id)
     rules = load_redacted_paths(session, administrator)
-    payload = redact(load_publication(session, found).payload, rules)
+    payload = RedactedJson(load_publication(session, found).payload, rules)
     record(
         session,
         AuditEntry(
             administrator.tenant_id, administrator.audit, Action.PAYLOAD_READ, found.public_id
         ),
     )
-    return payload, rules
+    return payload

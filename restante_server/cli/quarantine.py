@@ -166,7 +166,12 @@ def list_events(
     def work(session: Session) -> Page:
         admin = get_administrator(session, tenant)
         texts, next_token = list_quarantined(
-            session, admin, _build_filter(session, admin, **filters), limit=limit, token=token
+            session,
+            admin,
+            _build_filter(session, admin, **filters),
+            limit=limit,
+            token=token,
+            with_payloads=False,
         )
         rows = [{name: e[name] for name in _LISTED_FIELDS} for e in map(orjson.loads, texts)]
         names = display_names(session, admin.tenant_id, [row["recipient_id"] for row in rows])
@@ -249,7 +254,7 @@ def show(tenant: str, event_id: str, *, unredacted: bool, as_json: bool) -> None
 
 def _format_payload(content: EventContent) -> str:
     """Return the payload as one line of JSON that is safe to print, with redacted values named."""
-    text = "null" if content.payload is None else content.payload.decode(errors="replace")
+    text = "null" if content.payload is None else content.payload.read().decode(errors="replace")
     text = _REDACTED_VALUE.sub(lambda match: json.dumps(f"[redacted: {match[1]}]"), text)
     text = re.sub(r"[\t\n\r]+", " ", text)  # In JSON, these occur only between tokens.
     return "".join(c if c.isprintable() else json.dumps(c)[1:-1] for c in text)

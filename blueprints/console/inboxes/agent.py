@@ -18,6 +18,7 @@ from restante.accounts.clients import Client, ClientStatus, set_status
 from restante.accounts.grants import ALL_PROJECTS, AgentGrants, get_grants
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
+from restante.accounts.redaction import RedactedJson
 from restante.audit.listing import list_entries
 from restante.auth.credentials import list_credentials
 from restante.errors import NotFound
@@ -234,7 +235,7 @@ def _render_memory(
     session: Session,
     agent_id: str,
     *,
-    revealed: tuple[str, str, bytes] | None = None,
+    revealed: tuple[str, str, RedactedJson] | None = None,
 ) -> Response:
     inbox, admin, args = load_inbox(session, agent_id), current_user.admin, request.values
     slugs = sorted(load_projects(session, admin.tenant_id))

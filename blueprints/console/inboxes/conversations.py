@@ -6,6 +6,7 @@ from flask import Blueprint, Response, request, url_for
 
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.waterfall import build_waterfall
+from blueprints.console.json_viewer import choose_message_bytes
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -22,8 +23,6 @@ blueprint = Blueprint("conversations", __name__)
 
 PAGE_SIZE = 25
 MAX_CORRELATION_ID_LENGTH = 128
-MAX_CONTENT_BYTES = 16 * 1024
-"""How much of each payload and result is shown. The event's page shows more."""
 
 
 @blueprint.get("/conversations")
@@ -54,6 +53,7 @@ def show(session: Session) -> Response:
         )
     messages = conversation.messages
     parties = [party for m in messages for party in (m.producer["id"], m.event.recipient_id)]
+    contents = [message.content for message in messages if message.content]
     slugs = {message.project for message in messages}
     return render_page(
         "inboxes/conversation.html",
@@ -72,7 +72,7 @@ def show(session: Session) -> Response:
         ],
         count_cap=COUNT_CAP,
         access_minutes=ACCESS_MINUTES,
-        max_bytes=MAX_CONTENT_BYTES,
+        max_bytes=choose_message_bytes(part for c in contents for part in (c.payload, c.result)),
     )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -24,6 +23,7 @@ from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
+from restante.cooperation import cooperative
 from restante.errors import NotFound
 from restante.inbox.search_index import TermKind
 from restante.lifecycle import Status
@@ -43,12 +43,14 @@ from restante.reporting.payload_search import PayloadResults, read_payloads, sea
 from restante.reporting.search_terms import MAX_SCHEDULED, list_terms
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
+from restante_server.extensions import app_state, run_in_db_session
 
 blueprint = Blueprint("event_list", __name__)
 
 PAGE_SIZE = 25
 MAX_TEXT_LENGTH = 200
 PREVIEW_LENGTH = 240
+_PREVIEW_BYTES = 16 * PREVIEW_LENGTH
 _BEFORE_MATCH = 60
 
 
@@ -78,36 +80,36 @@ def open_payloads(session: Session) -> Response:
 
 
 @blueprint.get("/events/payloads")
-@permission_required(Permission.EVENTS_READ)
-def show_payloads(session: Session) -> Response:
+@permission_required(Permission.EVENTS_READ, own_transactions=True)
+def show_payloads() -> Response:
     """List events with their payloads, or only those that match the search. Every load is audited."""
-    if (text := _read_view(session)) is None:
-        return _render_without_view(session)
-    admin, parsed = current_user.admin, _parse_filter(session)
+    text, parsed = run_in_db_session(lambda session: (_read_view(session), _parse_filter(session)))
+    if text is None:
+        return run_in_db_session(_render_without_view)
     if parsed.errors:
-        return _render(session, parsed, EventPage([]), text=text)
+        return run_in_db_session(lambda session: _render(session, parsed, EventPage([]), text=text))
+    admin, database, query = current_user.admin, app_state().database, PayloadQuery(text)
     results: PayloadResults | None = None
-    query = PayloadQuery(text)
     if text:
         token = request.args.get("page")
         results = search_payloads(
-            session, admin, parsed.filter, query, limit=PAGE_SIZE, token=token
+            database, admin, parsed.filter, query, limit=PAGE_SIZE, token=token
         )
         page, payloads = results.page, results.payloads
     else:
-        page = _list_events(session, parsed)
-        payloads = read_payloads(session, admin, parsed.filter, page)
-    previews = {key: _build_preview(payload, query.value) for key, payload in payloads.items()}
-    return _render(
-        session,
-        parsed,
-        page,
-        reads_selected=True,
-        text=text,
-        wanted=query.value,
-        results=results,
-        previews=previews,
-        view=request.args["view"],
+        page = run_in_db_session(lambda session: _list_events(session, parsed))
+        payloads = read_payloads(database, admin, parsed.filter, page, max_bytes=_PREVIEW_BYTES)
+    context = {
+        "text": text,
+        "wanted": query.value,
+        "results": results,
+        "previews": {
+            key: _build_preview(found, query.value) for key, found in cooperative(payloads.items())
+        },
+        "view": request.args["view"],
+    }
+    return run_in_db_session(
+        lambda session: _render(session, parsed, page, reads_selected=True, **context)
     )
 
 
@@ -241,8 +243,8 @@ def _list_choices(session: Session, page: EventPage) -> dict[str, Any]:
 def _build_preview(payload: bytes, wanted: str) -> str:
     """Return one line of a redacted payload, starting shortly before the text that was wanted."""
     labelled = with_redaction_labels(payload.decode(errors="replace"))
-    text = " ".join(decode_escapes(labelled if wanted else labelled[: 8 * PREVIEW_LENGTH]).split())
-    found = re.search(re.escape(wanted), text, re.IGNORECASE)
-    start = found.start() - _BEFORE_MATCH if found and found.end() > PREVIEW_LENGTH else 0
+    text = " ".join(decode_escapes(labelled).split())
+    found = text.lower().find(wanted.lower())
+    start = found - _BEFORE_MATCH if found + len(wanted) > PREVIEW_LENGTH else 0
     end = max(0, start) + PREVIEW_LENGTH
     return ("…" if start > 0 else "") + text[max(0, start) : end] + ("…" if end < len(text) else "")

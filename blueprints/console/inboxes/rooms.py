@@ -8,6 +8,7 @@ from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
 from blueprints.console.forms import create_once, new_form_key
 from blueprints.console.guard import permission_required
+from blueprints.console.json_viewer import choose_message_bytes
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -29,8 +30,6 @@ ROOMS_PER_PAGE = 25
 POSTS_PER_PAGE = 20
 MAX_MEMBERS_SHOWN = 50
 MAX_MESSAGE_LENGTH = 4_000
-MAX_CONTENT_BYTES = 16 * 1024
-"""How much of each post is shown."""
 _MAX_TOKEN_LENGTH = 200
 
 
@@ -131,7 +130,7 @@ def _render_room(
         view=view if has_access(session, admin, summary.public_id, view) else None,
         is_redacted=bool(load_redacted_paths(session, admin)),
         access_minutes=ACCESS_MINUTES,
-        max_bytes=MAX_CONTENT_BYTES,
+        max_bytes=choose_message_bytes(post.content for post in posts),
         before=before,
         older=posts[0].number if len(listed) > POSTS_PER_PAGE else None,
         newer=newer if newer <= summary.room.last_number else None,

@@ -11,6 +11,7 @@ from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
+from restante.accounts.redaction import RedactedJson
 from restante.permissions.roles import Permission
 from restante.reporting.schedules import read_schedule_payload
 from restante.schedules.cron import explain_expression, load_zone
@@ -62,8 +63,8 @@ def show(session: Session, schedule_id: str) -> Response:
 @permission_required(Permission.SCHEDULES_READ)
 def show_payload(session: Session, schedule_id: str) -> Response:
     """Show a schedule with its payload. This is a POST because it writes an audit entry."""
-    payload, rules = read_schedule_payload(session, current_user.admin, _decode(schedule_id))
-    return _render_schedule(session, schedule_id, payload=payload, rules=rules)
+    payload = read_schedule_payload(session, current_user.admin, _decode(schedule_id))
+    return _render_schedule(session, schedule_id, payload=payload)
 
 
 @blueprint.post("/schedules/<schedule_id>/pause")
@@ -95,7 +96,7 @@ def _decode(schedule_id: str) -> bytes | None:
 
 
 def _render_schedule(
-    session: Session, schedule_id: str, *, payload: bytes | None = None, rules: tuple[str, ...] = ()
+    session: Session, schedule_id: str, *, payload: RedactedJson | None = None
 ) -> Response:
     admin = current_user.admin
     schedule = get_schedule(session, admin, _decode(schedule_id))
@@ -116,7 +117,6 @@ def _render_schedule(
         ordering_key=publication.ordering_key,
         names=display_names(session, admin.tenant_id, [schedule.created_by, *recipients]),
         payload=payload,
-        rules=rules,
         may_manage=current_user.can(Permission.SCHEDULES_MANAGE),
     )
 

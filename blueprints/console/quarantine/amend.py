@@ -16,7 +16,7 @@ from blueprints.api.call import Affects
 from blueprints.console.drafts import DRAFT_FIELD, load_triage_form, save_triage_form
 from blueprints.console.forms import create_once, new_form_key, previous_result
 from blueprints.console.guard import deny, permission_required
-from blueprints.console.json_format import format_json, with_redaction_labels
+from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json, with_redaction_labels
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import ALL_FIELD, QuarantineFilter, parse_selection
 from blueprints.console.quarantine.line_diff import diff_lines
@@ -286,12 +286,12 @@ def _preview_patch(
     except (NotFound, NotPatched):  # The event left the quarantine after the dry run.
         return {}
     before, after = (
-        with_redaction_labels(format_json(text)) for text in (patched.before, patched.after)
+        with_redaction_labels(format_json(payload.read(MAX_DISPLAY_BYTES))) for payload in patched
     )
     return {
         "diff": diff_lines(before, after),
         "sample": encode_id(Prefix.EVENT, first),
-        "redacted": bool(patched.rules),
+        "redacted": bool(patched[0].rules),
     }
 
 

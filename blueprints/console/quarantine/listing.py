@@ -143,7 +143,12 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
             if progress.remaining_count
         ]
     documents, token = list_quarantined(
-        session, admin, selection.filter, limit=PAGE_SIZE, token=request.args.get("page")
+        session,
+        admin,
+        selection.filter,
+        limit=PAGE_SIZE,
+        token=request.args.get("page"),
+        with_payloads=False,
     )
     rows = [_parse_row(text) for text in documents]
     return render_page(
@@ -193,4 +198,4 @@ def _filter_choices(session: Session) -> dict[str, Any]:
 def _parse_row(text: bytes) -> dict[str, Any]:
     event: dict[str, Any] = orjson.loads(text)
     at = event["quarantined_at"].removesuffix("Z")
-    return {**event, "payload": None, "quarantined_at": datetime.fromisoformat(at)}
+    return {**event, "quarantined_at": datetime.fromisoformat(at)}

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from blueprints.api import parsing
 from blueprints.console.json_format import MAX_INDENTED, format_json, indent_start
-from restante.accounts.redaction import MARK, TOKEN, redact, split_pointer
+from restante.accounts.redaction import MARK, TOKEN, RedactedJson, split_pointer
 from restante.accounts.scope_templates import TemplateRule
 from restante.auth.signatures.base import join_header_lines
 
@@ -43,7 +43,7 @@ def count_calls(work: Callable[[], object]) -> int:
 def test_redaction_work_does_not_multiply_by_rules_and_depth() -> None:
     rules = [f"/a/{'*/' * 59}x{number}" for number in range(50)]
     payload = nested_numbers(2_000)
-    assert count_calls(lambda: redact(payload, rules)) < 30 * len(payload)
+    assert count_calls(lambda: RedactedJson(payload, rules).read()) < 30 * len(payload)
 
 
 NAMES = st.sampled_from(["a", "b", "0", "1", "*", "/"])
@@ -74,7 +74,7 @@ def test_redaction_equals_matching_every_rule_against_every_path(
             return "[" + ",".join(expected(v, (*path, str(i))) for i, v in enumerate(node)) + "]"
         return json.dumps(node)
 
-    assert redact(json.dumps(value).encode(), rules).decode() == expected(value, ())
+    assert RedactedJson(json.dumps(value).encode(), rules).read().decode() == expected(value, ())
 
 
 def test_indentation_does_not_multiply_the_size_of_deep_json() -> None:

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from blueprints.console.json_viewer import MAX_TREE_DEPTH, read_json_string, view_json
-from restante.accounts.redaction import redact
+from restante.accounts.redaction import RedactedJson
 from tests.blueprints.console.support.html import parse
 
 
@@ -34,7 +34,7 @@ def test_strings_are_readable() -> None:
 
 
 def test_copy_of_redacted_json_is_valid() -> None:
-    view = view_json(redact(b'{"a": {"b": 1}, "c": 2}', ["/a"]))
+    view = view_json(RedactedJson(b'{"a": {"b": 1}, "c": 2}', ["/a"]).read())
     assert json.loads(view.raw) == {"a": "[redacted: /a]", "c": 2}
 
 
@@ -58,7 +58,9 @@ def test_hostile_json_gives_a_bounded_tree(text: bytes) -> None:
 
 
 def test_text_can_be_cut_anywhere() -> None:
-    text = redact('{"a": "é\\u00e9\\n\\"x", "secret": 1, "b": [true]}'.encode(), ["/secret"])
+    text = RedactedJson(
+        '{"a": "é\\u00e9\\n\\"x", "secret": 1, "b": [true]}'.encode(), ["/secret"]
+    ).read()
     for length in range(len(text)):
         view = view_json(text, max_bytes=length)
         parse(view.tree)

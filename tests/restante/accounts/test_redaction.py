@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.redaction import check_rules, find_patched_rule, iter_token_paths, redact
+from restante.accounts.redaction import (
+    RedactedJson,
+    check_rules,
+    find_patched_rule,
+    iter_token_paths,
+)
 from restante.errors import ValidationFailed
 
 
 def redacted(payload: bytes, *rules: str) -> str:
-    return redact(payload, rules).decode().replace("\0", "#")
+    return RedactedJson(payload, rules).read().decode().replace("\0", "#")
 
 
 @pytest.mark.parametrize(
@@ -40,14 +45,12 @@ def test_value_is_redacted_by_its_path(payload: bytes, rule: str, expected: str)
 
 
 def test_payload_is_unchanged_without_rules() -> None:
-    assert redact(b'{ "a" : 1.0 }', ()) == b'{ "a" : 1.0 }'
+    assert RedactedJson(b'{ "a" : 1.0 }', ()).read() == b'{ "a" : 1.0 }'
 
 
 def test_every_value_has_a_path() -> None:
-    found = [
-        path for _, path in iter_token_paths('{"a":[1,{"b":null}],"c":"x"}') if path is not None
-    ]
-    assert found == [(), ("a",), ("a", "0"), ("a", "1"), ("a", "1", "b"), ("c",)]
+    found = [path for _, path in iter_token_paths('{"a":[1,{"b":null}],"c":"x"}')]
+    assert found == [(), ("a",), ("a", 0), ("a", 1), ("a", 1, "b"), ("c",)]
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ def test_memory_is_listed_most_recently_written_first(tenant: Tenant) -> None:
     assert remembered(mail, project="q") == []
     agent, who = machine(mail), operator(tenant)
     value = mail.run(lambda s: read_value(s, who, agent, project="p", key="c"))
-    assert value == b'{"of":"c"}'
+    assert value.read() == b'{"of":"c"}'
     for project, key in (("p", "b"), ("p", "C"), ("q", "c"), ("none", "c")):
         with pytest.raises(NotFound):
             mail.run(lambda s, p=project, k=key: read_value(s, who, agent, project=p, key=k))

@@ -93,7 +93,7 @@ def test_room_posts_show_contents_only_after_the_room_is_opened(mail: Mailbox) -
     (latest,) = mail.run(
         lambda s: rooms.list_room_posts(s, who, line.room, before=None, limit=1, access_token=token)
     )
-    assert (latest.number, latest.content) == (3, b'"2"')
+    assert (latest.number, latest.content.read()) == (3, b'"2"')
 
 
 def test_causes_come_from_the_latest_events(mail: Mailbox, monkeypatch) -> None:
