@@ -112,6 +112,7 @@ class EngineContext:
     Attributes:
         limits: The installation's limits.
         session_timeouts: How long console sessions last.
+        has_identity_provider: Whether operators must sign in through an identity provider.
         page_token_keys: The keys that sign page tokens, newest first. By default, tokens are valid
             only in this process.
         key_schedule: When signing keys rotate. Without it, they never do.
@@ -128,6 +129,7 @@ class EngineContext:
 
     limits: Limits = Limits()
     session_timeouts: SessionTimeouts = SessionTimeouts()
+    has_identity_provider: bool = False
     page_token_keys: Sequence[bytes] = field(default=(_PROCESS_KEY,), repr=False)
     key_schedule: KeySchedule | None = None
     user_codes: UserCodeHasher | None = None

@@ -38,6 +38,7 @@ def build_engine_context(
     return EngineContext(
         limits=limits_from_settings(settings),
         session_timeouts=settings.timeouts,
+        has_identity_provider=bool(settings.oidc_issuer),
         page_token_keys=[derive_key(key, "page tokens") for key in settings.secret_keys],
         user_codes=UserCodes(settings.secret_keys),
         key_schedule=KeySchedule(settings.secret_keys, timedelta(days=settings.key_rotation_days)),

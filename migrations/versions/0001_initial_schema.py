@@ -250,7 +250,7 @@ def create_account_tables() -> None:
         sa.Column("sudo_at", INSTANT),
         sa.Column("address", ascii_text(45)),
         sa.Column("user_agent", sa.String(512)),
-        sa.CheckConstraint("method IN ('link', 'oidc', 'passkey')", name="method"),
+        sa.CheckConstraint("method IN ('link', 'console', 'oidc', 'passkey')", name="method"),
         sa.UniqueConstraint("token_hash"),
         sa.Index(None, "expires_at"),
         sa.Index(None, "operator_id"),

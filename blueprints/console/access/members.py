@@ -12,6 +12,7 @@ from blueprints.console.user import current_user
 from restante.accounts.operators import Operator
 from restante.auth.login import members
 from restante.auth.login.links import OperatorDisabled
+from restante.auth.login.sessions import LoginMethod, accepts_method
 from restante.errors import ValidationFailed
 from restante.permissions.roles import RULES, Permission, PermissionRule, Role, role_allows
 from restante.storage.transaction import Session
@@ -94,7 +95,7 @@ def reinvite(session: Session, operator_id: str) -> Response:
 @permission_required(Permission.OPERATORS_WRITE, sudo_label="Create recovery link")
 def create_recovery_link(session: Session, operator_id: str) -> Response:
     """Create a recovery link, and show it only in this response."""
-    if _has_identity_provider():
+    if not accepts_method(session, LoginMethod.CONSOLE_LINK):
         return _render_member(session, operator_id, status=409, error=RECOVERY_UNAVAILABLE)
     members.read_member(session, current_user.admin, operator_id)
     if previous_result(session) is not None:
@@ -183,11 +184,6 @@ def _redirect_to_member(operator_id: str) -> Response:
     return redirect(url_for("console.members.show", operator_id=operator_id))
 
 
-def _has_identity_provider() -> bool:
-    """Return whether an identity provider is configured, which a recovery link would bypass."""
-    return app_state().oidc_flow is not None
-
-
 def _roles_come_from_groups() -> bool:
     """Return whether the identity provider's groups decide the roles."""
     return bool(app_state().settings.oidc_groups)
@@ -218,6 +214,7 @@ def _render_link(
         section="members",
         operator=operator,
         is_recovery=is_recovery,
+        signs_in=accepts_method(session, LoginMethod.CONSOLE_LINK),
         url=app_state().settings.public_url + url_for("console.sign_in.confirm", secret=secret),
     )
 
@@ -241,7 +238,7 @@ def _render_member(
         member=member,
         sessions=members.list_member_sessions(session, admin, member),
         passkeys=members.list_member_passkeys(session, admin, member),
-        can_recover=not _has_identity_provider(),
+        can_recover=accepts_method(session, LoginMethod.CONSOLE_LINK),
         form_key=new_form_key(),
         logins=logins[:MAX_LOGINS_SHOWN],
         more_logins=len(logins) > MAX_LOGINS_SHOWN,

@@ -192,6 +192,8 @@ def signed_out() -> Response:
 
 
 def _render_invalid_link(failure: LinkRejected) -> Response:
+    if failure.reason is LinkRejectionReason.NEEDS_PROVIDER:
+        return redirect(url_for("console.sign_in.index"))
     if failure.reason is LinkRejectionReason.DISABLED:
         return render("login/link_error.html", 403, reason=failure.reason)
     return render(

@@ -31,6 +31,7 @@ from restante.auth.login.passkeys import remove_all_passkeys
 from restante.auth.login.sessions import (
     LoginMethod,
     SignedIn,
+    accepts_method,
     begin_session,
     end_session,
     enter_sudo_mode,
@@ -67,6 +68,7 @@ class LinkRejectionReason(StrEnum):
     SPENT = "spent"
     EXPIRED = "expired"
     DISABLED = "disabled"
+    NEEDS_PROVIDER = "needs_provider"
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +93,8 @@ def create_link(
 ) -> str:
     """Create a link and return its secret, which cannot be read again. Raises OperatorDisabled.
 
-    A link with an `issuer_id` works only while that operator is an active tenant admin.
+    A link with an `issuer_id` works only while that operator is an active tenant admin, and only
+    on a server without an identity provider.
     """
     if user.status is OperatorStatus.DISABLED:
         raise OperatorDisabled
@@ -129,6 +132,12 @@ def is_recovery_link(session: Session, secret: str) -> bool:
     return bool(session.connection().execute(query).scalar() == LinkPurpose.RECOVERY)
 
 
+def _load_method(session: Session, secret: str) -> LoginMethod:
+    query = select(sign_in_link.c.issuer_id).where(sign_in_link.c.link_hash == _hash_secret(secret))
+    has_issuer = session.connection().execute(query).scalar() is not None
+    return LoginMethod.CONSOLE_LINK if has_issuer else LoginMethod.LINK
+
+
 def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
     """Return the operator that a link would sign in, without consuming the link."""
     row = (
@@ -145,6 +154,8 @@ def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
     if row is None:
         return LinkRejected(LinkRejectionReason.UNKNOWN)
     user = operator_from_row(row)
+    if row.issuer_id is not None and not accepts_method(session, LoginMethod.CONSOLE_LINK):
+        return LinkRejected(LinkRejectionReason.NEEDS_PROVIDER, user)
     reason = _find_rejection_reason(user, row.used_at, row.expires_at, database_now(session))
     if reason is None and row.issuer_id is not None:
         issuer = get_operator(session, row.issuer_id)
@@ -190,6 +201,7 @@ _AUDIT_REASONS = {
     LinkRejectionReason.SPENT: "the sign-in link was already used",
     LinkRejectionReason.EXPIRED: "the sign-in link has expired",
     LinkRejectionReason.DISABLED: "the operator is disabled, or the tenant is suspended",
+    LinkRejectionReason.NEEDS_PROVIDER: "a link from the console cannot bypass the identity provider",
 }
 
 
@@ -223,9 +235,8 @@ def sign_in_by_link(
         delete_unused_links(session, user)
         remove_all_passkeys(session, user, audit=operator_audit)
         revoke_all_sessions(session, user, audit=operator_audit)
-    return begin_session(
-        session, user, method=LoginMethod.LINK, user_agent=user_agent, audit=operator_audit
-    )
+    method = _load_method(session, secret)
+    return begin_session(session, user, method=method, user_agent=user_agent, audit=operator_audit)
 
 
 def reauthenticate_by_link(
@@ -245,7 +256,7 @@ def reauthenticate_by_link(
         count_failure(session, sign_in_rate_limit_keys(audit.address))
         _record_rejection(session, result, audit)
         return result
-    return enter_sudo_mode(session, signed_in, audit=audit)
+    return enter_sudo_mode(session, signed_in, method=_load_method(session, secret), audit=audit)
 
 
 def sign_in_rate_limit_keys(address: str | None) -> list[str]:

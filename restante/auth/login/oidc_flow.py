@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from urllib.parse import urlencode, urlsplit
 
 from sqlalchemy.orm import Session
@@ -44,7 +45,6 @@ from restante.auth.login.oidc_users import (
 )
 from restante.auth.login.sessions import resume_session
 from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
-from restante.context import context
 from restante.crypto import Encryptor
 from restante.storage.transaction import Database
 
@@ -52,6 +52,8 @@ log = logging.getLogger("restante.oidc")
 MAX_LOGIN_STARTS = 60
 """The limit on new logins per IP address and minute. Each stores a row for ten minutes."""
 _MAX_CODE_LENGTH = 4096
+_ASK_FOR_AUTH_TIME = {"max_age": str(365 * 86_400)}
+"""Any `max_age` obliges the provider to send `auth_time` (OpenID Connect Core, section 3.1.2.1)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +140,7 @@ class OidcFlow:
             state=login.state,
             nonce=login.nonce,
             verifier=login.verifier,
-            **(prompt if sudo or switch_account else {}),
+            **(_ASK_FOR_AUTH_TIME | (prompt if sudo or switch_account else {})),
         )
 
     def finish(
@@ -266,18 +268,20 @@ class OidcFlow:
                 session,
                 login_state,
                 identity,
+                groups=config.groups,
                 auth_time=auth_time,
                 skew_seconds=config.skew_seconds,
                 session_token=visit.session_token,
                 audit=visit.audit,
             )
-        sudo_seconds = context(session).session_timeouts.sudo.total_seconds()
+        authenticated_ago = None
+        if auth_time is not None and 0 <= auth_time <= login_state.now + config.skew_seconds:
+            authenticated_ago = timedelta(seconds=max(0, login_state.now - auth_time))
         return sign_in_identity(
             session,
             identity,
             groups=config.groups,
-            # Otherwise signing in again with the provider's old session would replace re-authentication.
-            sudo=auth_time is None or login_state.now - auth_time < sudo_seconds,
+            authenticated_ago=authenticated_ago,
             return_path=login_state.return_path,
             audit=visit.audit,
             user_agent=visit.user_agent,

@@ -5,7 +5,8 @@ provider has verified it or the settings trust it, to bind the operators who wer
 address. After that only the subject counts, so a later owner of the address gains no access.
 
 If groups are configured, they alone decide. A user in no mapped group cannot sign in, an operator
-is created at the first sign-in, and a changed role applies from the next sign-in.
+is created at the first sign-in, and a changed role applies from the next sign-in or
+re-authentication.
 
 Every failed login is audited. It also counts against the IP address, unless the provider failed or
 denied it.
@@ -15,7 +16,7 @@ from __future__ import annotations
 
 import logging
 from dataclasses import dataclass, replace
-from datetime import UTC
+from datetime import UTC, timedelta
 from enum import StrEnum
 from typing import Any, TypeAlias
 
@@ -333,11 +334,11 @@ def sign_in_identity(
     audit: AuditContext,
     user_agent: str | None = None,
     replaces: str | None = None,
-    sudo: bool = True,
+    authenticated_ago: timedelta | None = None,
 ) -> LoginSucceeded | LoginFailed:
     """Create a session with a new cookie, and end the session whose cookie is `replaces`.
 
-    The session starts in sudo mode if `sudo` is true.
+    `authenticated_ago` is the time since the provider authenticated the user, if it is known.
     """
     identity_audit = _with_claimed_actor(audit, identity)
     operators = (
@@ -356,7 +357,7 @@ def sign_in_identity(
         user,
         method=LoginMethod.OIDC,
         user_agent=user_agent,
-        sudo=sudo,
+        authenticated_ago=authenticated_ago,
         audit=replace(audit, actor=user.actor),
     )
     for candidate in operators:
@@ -392,6 +393,7 @@ def reauthenticate_identity(
     login_state: LoginState,
     identity: OidcIdentity,
     *,
+    groups: GroupMapping | None,
     auth_time: float | None,
     skew_seconds: int,
     session_token: str | None,
@@ -400,7 +402,7 @@ def reauthenticate_identity(
     """Enter sudo mode in the current session, with a new cookie.
 
     The identity must be the session's own, and the provider must have authenticated it after this
-    login started.
+    login started. Its groups apply as at a sign-in, so a lost or changed role ends the session.
     """
     signed_in = None if session_token is None else resume_session(session, session_token)
     if signed_in is None or signed_in.session_id != login_state.session_id:
@@ -413,6 +415,14 @@ def reauthenticate_identity(
             identity=identity,
             user=signed_in.operator,
         )
+    if groups is not None:
+        operators = resolve_by_groups(
+            session, identity, groups, _with_claimed_actor(audit, identity)
+        )
+        if isinstance(operators, UnknownUserReason):
+            return reject_login(session, operators, audit=audit, identity=identity)
+        if signed_in.operator not in operators:
+            return reject_login(session, OidcFailure.SESSION_OVER, audit=audit, identity=identity)
     started_at = login_state.began_at.replace(tzinfo=UTC).timestamp()
     earliest, latest = started_at - skew_seconds, login_state.now + skew_seconds
     if auth_time is None or not int(earliest) <= auth_time <= latest:
@@ -423,7 +433,8 @@ def reauthenticate_identity(
             identity=identity,
             user=signed_in.operator,
         )
-    return LoginSucceeded(enter_sudo_mode(session, signed_in, audit=audit), login_state.return_path)
+    token = enter_sudo_mode(session, signed_in, method=LoginMethod.OIDC, audit=audit)
+    return LoginSucceeded(token, login_state.return_path)
 
 
 def list_other_operators(session: Session, signed_in: SignedIn) -> list[Operator]:

@@ -216,7 +216,7 @@ class RelyingParty:
             return _record_rejection(
                 session, Action.SIGNIN_REFUSE, rejected.failure, signed_in.operator, audit
             )
-        return enter_sudo_mode(session, signed_in, audit=audit)
+        return enter_sudo_mode(session, signed_in, method=LoginMethod.PASSKEY, audit=audit)
 
     def _verify_registration(
         self, session: Session, owner: Operator, response: PasskeyResponse

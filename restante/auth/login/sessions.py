@@ -31,6 +31,7 @@ from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry, AuditOutcome
 from restante.context import context
 from restante.errors import NotFound
+from restante.permissions.roles import PermissionDenied
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import operator, operator_session
@@ -55,7 +56,8 @@ class OperatorSessionRow(OperatorRow, Protocol):
 class LoginMethod(StrEnum):
     """The way an operator authenticated."""
 
-    LINK = "link"
+    LINK = "link"  # A link from the command line.
+    CONSOLE_LINK = "console"  # An invitation or a recovery link from a tenant admin.
     OIDC = "oidc"
     PASSKEY = "passkey"
 
@@ -94,16 +96,38 @@ class SessionSummary:
         return encode_id(Prefix.SESSION, self.session_id)
 
 
+def accepts_method(session: Session, method: LoginMethod) -> bool:
+    """Return whether a way of authenticating may start, continue or confirm a session.
+
+    Only a link from the command line, which is the emergency access, bypasses an identity provider.
+    """
+    is_exempt = method in (LoginMethod.OIDC, LoginMethod.LINK)
+    return is_exempt or not context(session).has_identity_provider
+
+
+def _require_method(session: Session, method: LoginMethod) -> None:
+    if not accepts_method(session, method):
+        raise PermissionDenied("This server uses an identity provider. Sign in there.")
+
+
 def begin_session(
     session: Session,
     user: Operator,
     *,
     method: LoginMethod,
     user_agent: str | None = None,
-    sudo: bool = True,
+    authenticated_ago: timedelta | None = timedelta(0),
     audit: AuditContext = IN_PROCESS,
 ) -> str:
-    """Create a session for an operator, in sudo mode if `sudo` is true. Return the cookie value."""
+    """Create a session for an operator, and return the cookie value.
+
+    Sudo mode runs from the time of authentication. If that time is unknown, pass
+    `authenticated_ago=None`, and the session starts without sudo mode.
+
+    Raises:
+        PermissionDenied: The server does not accept the method.
+    """
+    _require_method(session, method)
     token = new_session_token()
     now, session_id = database_now(session), new_id()
     session.connection().execute(
@@ -115,7 +139,7 @@ def begin_session(
             created_at=now,
             seen_at=now,
             expires_at=_compute_expiry(session, created_at=now, seen_at=now),
-            sudo_at=now if sudo else None,
+            sudo_at=None if authenticated_ago is None else now - authenticated_ago,
             address=audit.address,
             user_agent=user_agent and user_agent[:_MAX_USER_AGENT_LENGTH],
         )
@@ -133,7 +157,7 @@ def resume_session(session: Session, token: str, *, extend: bool = True) -> Sign
     """
     connection = session.connection()
     row = connection.execute(_select_sessions().where(_matches_token(token))).one_or_none()
-    if row is None or not _may_use_session(row):
+    if row is None or not _may_use_session(session, row):
         return None
     now = database_now(session)
     if row.expires_at <= now:
@@ -155,7 +179,7 @@ def find_timed_out_operator(session: Session, token: str) -> Operator | None:
     row = (
         session.connection().execute(_select_sessions().where(_matches_token(token))).one_or_none()
     )
-    if row is None or not _may_use_session(row):
+    if row is None or not _may_use_session(session, row):
         return None
     return operator_from_row(row) if row.expires_at <= database_now(session) else None
 
@@ -298,9 +322,10 @@ def _select_sessions() -> Any:
     ).join(operator_session, columns.operator_id == operator.c.operator_id)
 
 
-def _may_use_session(row: Any) -> bool:
+def _may_use_session(session: Session, row: Any) -> bool:
     user = operator_from_row(row)
-    return user.status is OperatorStatus.ACTIVE and not user.tenant_suspended
+    is_active = user.status is OperatorStatus.ACTIVE and not user.tenant_suspended
+    return is_active and accepts_method(session, LoginMethod(row.method))
 
 
 def _matches_token(token: str) -> Any:
@@ -349,12 +374,17 @@ def hash_session_token(token: str) -> bytes:
 
 
 def enter_sudo_mode(
-    session: Session, signed_in: SignedIn, *, audit: AuditContext = IN_PROCESS
+    session: Session, signed_in: SignedIn, *, method: LoginMethod, audit: AuditContext = IN_PROCESS
 ) -> str:
     """Start sudo mode for an operator who has just re-authenticated. Return the new cookie value.
 
-    The session's maximum lifetime does not change. Raises NotFound if the session has ended.
+    The session's maximum lifetime does not change.
+
+    Raises:
+        NotFound: The session has ended.
+        PermissionDenied: The server does not accept the method.
     """
+    _require_method(session, method)
     token = _update_with_new_token(session, signed_in, sudo_at=database_now(session))
     record_session_action(
         session, Action.SESSION_SUDO, signed_in.operator, signed_in.session_id, audit

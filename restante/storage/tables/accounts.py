@@ -327,7 +327,7 @@ operator_session = Table(
     Column("sudo_at", Instant, nullable=True),
     Column("address", ascii_text(45), nullable=True),
     Column("user_agent", String(512), nullable=True),
-    CheckConstraint("method IN ('link', 'oidc', 'passkey')", name="method"),
+    CheckConstraint("method IN ('link', 'console', 'oidc', 'passkey')", name="method"),
     # Lists an operator's sessions.
     Index(None, "operator_id"),
     # Finds rows to prune.

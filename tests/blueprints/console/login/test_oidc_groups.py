@@ -145,3 +145,12 @@ def test_existing_operator_is_not_duplicated(visitor: Visitor, world: World) -> 
 def test_platform_admin_has_no_tenant(visitor: Visitor, world: World) -> None:
     assert visitor.sign_in(groups=["root"]).status_code == 303
     assert "<bdi>Platform</bdi> ·" in visitor.get("/account").text
+
+
+def test_reauthentication_applies_the_current_groups(visitor: Visitor) -> None:
+    for groups, status in ((["owners"], 303), (["on-call"], 400), (["root"], 400), ([], 403)):
+        visitor.sign_in(groups=["owners"])
+        visitor.get("/sign-in/again")
+        url = visitor.onward(visitor.post("/sign-in/again/oidc"))
+        assert visitor.come_back(visitor.provider.approve(url, groups=groups)).status_code == status
+        assert visitor.is_in() == (status == 303)

@@ -236,6 +236,12 @@ def test_unproven_reauthentication_offers_a_link_instead(
     assert is_in_sudo_mode(visitor)
 
 
-def test_sign_in_with_an_old_provider_session_does_not_start_sudo_mode(visitor: Visitor) -> None:
-    assert visitor.sign_in(auth_time=timedelta(hours=-1)).status_code == 303
+def test_sudo_mode_runs_from_the_time_that_the_provider_proves(visitor: Visitor) -> None:
+    for auth_time in (None, timedelta(hours=-1), timedelta(hours=1)):
+        assert visitor.sign_in(auth_time=auth_time).status_code == 303
+        assert not is_in_sudo_mode(visitor)
+    visitor.sign_in(auth_time=timedelta(minutes=-5))
+    assert is_in_sudo_mode(visitor)
+    visitor.pass_time(301)
     assert not is_in_sudo_mode(visitor)
+    assert "max_age=" in visitor.leave()

@@ -9,6 +9,7 @@ import pytest
 from restante.accounts.operators import Operator, invite_operator
 from restante.audit.listing import list_entries
 from restante.auth.login.links import LinkPurpose, LinkRejected, consume_link, create_link
+from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
     provider,
@@ -159,3 +160,33 @@ def test_next_url_is_limited_to_console_pages(
     visitor.get("/sign-in/again", query_string={"next": wanted})
     url = visitor.onward(visitor.post("/sign-in/again/oidc", next=wanted))
     assert visitor.come_back(provider.approve(url)).headers["Location"] == "/overview"
+
+
+@pytest.mark.parametrize("purpose", [LinkPurpose.INVITE, LinkPurpose.RECOVERY])
+def test_link_from_the_console_leads_to_the_provider(
+    visitor: Visitor, world: World, who: Operator, purpose: LinkPurpose
+) -> None:
+    visitor.sign_in()
+    visitor.pass_time(601)
+    secret = world.state.database.run(lambda s: create_link(s, who, purpose, issuer_id=who.id))
+    holder = Visitor(world, visitor.provider)
+    for send in (holder.post, holder.get):
+        holder.get("/sign-in")
+        assert send(f"/sign-in/{secret}").headers["Location"] == "/sign-in"
+    assert not holder.is_in()
+    visitor.get(AGAIN)
+    assert visitor.post("/sign-in/again", link=secret).status_code == 403
+    assert asks_to_reauthenticate(visitor)
+
+
+def test_configuring_a_provider_ends_the_sessions_that_bypass_it(
+    visitor: Visitor, world: World, who: Operator
+) -> None:
+    visitor.sign_in()
+    database = world.state.database
+    for method in LoginMethod:
+        database.context.has_identity_provider = False
+        token = database.run(lambda s, method=method: begin_session(s, who, method=method))
+        database.context.has_identity_provider = True
+        visitor.client.set_cookie("restante-session", token, domain="127.0.0.1")
+        assert visitor.is_in() == (method in (LoginMethod.OIDC, LoginMethod.LINK))
