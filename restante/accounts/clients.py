@@ -16,6 +16,7 @@ from sqlalchemy import Select, delete, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.names import find_client_id
+from restante.accounts.offboarding import pause_schedules, release_rooms
 from restante.accounts.operators import Administrator
 from restante.accounts.throttle import THROTTLE_COLUMNS, Throttle
 from restante.audit.chain import record
@@ -289,8 +290,9 @@ def set_status(
 ) -> Client:
     """Enable, disable or remove a client, and return it.
 
-    Removal revokes the client's credentials and deletes its grants. Its name stays taken, because
-    events refer to it. If the client already has the status, nothing is changed or audited.
+    Disabling and removal pause the client's schedules, and enabling does not resume them. Removal
+    also revokes its credentials and ends its grants and room memberships. Its name stays taken,
+    because events refer to it. If the client already has the status, nothing is changed or audited.
 
     Raises:
         NotFound: The client does not exist, or it is removed and `status` is another status.
@@ -304,7 +306,10 @@ def set_status(
     connection = session.connection()
     is_client = principal.c.principal_id == client.id
     connection.execute(update(principal).where(is_client).values(status=status.value))
+    if status is not ClientStatus.ACTIVE:
+        pause_schedules(session, admin, client.public_id)
     if status is ClientStatus.REMOVED:
+        release_rooms(session, admin.tenant_id, client.id, client.public_id)
         connection.execute(
             update(credential)
             .where(credential.c.principal_id == client.id, credential.c.revoked_at.is_(None))

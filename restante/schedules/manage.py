@@ -17,11 +17,12 @@ from typing import Any
 from sqlalchemy import ColumnElement, Row, Select, delete, insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.grants import list_publishable_projects
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry
-from restante.errors import NotFound
+from restante.errors import NotFound, Unauthenticated
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch
 from restante.permissions.principal import Principal
@@ -112,6 +113,7 @@ def create_schedule(
     now = prepare_batch(session, creator, [publication]).now
     recurrence, next_at = parse_recurrence(cron, timezone, now)
     reserve_object(session, creator.tenant_id, Quota.SCHEDULES)
+    _lock_active_creator(session, creator)
     schedule_id = new_id()
     session.connection().execute(
         insert(schedule),
@@ -196,6 +198,8 @@ def resume_schedule(
     If the cause of a `paused_reason` remains, the schedule pauses again at its next occurrence.
     """
     found = _get_for_change(session, caller, schedule_id)
+    if isinstance(caller, Principal):
+        _lock_active_creator(session, caller)
     # Continue after the last published occurrence, even if the clock has stepped back since.
     query = select(schedule.c.last_published_at).where(schedule.c.schedule_id == found.id)
     last_published_at = session.connection().execute(query.with_for_update()).scalar()
@@ -231,6 +235,13 @@ def record_change(
     """Add a change of a schedule to the tenant's audit log."""
     target = encode_id(Prefix.SCHEDULE, schedule_id)
     record(session, AuditEntry(tenant_id, audit, action, target, reason=reason))
+
+
+def _lock_active_creator(session: Session, creator: Principal) -> None:
+    """Keep the creator from being disabled until the commit, so that no schedule escapes the pause."""
+    client = find_client(session, creator.tenant_id, creator.kind, creator.public_id, locked=True)
+    if client.status is not ClientStatus.ACTIVE:
+        raise Unauthenticated("principal_gone", presented=True, bearer=creator.public_id)
 
 
 def _get_for_change(

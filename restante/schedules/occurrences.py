@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import Row, bindparam, select, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.offboarding import CREATOR_INACTIVE
 from restante.audit.entries import MAX_REASON_CHARACTERS, SERVER, Action
 from restante.errors import (
     InboxFull,
@@ -213,10 +214,7 @@ def _explain(error: Exception) -> str:
     """Return why an occurrence was not published, and what to do about it."""
     match error:
         case NotFound():
-            return (
-                "The schedule's creator is disabled or removed. Enable the creator and resume the "
-                "schedule, or delete the schedule."
-            )
+            return CREATOR_INACTIVE
         case InsufficientScope():
             return (
                 f"The schedule's creator may no longer publish in the project ({error.scopes[0]}). "

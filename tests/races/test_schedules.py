@@ -8,11 +8,19 @@ from functools import partial
 import pytest
 from sqlalchemy.orm import Session
 
+from restante.accounts.clients import ClientStatus, set_status
+from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
-from restante.errors import NotFound
+from restante.errors import NotFound, Unauthenticated
 from restante.inbox.publishing.append import lock_inboxes
+from restante.permissions.scopes import TenantScope
 from restante.schedules import occurrences
-from restante.schedules.manage import delete_schedule, pause_schedule, resume_schedule
+from restante.schedules.manage import (
+    create_schedule,
+    delete_schedule,
+    pause_schedule,
+    resume_schedule,
+)
 from restante.schedules.occurrences import BatchResult, Occurrence, list_due, publish_occurrences
 from restante.storage.transaction import RetryTransaction, retry_count
 from tests.factories import Mailbox, Tenant, pass_time
@@ -112,3 +120,25 @@ def test_retry_after_a_lock_timeout_skips_the_locked_inbox(mail: Mailbox, due: O
         return publish_occurrences(session, [due], wait=True)
 
     assert mail.run(publish_on_retry) == BatchResult(0, [due])
+
+
+def test_client_that_is_being_disabled_cannot_leave_a_running_schedule(mail: Mailbox) -> None:
+    agent, admin = (
+        mail.agent,
+        Administrator(mail.tenant.id, IN_PROCESS, scopes=frozenset(TenantScope)),
+    )
+    disabling = Player(
+        mail.database,
+        lambda s: set_status(s, admin, agent.kind, agent.public_id, ClientStatus.DISABLED),
+        holding=True,
+    )
+    creating = Player(
+        mail.database,
+        lambda s: create_schedule(
+            s, agent, IN_PROCESS, mail.publication(), name="a", cron="* * * * *"
+        ),
+    )
+    creating.wait_until_blocked()
+    disabling.commit()
+    with pytest.raises(Unauthenticated):
+        creating.answer()

@@ -52,6 +52,18 @@ def count_slots(world: World) -> tuple[int, int]:
     return usage[Quota.STREAMS], usage[Quota.HELD_REQUESTS]
 
 
+def test_removing_an_agent_frees_the_rooms_that_nobody_else_uses(
+    world: World, boss: Caller, alice: Caller, bob: Caller
+) -> None:
+    set_quotas(world, rooms=2)
+    room = {"project": "main", "name": "room", "members": []}
+    assert alice.post("rooms", room).status_code == 201
+    shared = alice.post("rooms", room | {"members": ["bob"]}).json["room_id"]
+    assert boss.post(f"admin/agents/{alice.id}/remove").status_code == 200
+    assert [bob.post("rooms", room).status_code for _ in range(2)] == [201, 429]
+    assert [member["agent_id"] for member in bob.get(f"rooms/{shared}").json["members"]] == [bob.id]
+
+
 def test_each_count_quota_refuses_the_object_after_the_last(world: World, boss: Caller) -> None:
     before = boss.get("admin/tenant/quotas").json["usage"]
     set_quotas(world, **{quota: before[quota] + 1 for quota in CREATIONS})

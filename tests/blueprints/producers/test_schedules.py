@@ -10,6 +10,7 @@ from werkzeug.test import TestResponse
 
 from blueprints.mcp.tools.leases import describe_lease
 from restante_agent.api_types import Event, ScheduleOccurrence, decode
+from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.restante.schedules.helpers import HOURLY, run_job
 
@@ -241,3 +242,18 @@ def test_sdk_and_mcp_show_the_schedule_of_an_event(
     )
     with world.app.app_context():
         assert describe_lease(event)["schedule"] == event["schedule"]
+
+
+def test_disabling_or_removing_the_creator_pauses_its_schedules(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    admin, path, other = administrator(world), create_path(alice), create_path(bob, type="other")
+    for change in ("disable", "enable"):
+        assert admin.post(f"admin/agents/{alice.id}/{change}").status_code == 200
+    tick(world)
+    assert [event["type"] for event in bob.claim()] == ["other"]
+    assert "disabled" in alice.get(path).json["paused_reason"]
+    assert not bob.get(other).json["paused"]
+    assert not alice.call("PATCH", path, json={"paused": False}).json["paused"]
+    assert admin.post(f"admin/agents/{alice.id}/remove").status_code == 200
+    assert len(admin.get("admin/audit?action=schedule.pause").json["entries"]) == 2

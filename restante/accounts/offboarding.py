@@ -1,0 +1,63 @@
+"""Stop or release what a client leaves behind when it is disabled or removed."""
+
+from __future__ import annotations
+
+from sqlalchemy import delete, exists, select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditEntry
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.coordination import room, room_member, room_post
+from restante.storage.tables.schedules import schedule
+
+CREATOR_INACTIVE = (
+    "The schedule's creator was disabled or removed. If the schedule is still wanted, enable the "
+    "creator and resume the schedule. Otherwise, delete it."
+)
+
+
+def pause_schedules(session: Session, admin: Administrator, creator: str) -> None:
+    """Pause and audit the running schedules of the client with this public id.
+
+    A schedule outlives the credential that created it, which may have been stolen.
+    """
+    connection = session.connection()
+    running = (schedule.c.created_by == creator, schedule.c.next_at.is_not(None))
+    ids = connection.scalars(select(schedule.c.schedule_id).where(*running).with_for_update()).all()
+    connection.execute(
+        update(schedule)
+        .where(*running)
+        .values(next_at=None, due_at=None, paused_reason=CREATOR_INACTIVE, delayed_reason=None)
+    )
+    for schedule_id in ids:
+        action, target = Action.SCHEDULE_PAUSE, encode_id(Prefix.SCHEDULE, schedule_id)
+        record(
+            session,
+            AuditEntry(admin.tenant_id, admin.audit, action, target, reason=CREATOR_INACTIVE),
+        )
+
+
+def release_rooms(session: Session, tenant_id: bytes, client_id: bytes, public_id: str) -> None:
+    """Take a removed client out of its rooms, so that they do not use up the quota forever.
+
+    Its own rooms are deleted at once if they have no members and no posts. Retention deletes the
+    other rooms that are left without members.
+    """
+    connection = session.connection()
+    is_own, is_member = room.c.created_by == public_id, room_member.c.agent_id == client_id
+    has_members = exists().where(room_member.c.room_id == room.c.room_id)
+    has_posts = exists().where(room_post.c.room_id == room.c.room_id)
+    rooms = select(room.c.room_id)
+    found = rooms.where(room.c.tenant_id == tenant_id, is_own | has_members.where(is_member))
+    is_affected = room.c.room_id.in_(connection.scalars(found).all())
+    connection.execute(rooms.where(is_affected).with_for_update())
+    connection.execute(delete(room_member).where(is_member))
+    connection.execute(delete(room).where(is_affected, is_own, ~has_members, ~has_posts))
+    connection.execute(
+        update(room)
+        .where(is_affected, ~has_members, room.c.empty_since.is_(None))
+        .values(empty_since=database_now(session))
+    )
