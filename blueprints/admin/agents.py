@@ -94,8 +94,8 @@ class Agent(ResponseModel):
         "the server's default."
     )
     max_pending: int | None = Field(
-        description="The maximum number of pending events in the inbox. Null means the server's "
-        "default."
+        description="The maximum number of pending events in each project of the inbox. Null "
+        "means the server's default."
     )
     max_claims_per_hour: int | None = Field(
         description="The number of events that the agent can claim in an hour. Null means no limit."
@@ -276,9 +276,9 @@ class UpdateAgentRequest(RequestModel):
         Annotated[int, Field(ge=1, le=MAX_PENDING), BeforeValidator(coerce_whole_float)] | None
     ) = Field(
         default=None,
-        description="The maximum number of pending events in the inbox. At the limit, publishing "
-        "returns 429. Scheduled events have a separate limit of the same size. Null restores the "
-        "server's default.",
+        description="The maximum number of pending events in each project of the inbox. At the "
+        "limit, publishing returns 429. Scheduled events have a separate limit of the same size. "
+        "Null restores the server's default.",
     )
     max_claims_per_hour: (
         Annotated[int, Field(ge=1, le=MAX_CLAIMS_PER_HOUR), BeforeValidator(coerce_whole_float)]

@@ -277,7 +277,7 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "A recipient or the tenant has reached its limit of pending or scheduled events. Pending "
         "and scheduled events are counted separately. If the number of pending events is "
         "over the limit, new scheduled events are rejected too. `recipients` lists the full "
-        "inboxes. No events "
+        "inboxes. Each project of an inbox is counted separately. No events "
         "were published to any recipient.",
         "Publish more slowly and retry later. If the agent cannot keep up, run more workers or "
         "ask the server's operator to raise `max_pending`. If the agent is no longer in "

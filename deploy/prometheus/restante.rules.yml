@@ -98,7 +98,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "An inbox is nearly full."
-          description: "{{ $labels.agent }} has {{ $value }} pending events. The inbox rejects new events when it reaches its limit (RESTANTE_MAX_PENDING)."
+          description: "{{ $labels.agent }} has {{ $value }} pending events. The inbox rejects new events in each project that reaches the limit (RESTANTE_MAX_PENDING)."
           runbook: docs/how-to/respond-to-alerts.md#restanteinboxnearlyfull
       - alert: RestanteQuotaNearlyReached
         expr: restante:quota_usage:ratio > 0.9

@@ -152,7 +152,7 @@ tests:
           - exp_labels: {severity: ticket, agent: agt_1}
             exp_annotations:
               summary: "An inbox is nearly full."
-              description: "agt_1 has 90000 pending events. The inbox rejects new events when it reaches its limit (RESTANTE_MAX_PENDING)."
+              description: "agt_1 has 90000 pending events. The inbox rejects new events in each project that reaches the limit (RESTANTE_MAX_PENDING)."
               runbook: docs/how-to/respond-to-alerts.md#restanteinboxnearlyfull
       - eval_time: 50m
         alertname: RestanteQuarantineGrowing

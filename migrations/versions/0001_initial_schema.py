@@ -536,6 +536,7 @@ def create_inbox_tables() -> None:
         sa.Index(None, "due_at"),
         sa.Index(None, "finished_at"),
         sa.Index(None, "recipient_id", "due_at", "event_id"),
+        sa.Index(None, "project_id", "recipient_id", "due_at"),
         sa.Index(None, "project_id", "due_at", "event_id"),
     )
     create_table(

@@ -129,6 +129,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         session,
         producer.tenant_id,
         work.project,
+        project_id=project.id,
         capability=work.capability,
         named=work.candidates,
         tried=(),

@@ -204,6 +204,7 @@ def _plan(session: Session, row: AssignmentRow, agent_id: bytes | None) -> Reass
                 session,
                 row.tenant_id,
                 slug,
+                project_id=row.project_id,
                 capability=row.capability,
                 named=[agent_id],
                 tried=(),

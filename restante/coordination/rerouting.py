@@ -183,6 +183,7 @@ def choose_next_candidate(
         session,
         row.tenant_id,
         get_project_slug(session, row.project_id),
+        project_id=row.project_id,
         capability=row.capability,
         named=None
         if row.candidates is None

@@ -20,6 +20,7 @@ from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.capacity import count_pending, get_inbox_limit
 from restante.inbox.publishing.reachability import get_reachabilities
 from restante.inbox.reports import count_follow_ups
 from restante.permissions.scopes import ScopeAction
@@ -27,7 +28,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.coordination import assignment_routing, assignment_sticky
-from restante.storage.tables.inbox import presence
+from restante.storage.tables.inbox import inbox, presence
 from restante.storage.transaction import RetryTransaction
 
 MAX_CANDIDATES = 50
@@ -86,6 +87,7 @@ def find_candidates(
     tenant_id: bytes,
     slug: str,
     *,
+    project_id: bytes,
     capability: str | None,
     named: Sequence[bytes] | None,
     tried: Collection[bytes],
@@ -107,6 +109,7 @@ def find_candidates(
     if locking and known_ids:
         lock_inboxes(session, known_ids)
     reachability, unwritten = get_reachabilities(session, known_ids), count_follow_ups(session)
+    unwritten_here = count_follow_ups(session, project_id)
     candidates = []
     for agent_id in agent_ids:
         row = rows.get(agent_id)
@@ -119,7 +122,11 @@ def find_candidates(
             continue
         # Include the follow-up events that this transaction has not written yet.
         pending = reachability[agent_id]["pending"] + unwritten[agent_id]
-        full = row.max_pending is not None and pending >= row.max_pending
+        bound = row.unsettled_bound if "capped" in reachability[agent_id] else pending
+        room = get_inbox_limit(session, row.max_pending) - unwritten_here[agent_id]
+        full = room <= 0 or (
+            bound >= room and count_pending(session, (agent_id, project_id), room) == room
+        )
         why = _ineligibility_reason(row, capability, full=full)
         if agent_id in tried:
             why = "was already tried"
@@ -141,9 +148,11 @@ def _load_agents(
             principal.c.answered_by_people,
             principal.c.capabilities,
             principal.c.max_pending,
+            inbox.c.unsettled_bound,
             presence.c.last_seen_at,
         )
         .join(granted_scope, granted_scope.c.principal_id == principal.c.principal_id)
+        .outerjoin(inbox, inbox.c.recipient_id == principal.c.principal_id)
         .outerjoin(presence, presence.c.recipient_id == principal.c.principal_id)
         .where(
             principal.c.tenant_id == tenant_id,

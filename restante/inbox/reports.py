@@ -65,9 +65,10 @@ def append_before_commit(session: Session, event: NewEvent) -> None:
     before_commit(session, _write_follow_ups)
 
 
-def count_follow_ups(session: Session) -> Counter[bytes]:
-    """Count the events that `append_before_commit` has queued, by recipient id."""
-    return Counter(e.recipient_id for e in _FOLLOW_UPS.get(session) or ())
+def count_follow_ups(session: Session, project_id: bytes | None = None) -> Counter[bytes]:
+    """Count the events that `append_before_commit` has queued in one or all projects, by recipient."""
+    events = _FOLLOW_UPS.get(session) or ()
+    return Counter(e.recipient_id for e in events if project_id in (None, e.project_id))
 
 
 def _write_follow_ups(session: Session) -> None:

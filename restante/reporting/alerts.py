@@ -23,6 +23,7 @@ from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_events
 from restante.inbox.leasing.claim_order import select_claimable
+from restante.inbox.publishing.capacity import get_inbox_limit
 from restante.lifecycle import ClaimEnd, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -59,7 +60,7 @@ MAX_NEARLY_FULL = 20
 
 @dataclass(frozen=True, slots=True)
 class NearlyFullInbox:
-    """An inbox that had `unsettled` events at the last sample, close to its `limit`."""
+    """An inbox that had `unsettled` events in one project at the last sample, close to its `limit`."""
 
     agent: Client
     unsettled: int
@@ -94,7 +95,7 @@ def list_nearly_full_inboxes(
             NearlyFullInbox(
                 client_from_row(row),
                 row.unsettled,
-                min(row.max_pending or default_limit, default_limit),
+                get_inbox_limit(session, row.max_pending),
             )
             for row in rows
         ]

@@ -68,6 +68,11 @@ class InboxDepth:
         """The depth in all projects."""
         return sum_depths(self.projects.values()) if self.projects else EMPTY
 
+    @property
+    def unsettled(self) -> int:
+        """The largest count that `max_pending` limits: one project's pending or scheduled events."""
+        return max((max(d.pending, d.scheduled) for d in self.projects.values()), default=0)
+
 
 def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], bytes | None]:
     """Measure the next 200 inboxes after an id.

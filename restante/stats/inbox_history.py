@@ -166,19 +166,21 @@ _PENDING_IN_SLOTS = (
 
 def write_latest_depths(session: Session, inboxes: Sequence[InboxDepth]) -> int:
     """Update the latest depths and delete those of empty inboxes. Return the rows changed."""
-    stored = _load_latest_depths(session, [inbox.recipient_id for inbox in inboxes])
+    values = {"recipients": [inbox.recipient_id for inbox in inboxes]}
+    stored = {
+        row.recipient_id: (Depth.from_row(row), row.unsettled)
+        for row in session.connection().execute(_SELECT_DEPTHS, values)
+    }
     rows, emptied = [], []
     for inbox in inboxes:
         depth = inbox.total
-        if depth == stored.get(inbox.recipient_id, EMPTY):
+        if (depth, inbox.unsettled) == stored.get(inbox.recipient_id, (EMPTY, 0)):
             continue
         if depth == EMPTY:
             emptied.append(inbox.recipient_id)
         else:
             key_columns = {"recipient_id": inbox.recipient_id, "tenant_id": inbox.tenant_id}
-            # Each of the two has its own limit, so the larger one says how full the inbox is.
-            unsettled = max(depth.pending, depth.scheduled)
-            rows.append({**key_columns, **depth._asdict(), "unsettled": unsettled})
+            rows.append({**key_columns, **depth._asdict(), "unsettled": inbox.unsettled})
     upsert(session, inbox_depth, rows, replaced=(*Depth._fields, "unsettled"))
     if emptied:
         session.connection().execute(_DELETE_DEPTHS, {"recipients": emptied})

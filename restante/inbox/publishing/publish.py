@@ -139,8 +139,8 @@ def _check_capacity(
 ) -> None:
     """Raise InboxFull if the batches of one tenant exceed the limit of an inbox or the tenant."""
     events = [event for batch in batches for event in batch.events if not event.quarantined]
-    due = Counter([e.recipient_id for e in events if e.available_at <= now])
-    scheduled = Counter([e.recipient_id for e in events if e.available_at > now])
+    due = Counter([(e.recipient_id, e.project_id) for e in events if e.available_at <= now])
+    scheduled = Counter([(e.recipient_id, e.project_id) for e in events if e.available_at > now])
     limits = ChainMap(*[batch.recipients.limits for batch in batches])
     capacity.check_inboxes(session, inboxes, limits, due=due, scheduled=scheduled, now=now)
     tenant_id, limit = batches[0].tenant_id, batches[0].recipients.tenant_limit

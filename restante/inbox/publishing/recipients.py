@@ -16,8 +16,8 @@ from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.names import derive_unknown_id
-from restante.context import context
 from restante.errors import RecipientRefused, TurnConflict, ValidationFailed
+from restante.inbox.publishing.capacity import get_inbox_limit
 from restante.inbox.publishing.publication import Publication
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
@@ -112,10 +112,10 @@ def load_recipients(
     for statement, kind in ((_BY_ID, bytes), (_BY_NAME, str)):
         if keys := [address for address in wanted if isinstance(address, kind)]:
             rows += statement.rows(session, {"tenant": tenant_id, "keys": keys, "scopes": scopes})
-    found, server_limit = Recipients(), context(session).limits.max_pending
+    found = Recipients()
     for agent_id, name, scope, limit, *_ in rows:
         found.ids[name] = agent_id
-        found.limits[agent_id] = min(limit or server_limit, server_limit)
+        found.limits[agent_id] = get_inbox_limit(session, limit)
         found.projects.setdefault(agent_id, set()).add((scope or "::").split(":")[1])
     if rows:
         found.tenant_limit, found.now = rows[0].tenant_limit, rows[0].now + clock_offset(session)

@@ -23,6 +23,7 @@ from restante.inbox.publishing.publish import write_batches
 from restante.inbox.publishing.recipients import Recipients, load_recipients, restate_addresses
 from restante.permissions.principal import Principal
 from restante.storage.group_commit import Postponed, RunSeparately
+from restante.storage.tables.stats import ALL_PROJECTS_ID
 from restante.storage.transaction import may_wait
 
 
@@ -150,19 +151,22 @@ def _postpone(
     may be full, or it supersedes events, which other transactions may have locked.
     """
     postponed = {}
-    room: dict[bytes, int] = {}  # By inbox id or tenant id. A locked inbox has none.
+    # By inbox id and project id, or by tenant id and ALL_PROJECTS_ID. A locked inbox has no room.
+    room: dict[tuple[bytes, bytes], int] = {}
     for index, batch in batches.items():
-        needed = Counter([event.recipient_id for event in batch.events])
-        for r in (needed.keys() & inboxes.keys()) - room.keys():
-            room[r] = batch.recipients.limits[r] - inboxes[r].unsettled_bound
+        needed = Counter([(event.recipient_id, event.project_id) for event in batch.events])
+        for r, project_id in needed.keys() - room.keys():
+            if r in inboxes:
+                bound = capacity.get_pending_bound(session, inboxes[r], project_id, batch.now)
+                room[r, project_id] = batch.recipients.limits[r] - bound
         tenant_id, limit = batch.tenant_id, batch.recipients.tenant_limit
         if limit is not None and batch.events:
-            needed[tenant_id] = len(batch.events)
-            if tenant_id not in room:
-                room[tenant_id] = capacity.estimate_tenant_room(
+            needed[tenant_id, ALL_PROJECTS_ID] = len(batch.events)
+            if (tenant_id, ALL_PROJECTS_ID) not in room:
+                room[tenant_id, ALL_PROJECTS_ID] = capacity.estimate_tenant_room(
                     session, tenant_id, limit, batch.now
                 )
-        blocking = [key for key, count in needed.items() if count > room.get(key, 0)]
+        blocking = [key[0] for key, count in needed.items() if count > room.get(key, 0)]
         blocking += [event.recipient_id for event in batch.events if event.supersedes]
         if blocking:
             postponed[index] = Postponed(blocking[0])

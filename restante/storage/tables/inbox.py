@@ -173,6 +173,8 @@ scheduled_event = Table(
     CheckConstraint("(state = 7) = (finished_at IS NOT NULL)", name="finished_has_time"),
     # Lists and counts the scheduled events of one inbox.
     Index(None, "recipient_id", "due_at", "event_id"),
+    # Counts them in one project of an inbox, for max_pending.
+    Index(None, "project_id", "recipient_id", "due_at"),
     # Lists the scheduled events of a tenant, one project at a time.
     Index(None, "project_id", "due_at", "event_id"),
     # Finds due events across all inboxes.

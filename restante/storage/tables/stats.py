@@ -95,7 +95,7 @@ inbox_depth = Table(
     Column("scheduled", Number, nullable=False),
     Column("claimed", Number, nullable=False),
     Column("quarantined", Number, nullable=False),
-    # The larger of `pending` and `scheduled`.
+    # The most pending or scheduled events in one project, which says how full the inbox is.
     Column("unsettled", Number, nullable=False),
     # When the oldest pending event became available.
     Column("oldest_at", Instant, nullable=True),

@@ -202,3 +202,15 @@ def test_totals_cover_all_inboxes_beyond_the_scan_limit(mail: Mailbox) -> None:
     )
     assert found.total(Status.SCHEDULED) == (0, False)
     assert found.oldest_pending_at is not None
+
+
+def test_inbox_is_as_full_as_its_fullest_project(mail: Mailbox) -> None:
+    mail.set_limits(max_pending=2)
+    mail.publish()
+    elsewhere = mail.publish(project="q")
+    sample(mail)
+    assert paged(mail, 5, category=InboxCategory.FULL) == []
+    mail.cancel(elsewhere.event_id)
+    mail.publish()
+    sample(mail)
+    assert paged(mail, 5, category=InboxCategory.FULL) == [mail.id]

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from sqlalchemy import update
 
 from restante.cache import LRUCache
+from restante.coordination.routing import find_candidates
 from restante.errors import InboxFull
 from restante.inbox.leasing.settle import Ack, Reject
 from restante.storage.tables.accounts import tenant as tenants
@@ -188,3 +191,31 @@ def test_short_delays_cannot_grow_the_backlog_beyond_twice_the_limit(
         assert_inbox_full(mail, delay_seconds=1)
         mail.take_one()
     mail.publish(delay_seconds=1)
+
+
+@pytest.mark.parametrize("delay", [0, 60])
+def test_full_project_neither_blocks_nor_slows_down_another(mail: Mailbox, delay: int) -> None:
+    limit_to(mail, "agent", 3)
+    mail.publish_many(mail.publication(project=p, delay_seconds=delay) for p in "qqqp")
+    mail.publish(delay_seconds=delay)
+    with statements_of(mail.database.engine) as statements:
+        mail.publish(delay_seconds=delay)
+    assert [s for s in statements if "count(" in s] == []
+    for project in "pq":
+        assert_inbox_full(mail, project=project, delay_seconds=delay)
+
+
+def test_routing_skips_an_agent_only_in_its_full_project(mail: Mailbox, tenant: Tenant) -> None:
+    set_rules(mail.database, max_pending=1)
+    mail.publish(project="q")
+    for slug, why in (("p", None), ("q", "has a full inbox")):
+        find = partial(
+            find_candidates,
+            tenant_id=tenant.id,
+            slug=slug,
+            project_id=tenant.projects[slug].id,
+            capability=None,
+            named=[mail.id],
+            tried=(),
+        )
+        assert [candidate.why for candidate in mail.run(find)] == [why]
