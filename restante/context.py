@@ -92,6 +92,16 @@ class PendingCounts(Protocol):
         """Store a count and its expiry."""
 
 
+class AuditRepeats(Protocol):
+    """Counts of recent audit entries, by which repeated ones are summarized."""
+
+    def is_repeat(self, entry: Any) -> bool:
+        """Return whether an entry belongs in a summary instead of the log."""
+
+    def count(self, entry: Any, *, written: bool) -> None:
+        """Count an entry that was written or held back."""
+
+
 class UserCodeHasher(Protocol):
     """Generates and hashes the user codes of the OAuth device flow."""
 
@@ -119,6 +129,7 @@ class EngineContext:
         user_codes: Required only by the device flow.
         in_flight: Without it, every claim counts the agent's events in flight.
         pending_counts: The latest counts of unsettled events, with the time of each.
+        audit_repeats: Without it, every audit entry is written.
         on_notify: Called after a commit with the notifications that it wrote.
         on_finished: Called before a commit with the assignment events that finished in it.
         on_task_events: Called before a commit with the events of A2A tasks that moved in it.
@@ -135,6 +146,7 @@ class EngineContext:
     user_codes: UserCodeHasher | None = None
     in_flight: InFlightEstimates | None = None
     pending_counts: PendingCounts | None = None
+    audit_repeats: AuditRepeats | None = None
     on_notify: Callable[[Sequence[Any]], None] | None = None
     on_finished: Callable[[Session, Sequence[Any]], None] | None = None
     on_task_events: Callable[[Session, Sequence[Any]], None] | None = None

@@ -34,7 +34,7 @@ from blueprints.api.fields import (
 from blueprints.api.parsing import idempotency_key
 from blueprints.api.schemas import TimestampText
 from restante.audit.entries import Action
-from restante.auth.denials import DeniedRequest
+from restante.auth.denials import DeniedRequest, record_denial
 from restante.egress.url import Target
 from restante.errors import (
     CallbackConflict,
@@ -260,8 +260,7 @@ def _deduplicate(slugs: list[str] | None) -> tuple[str, ...] | None:
 def _check_url_and_audit(call: ApiRequest, url: str) -> Target:
     """Check a callback URL and return it in canonical form.
 
-    A rejected URL is recorded in the audit log with the rule that it broke. Like other rejections,
-    it is recorded at most once a minute per caller and rule, so that a client cannot flood the log.
+    A rejected URL is recorded in the audit log with the rule that it broke.
 
     Raises:
         CallbackRefused: The URL is not allowed.
@@ -276,9 +275,7 @@ def _check_url_and_audit(call: ApiRequest, url: str) -> Target:
         )
         reason, route = describe_url_error(error), describe_route(call.http_request)
         action = Action.CALLBACK_REGISTER
-        state.denials.record(
-            DeniedRequest(audit, caller_id, kind=reason, target=route, reason=reason, action=action)
-        )
+        record_denial(state.database, DeniedRequest(audit, caller_id, route, reason, action))
         raise
 
 

@@ -24,7 +24,7 @@ from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import EXPIRED, Claims
 from restante.auth.audiences import Audience
 from restante.auth.authenticator import Caller
-from restante.auth.denials import DeniedRequest
+from restante.auth.denials import DeniedRequest, record_denial
 from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.errors import (
     DigestError,
@@ -349,7 +349,7 @@ def audit_denial(error: RestanteError, request: Request) -> None:
     """
     denial = _build_denial(error, request)
     if denial is not None:
-        app_state().denials.record(denial)
+        record_denial(app_state().database, denial)
 
 
 def _build_denial(error: RestanteError, request: Request) -> DeniedRequest | None:
@@ -358,18 +358,16 @@ def _build_denial(error: RestanteError, request: Request) -> DeniedRequest | Non
         # The caller has a valid token, but may not have the key.
         audit, name = build_audit_context(request, principal), type(error).__name__
         agent_id = principal.public_id
-        return DeniedRequest(audit, agent_id, name, agent_id, name, Action.SIGNATURE_REFUSE)
+        return DeniedRequest(audit, agent_id, agent_id, name, Action.SIGNATURE_REFUSE)
     if isinstance(error, Unauthenticated):
         from_doctor = request.headers.get("Authorization") == f"Bearer {INVALID_TOKEN}"
         if not error.presented or error.reason == EXPIRED or from_doctor:
             return None
-        kind = reason = f"invalid access token ({error.reason})"
-        if error.bearer is None:
-            kind = "token"  # One kind, so that varying a forged token adds no entries.
+        reason = f"invalid access token ({error.reason})"
     elif isinstance(error, InsufficientScope):
-        kind, reason = "scope", error.detail
+        reason = error.detail
     elif isinstance(error, OtherAgentPath):
-        kind = reason = "the URL belongs to another agent"
+        reason = "the URL belongs to another agent"
     else:
         return None
     principal_id = error.bearer if isinstance(error, Unauthenticated) else None
@@ -380,7 +378,7 @@ def _build_denial(error: RestanteError, request: Request) -> DeniedRequest | Non
         audit = AuditContext(
             Actor(ActorKind.CLIENT, principal_id), request.remote_addr, request_id(request)
         )
-    return DeniedRequest(audit, principal_id, kind, describe_route(request), reason)
+    return DeniedRequest(audit, principal_id, describe_route(request), reason)
 
 
 def describe_route(request: Request) -> str:

@@ -82,14 +82,19 @@ def oauth_error(error: str, description: str, status: int = 400, **headers: str)
     return response
 
 
+def render_rate_limit(error: RateLimited) -> Response:
+    """Build the OAuth error response for a caller that must wait."""
+    wait = str(error.retry_after_seconds)
+    return oauth_error("temporarily_unavailable", error.detail, 429, Retry_After=wait)
+
+
 def install_error_handlers(blueprint: Blueprint) -> None:
     """Render every error of the blueprint's routes in the OAuth format."""
 
     @blueprint.errorhandler(RestanteError)
     def _handle_restante_error(error: RestanteError) -> Response:
         if isinstance(error, RateLimited):
-            wait = str(error.retry_after_seconds)
-            return oauth_error("temporarily_unavailable", error.detail, 429, Retry_After=wait)
+            return render_rate_limit(error)
         status = 503 if isinstance(error, Overloaded | OutcomeUnknown) else 500
         return oauth_error("temporarily_unavailable", error.detail, status, Retry_After="1")
 

@@ -41,17 +41,22 @@ class _DeviceAuthorization(DeviceAuthorizationEndpoint[OAuthClient, Any]):
 
     def create_endpoint_response(self, oauth_request: AuthlibRequest) -> JsonResponse:
         client = self.authenticate_client(oauth_request)
-        return JsonResponse(_start_login(client.name))
+        return JsonResponse(_start_login(client))
 
 
-def _start_login(client: str) -> dict[str, Any]:
+def _start_login(client: OAuthClient) -> dict[str, Any]:
     session, attempt = current_session(), build_attempt(request)
-    count_device_login(session, attempt)
+    count_device_login(
+        session,
+        attempt,
+        authenticated=client.authenticated is not None,
+        from_web_page="Origin" in request.headers,
+    )
     check_login_audience(read_resource(), Audience.API)
     try:
         login = start_device_login(
             session,
-            client,
+            client.name,
             requested_scope=request.form.get("scope"),
             host=request.form.get("host"),
             user_agent=request.headers.get("User-Agent"),

@@ -28,18 +28,19 @@ from blueprints.oauth.clients import (
     oauth_error,
     read_credentials,
     reject_invalid_form,
+    render_rate_limit,
     verify_credentials,
 )
 from restante.audit.entries import Action
 from restante.auth.audiences import Audience, InvalidTarget, parse_resource
 from restante.auth.denials import (
     DeniedRequest,
-    check_oauth_limits,
     count_invalid_grant,
-    record_failed_client,
+    count_wrong_secret,
+    record_denial,
     record_token_denial,
 )
-from restante.errors import TenantSuspended
+from restante.errors import RateLimited, TenantSuspended
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
@@ -160,23 +161,21 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
     attempt = build_attempt(request)
 
     def run(session: Session) -> Response:
-        check_oauth_limits(session, attempt)
         g.session = session
         try:
             return work()
         except InvalidTarget as error:
             return _handle_oauth_error(InvalidTargetError(error.detail))
+        except RateLimited as error:
+            return render_rate_limit(error)
 
     try:
         return app_state().database.run(run)
     except TenantSuspended as error:
-        # This is not counted as a failure, which would lock out other tenants at the same address.
         if (client := error.bearer) is not None:
             reason = "the tenant is suspended"
-            denial = DeniedRequest(
-                attempt.audit, client, reason, client, reason, Action.TOKEN_REFUSE
-            )
-            app_state().denials.record(denial)
+            denial = DeniedRequest(attempt.audit, client, client, reason, Action.TOKEN_REFUSE)
+            record_denial(app_state().database, denial)
         return oauth_error("invalid_client", error.detail, 401, WWW_Authenticate=BASIC_CHALLENGE)
 
 
@@ -185,7 +184,11 @@ def _handle_oauth_error(error: OAuth2Error) -> Response:
     session, attempt = current_session(), build_attempt(request)
     text = error.description or "The server rejected the request."
     if error.error == "invalid_client":
-        record_failed_client(session, attempt)
+        reason = "client authentication failed"
+        record_token_denial(session, attempt.client, reason, audit=attempt.audit)
+        credentials = read_credentials(request)
+        if credentials.basic or credentials.assertion:
+            count_wrong_secret(session, attempt)
         return oauth_error(error.error, text, 401, WWW_Authenticate=BASIC_CHALLENGE)
     if error.error == "invalid_grant":
         count_invalid_grant(session, attempt)

@@ -12,6 +12,7 @@ import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 from sqlalchemy import RowMapping, bindparam, insert, select, update
@@ -19,11 +20,17 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import Action, AuditEntry
+from restante.context import context
 from restante.storage.application import join_transaction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, is_self_test, new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
-from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit_last
+from restante.storage.transaction import (
+    RetryTransaction,
+    TransactionLocal,
+    after_commit,
+    before_commit_last,
+)
 
 PLATFORM_CHAIN_ID = bytes(16)
 """The id of the chain for entries that belong to no tenant."""
@@ -38,7 +45,8 @@ def record(session: Session, *entries: AuditEntry) -> None:
     """Add entries that commit or roll back together with the session's transaction.
 
     They are written by its very last statements. Every audited change in a tenant needs the chain's
-    row, so its lock is held only for the duration of the commit.
+    row, so its lock is held only for the duration of the commit. A web process holds back repeated
+    entries, and `restante.audit.repeats` summarizes them.
     """
     session = join_transaction(session)
     _PENDING_ENTRIES.setdefault(session, []).extend(entries)
@@ -62,8 +70,19 @@ def entry_hash(row: Mapping[str, Any] | RowMapping) -> bytes:
 
 
 def _write_pending(session: Session) -> None:
-    chains: defaultdict[bytes, list[AuditEntry]] = defaultdict(list)
+    repeats, entries = context(session).audit_repeats, []
     for entry in _PENDING_ENTRIES.pop(session) or ():
+        if written := repeats is None or not repeats.is_repeat(entry):
+            entries.append(entry)
+        if repeats is not None:
+            after_commit(session, partial(repeats.count, entry, written=written))
+    append_entries(session, entries)
+
+
+def append_entries(session: Session, entries: Sequence[AuditEntry]) -> None:
+    """Lock the chains and write all of the entries now. Operations use `record` instead."""
+    chains: defaultdict[bytes, list[AuditEntry]] = defaultdict(list)
+    for entry in entries:
         if not is_self_test(entry.tenant_id):
             chains[entry.tenant_id or PLATFORM_CHAIN_ID].append(entry)
     for chain_id in sorted(chains):

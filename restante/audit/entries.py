@@ -209,6 +209,12 @@ class AuditEntry:
         object.__setattr__(self, "reason", _sanitize(self.reason, MAX_REASON_CHARACTERS))
 
 
+def abbreviate(text: str | None) -> str:
+    """Shorten a value that a stranger chose, so that it cannot displace the rest of a reason."""
+    cleaned = _sanitize(text, len(text or "") + len(REMOVED)) or ""
+    return cleaned if len(cleaned) <= 120 else f"{cleaned[:70]}…{cleaned[-49:]}"
+
+
 def _sanitize(text: str | None, limit: int) -> str | None:
     """Remove secrets and unprintable characters, and truncate. Return None if nothing remains."""
     if text is None:

@@ -2,10 +2,9 @@
 
 `RateLimiter` keeps a token bucket for each caller in the memory of one process.
 
-Failed attempts are counted in the database, over one minute and across all nodes. Secrets have 256
-bits, so these limits only bound the cost of guessing. A counter's subject must be something that
-the caller controls, such as their IP address or their own session. Otherwise an attacker could lock
-someone else out.
+Failed attempts are counted in the database, over one minute and across all nodes. Many callers can
+share an IP address, and secrets have 256 bits, so a secret is verified first and only a wrong one
+meets the limit. Only user codes are short enough to need `check_failure_limit` beforehand.
 """
 
 from __future__ import annotations
@@ -90,6 +89,20 @@ def get_network(address: str | None) -> str:
     if parsed.ipv4_mapped is not None:
         return str(parsed.ipv4_mapped)
     return str(IPv6Network((int(parsed) >> 64 << 64, 64)))
+
+
+def limit_attempts(session: Session, subject: str, *, limit: int = MAX_FAILURES) -> None:
+    """Count an attempt, or raise RateLimited if the subject has made `limit` within a minute."""
+    check_failure_limit(session, [subject], limit=limit)
+    count_failure(session, [subject])
+
+
+def limit_sign_in_guesses(session: Session, address: str | None) -> None:
+    """Count a sign-in that proved no identity. Raises RateLimited if the address has made too many.
+
+    Do not count other refusals, because the error would roll back their effects and audit entries.
+    """
+    limit_attempts(session, f"signin:{get_network(address)}")
 
 
 def check_failure_limit(

@@ -37,6 +37,7 @@ from restante_server.jobs.retention import RetentionJob
 from restante_server.jobs.rewind import detect_rewinds
 from restante_server.jobs.schedule import (
     ASSIGNMENTS_JOB,
+    AUDIT_JOB,
     CHECKPOINT_JOB,
     ESCALATIONS_JOB,
     KEY_ROTATION_JOB,
@@ -165,6 +166,7 @@ class Runtime:
                 PRESENCE_JOB.bind(self.database, state.presence),
                 READ_MARKS_JOB.bind(self.database, state.read_marks),
                 REFUSALS_JOB.bind(self.database, state.source_refusals),
+                AUDIT_JOB.bind(self.database, state.audit_repeats),
                 CHECKPOINT_JOB.bind(
                     self.database, state.settings.instance, state.settings.database_url
                 ),

@@ -22,6 +22,7 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from restante.accounts.projects import load_escalation_policies
 from restante.accounts.throttle import end_hours
+from restante.audit.repeats import RepeatSummarizer
 from restante.auth.access_tokens import Claims
 from restante.auth.server_keys import rotate_due_keys
 from restante.coordination.rerouting import due_assignments, run_timer
@@ -309,6 +310,19 @@ def flush_refusals(job: PeriodicJob, refusals: RefusalCounter) -> None:
         refusals.save(job.database)
 
 
+def save_audit_summaries(job: PeriodicJob, repeats: RepeatSummarizer) -> JobResult:
+    """Write the summaries of repeated audit entries when their window is over."""
+    return {"summaries": repeats.end_window(job.database) if repeats.is_due else 0}
+
+
+def flush_audit_summaries(job: PeriodicJob, repeats: RepeatSummarizer) -> None:
+    """Write the remaining summaries at shutdown."""
+    try:
+        repeats.end_window(job.database)
+    except TRANSIENT_ERRORS as error:
+        _warn("Could not save the summaries of repeated audit entries.", "summaries_lost", error)
+
+
 def advance_checkpoint(job: PeriodicJob, folder: Path, database_url: str) -> JobResult:
     """Advance a counter in the database and on disk, so that a restored backup is detected.
 
@@ -341,4 +355,5 @@ SWEEPER_JOB = JobSchedule("sweeper", 0.5, sweep_streams)
 PRESENCE_JOB = JobSchedule("presence", 1.0, save_presence)
 READ_MARKS_JOB = JobSchedule("read_marks", 0.5, save_read_marks, on_stop=flush_read_marks)
 REFUSALS_JOB = JobSchedule("source_refusals", 1.0, save_refusals, on_stop=flush_refusals)
+AUDIT_JOB = JobSchedule("audit_summaries", 5.0, save_audit_summaries, on_stop=flush_audit_summaries)
 CHECKPOINT_JOB = JobSchedule("watermark", 60.0, advance_checkpoint)

@@ -209,4 +209,4 @@ def test_failed_assertions_are_counted_per_address(carol: KeyClient) -> None:
     answer = forger.prove()
     assert answer.error == "429 temporarily_unavailable"
     assert 1 <= int(answer.headers["Retry-After"]) <= 60
-    assert elsewhere(carol).prove().status == 200
+    assert carol.prove().status == 200

@@ -38,12 +38,10 @@ from restante.auth.login.links import (
     inspect_link,
     is_recovery_link,
     sign_in_by_link,
-    sign_in_rate_limit_keys,
 )
 from restante.auth.login.oidc_users import list_other_operators, switch_to_operator
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.auth.login.sessions import end_session, resume_session
-from restante.auth.rate_limits import check_failure_limit
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state, run_in_db_session
 
@@ -126,7 +124,6 @@ def confirm(secret: str) -> Response:
     check_public_request(None)
 
     def render_link(session: Session) -> Response:
-        check_failure_limit(session, sign_in_rate_limit_keys(request.remote_addr))
         operator = inspect_link(session, secret)
         if isinstance(operator, LinkRejected):
             return _render_invalid_link(operator)

@@ -37,7 +37,9 @@ from restante.auth.login.sessions import (
     enter_sudo_mode,
     revoke_all_sessions,
 )
-from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
+from restante.auth.rate_limits import (
+    limit_sign_in_guesses,
+)
 from restante.errors import RestanteError
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
@@ -215,17 +217,13 @@ def sign_in_by_link(
 ) -> str | LinkRejected:
     """Consume a link, create a session and return its new cookie value.
 
-    The session whose cookie value is `replaces` is ended. A rejected link is audited and counted
-    against the IP address.
+    The session whose cookie value is `replaces` is ended. A rejected link is audited.
 
     Raises:
-        RateLimited: The IP address has had 20 failures within a minute.
+        RateLimited: The link is unknown, and the IP address has had 20 failures within a minute.
     """
-    subjects = sign_in_rate_limit_keys(audit.address)
-    check_failure_limit(session, subjects)
     user = consume_link(session, secret)
     if isinstance(user, LinkRejected):
-        count_failure(session, subjects)
         _record_rejection(session, user, audit)
         return user
     if replaces is not None:
@@ -246,26 +244,21 @@ def reauthenticate_by_link(
 
     Another operator's link or a recovery link is rejected without being consumed.
     """
-    check_failure_limit(session, sign_in_rate_limit_keys(audit.address))
     result = inspect_link(session, secret)
     if isinstance(result, Operator):
         fits = result.id == signed_in.operator.id and not is_recovery_link(session, secret)
         unknown = LinkRejected(LinkRejectionReason.UNKNOWN, result)
         result = consume_link(session, secret) if fits else unknown
     if isinstance(result, LinkRejected):
-        count_failure(session, sign_in_rate_limit_keys(audit.address))
         _record_rejection(session, result, audit)
         return result
     return enter_sudo_mode(session, signed_in, method=_load_method(session, secret), audit=audit)
 
 
-def sign_in_rate_limit_keys(address: str | None) -> list[str]:
-    """Return the counters that a failed sign-in from this IP address increments."""
-    return [f"signin:{get_network(address)}"]
-
-
 def _record_rejection(session: Session, rejection: LinkRejected, audit: AuditContext) -> None:
     user = rejection.operator
+    if user is None:
+        limit_sign_in_guesses(session, audit.address)
     record(
         session,
         AuditEntry(

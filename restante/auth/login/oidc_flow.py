@@ -17,7 +17,6 @@ from urllib.parse import urlencode, urlsplit
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import AuditContext
-from restante.auth.login.links import sign_in_rate_limit_keys
 from restante.auth.login.oidc_claims import Claims, OidcIdentity, needs_userinfo, parse_identity
 from restante.auth.login.oidc_client import (
     InvalidIdToken,
@@ -44,13 +43,16 @@ from restante.auth.login.oidc_users import (
     sign_in_identity,
 )
 from restante.auth.login.sessions import resume_session
-from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
+from restante.auth.rate_limits import (
+    get_network,
+    limit_attempts,
+)
 from restante.crypto import Encryptor
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.oidc")
 MAX_LOGIN_STARTS = 60
-"""The limit on new logins per IP address and minute. Each stores a row for ten minutes."""
+"""The limit on new logins per minute, by session or IP address. Each stores a row for ten minutes."""
 _MAX_CODE_LENGTH = 4096
 _ASK_FOR_AUTH_TIME = {"max_age": str(365 * 86_400)}
 """Any `max_age` obliges the provider to send `auth_time` (OpenID Connect Core, section 3.1.2.1)."""
@@ -181,9 +183,6 @@ class OidcFlow:
     def _create_state(
         self, session: Session, visit: BrowserRequest, return_path: str, *, sudo: bool
     ) -> LoginSecrets | LoginFailed:
-        subjects = [f"departure:{get_network(visit.audit.address)}"]
-        check_failure_limit(session, subjects, limit=MAX_LOGIN_STARTS)
-        count_failure(session, subjects)
         session_id = None
         if sudo:
             signed_in = (
@@ -194,6 +193,8 @@ class OidcFlow:
             if signed_in is None:
                 return LoginFailed(OidcFailure.SESSION_OVER)
             session_id = signed_in.session_id
+        caller = session_id.hex() if session_id else get_network(visit.audit.address)
+        limit_attempts(session, f"departure:{caller}", limit=MAX_LOGIN_STARTS)
         return create_login_state(
             session,
             self._encryptor,
@@ -205,7 +206,6 @@ class OidcFlow:
     def _consume_state(
         self, session: Session, visit: BrowserRequest, response: AuthorizationResponse
     ) -> LoginState | LoginFailed:
-        check_failure_limit(session, sign_in_rate_limit_keys(visit.audit.address))
         login_state = consume_login_state(
             session, self._encryptor, state=response.state, browser=visit.browser
         )

@@ -8,8 +8,8 @@ If groups are configured, they alone decide. A user in no mapped group cannot si
 is created at the first sign-in, and a changed role applies from the next sign-in or
 re-authentication.
 
-Every failed login is audited. It also counts against the IP address, unless the provider failed or
-denied it.
+Every failed login is audited. It also counts against the IP address, unless the provider failed,
+denied it or identified the user.
 """
 
 from __future__ import annotations
@@ -36,7 +36,6 @@ from restante.accounts.operators import (
 from restante.accounts.tenants import find_tenant
 from restante.audit.chain import record
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry, AuditOutcome
-from restante.auth.login.links import sign_in_rate_limit_keys
 from restante.auth.login.oidc_claims import OidcIdentity
 from restante.auth.login.oidc_settings import GroupMapping
 from restante.auth.login.oidc_state import InvalidState, LoginState
@@ -49,7 +48,7 @@ from restante.auth.login.sessions import (
     resume_session,
     switch_operator,
 )
-from restante.auth.rate_limits import count_failure
+from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import operator, operator_session, sign_in_link
@@ -473,8 +472,8 @@ def reject_login(
     note: str | None = None,
 ) -> LoginFailed:
     """Audit and count a failed login. `note` adds details for the audit log only."""
-    if failure not in _NOT_COUNTED:
-        count_failure(session, sign_in_rate_limit_keys(audit.address))
+    if identity is None and failure not in _NOT_COUNTED:
+        limit_sign_in_guesses(session, audit.address)
     description = _AUDIT_REASONS[failure] if note is None else f"{_AUDIT_REASONS[failure]}: {note}"
     record(
         session,

@@ -24,7 +24,6 @@ from restante.accounts.operators import Operator, get_operator, lock_operator, m
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
 from restante.auth.login import passkeys
-from restante.auth.login.links import sign_in_rate_limit_keys
 from restante.auth.login.passkey_challenges import (
     CHALLENGE_LIFETIME,
     Ceremony,
@@ -40,7 +39,9 @@ from restante.auth.login.sessions import (
     enter_sudo_mode,
     resume_session,
 )
-from restante.auth.rate_limits import check_failure_limit, count_failure
+from restante.auth.rate_limits import (
+    limit_sign_in_guesses,
+)
 from restante.errors import NotFound
 from restante.permissions.roles import SudoRequired
 
@@ -88,8 +89,7 @@ class _Rejected(Exception):
 class RelyingParty:
     """The server's side of WebAuthn. Its origin and id come from the public URL only.
 
-    The methods that take a response raise RateLimited after 20 failures from one IP address within
-    a minute.
+    After 20 failures from one IP address within a minute, an invalid response raises RateLimited.
     """
 
     def __init__(self, public_url: str, secret_keys: Sequence[str]) -> None:
@@ -157,7 +157,6 @@ class RelyingParty:
         if not signed_in.in_sudo_mode:
             raise SudoRequired
         name = passkeys.check_passkey_name(name)
-        check_failure_limit(session, sign_in_rate_limit_keys(audit.address))
         # A recovery holds this lock too, so a session that it ends cannot leave a passkey behind.
         owner = lock_operator(session, signed_in.operator.id)
         if resume_session(session, response.cookie, extend=False) is None:
@@ -182,7 +181,6 @@ class RelyingParty:
 
         The session whose cookie value is `replaces` is ended.
         """
-        check_failure_limit(session, sign_in_rate_limit_keys(audit.address))
         try:
             owner = self._authenticate(session, response, None)
         except _Rejected as rejected:
@@ -209,7 +207,6 @@ class RelyingParty:
         audit: AuditContext,
     ) -> str | PasskeyFailure:
         """Enter sudo mode with one of the operator's own passkeys. Return the new cookie value."""
-        check_failure_limit(session, sign_in_rate_limit_keys(audit.address))
         try:
             self._authenticate(session, response, signed_in.operator)
         except _Rejected as rejected:
@@ -325,7 +322,8 @@ def _record_rejection(
     owner: Operator | None,
     audit: AuditContext,
 ) -> PasskeyFailure:
-    count_failure(session, sign_in_rate_limit_keys(audit.address))
+    if failure not in (PasskeyFailure.COUNTER, PasskeyFailure.LOCKED_OUT):
+        limit_sign_in_guesses(session, audit.address)
     tenant_id, target = (None, None) if owner is None else (owner.tenant_id, owner.public_id)
     record(
         session, AuditEntry(tenant_id, audit, action, target, AuditOutcome.REFUSED, failure.value)

@@ -14,7 +14,7 @@ from restante.accounts.grants import get_grants
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action, AuditEntry, abbreviate
 from restante.auth.audiences import Audience
 from restante.auth.oauth.device_approval import require_agent
 from restante.auth.oauth.public_clients import PublicClient
@@ -44,7 +44,7 @@ class LoginRequest:
 
     def describe(self) -> str:
         """Return the client and the redirect's host, for the audit log."""
-        return f"{self.client.client_id} at {self.redirect_host}"
+        return f"{abbreviate(self.client.client_id)} at {abbreviate(self.redirect_host)}"
 
 
 @dataclass(frozen=True, slots=True)

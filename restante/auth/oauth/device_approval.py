@@ -22,7 +22,14 @@ from sqlalchemy.orm import Session
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.entries import (
+    IN_PROCESS,
+    Action,
+    AuditContext,
+    AuditEntry,
+    AuditOutcome,
+    abbreviate,
+)
 from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
 from restante.context import UserCodeHasher, context
 from restante.crypto import derive_key
@@ -158,11 +165,11 @@ def find_device_request(
             the tenant 200.
     """
     require(operator.role, Permission.DEVICES_APPROVE)
+    tenant_subject = f"user_code:{(operator.tenant_id or b'').hex()}"
     subjects = [f"user_code:{encode_id(Prefix.OPERATOR, operator.id)}"]
     if audit.address is not None:
-        subjects.append(f"user_code:{get_network(audit.address)}")
+        subjects.append(f"{tenant_subject}:{get_network(audit.address)}")
     check_failure_limit(session, subjects, limit=MAX_WRONG_CODES)
-    tenant_subject = f"user_code:{(operator.tenant_id or b'').hex()}"
     check_failure_limit(session, [tenant_subject], limit=MAX_WRONG_CODES_PER_TENANT)
     codes = get_user_codes(session)
     row = (
@@ -358,7 +365,7 @@ def _find_agent_name(session: Session, principal_id: bytes | None) -> str | None
 
 
 def _describe_location(request: DeviceRequest) -> str:
-    return " at ".join(filter(None, (request.host or "a device", request.address)))
+    return " at ".join(filter(None, (abbreviate(request.host) or "a device", request.address)))
 
 
 _AGENT = PrincipalKind.AGENT.value

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from sqlalchemy import select
 from werkzeug.test import TestResponse
@@ -184,20 +186,26 @@ def test_invalid_grants_are_rate_limited_per_address(login: Login) -> None:
     token = log_in(login).json["refresh_token"]
     for _ in range(MAX_INVALID_GRANTS):
         assert error(refresh(login, "rstr_guess")) == (400, "invalid_grant")
-    response = refresh(login, token)
+    response = refresh(login, "rstr_guess")
     assert error(response) == (429, "temporarily_unavailable")
     assert 1 <= int(response.headers["Retry-After"]) <= 60
-    form = {"grant_type": "refresh_token", "refresh_token": token}
-    form["client_id"] = public_id(login.bob)
-    elsewhere = {"REMOTE_ADDR": "192.0.2.7"}
-    response = login.server.client.post("/oauth/token", data=form, environ_base=elsewhere)
-    assert response.status_code == 200
+    newest = refresh(login, token).json["refresh_token"]
+    assert refresh(login, token, ANY_AGENT).status_code == 429
+    login.pass_time(61)
+    assert error(refresh(login, newest)) == (400, "invalid_grant"), "the reuse ended the login"
 
 
 def test_device_logins_are_limited_per_minute(login: Login) -> None:
+    """Web pages and authenticated clients do not share the limit of their address."""
+    client_id = public_id(login.bob)
+    send = partial(
+        login.server.client.post, "/oauth/device_authorization", data={"client_id": client_id}
+    )
+    assert send(headers={"Origin": "https://evil.example"}).status_code == 200
     for _ in range(MAX_DEVICE_LOGINS):
         assert begin(login).status_code == 200
     assert error(begin(login)) == (429, "temporarily_unavailable")
+    assert send(auth=(client_id, login.bob.client_secret)).status_code == 200
     login.pass_time(61)
     assert begin(login).status_code == 200
 

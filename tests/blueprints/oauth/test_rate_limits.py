@@ -74,8 +74,8 @@ def test_address_limit_is_shared_across_nodes(worlds: tuple[World, World], addre
         assert request_token(worlds[number % 2], unknown_id("agt"), "x", there).status_code == 401
     for world in worlds:
         there = address.format(99 if of_one_network else 7)
-        assert request_token(world, alice.id, alice.secret, there).status_code == 429
-        assert request_token(world, alice.id, alice.secret, "198.51.100.1").status_code == 200
+        assert request_token(world, alice.id, "wrong", there).status_code == 429
+        assert request_token(world, alice.id, alice.secret, there).status_code == 200
 
 
 def test_user_code_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> None:
@@ -108,7 +108,7 @@ def test_sign_in_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> No
     assert statuses == [statuses[0]] * MAX_FAILURES + [429, 429]
     assert statuses[0] in (404, 410)
     for world in worlds:
-        browser = Browser(world, "198.51.100.1")
+        browser = Browser(world, "192.0.2.9")
         assert browser.get(f"/sign-in/{good}").status_code == 200
 
 
@@ -185,6 +185,7 @@ def test_wrong_user_codes_of_one_tenant_do_not_lock_out_another(
 ) -> None:
     world = worlds[0]
     monkeypatch.setattr("restante.auth.oauth.device_approval.MAX_WRONG_CODES_PER_TENANT", 2)
+    monkeypatch.setattr("restante.auth.oauth.device_approval.MAX_WRONG_CODES", 2)
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", role=Role.TENANT_ADMIN)
     admin = signed_in(world, role=Role.TENANT_ADMIN)

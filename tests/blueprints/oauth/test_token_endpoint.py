@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
@@ -292,27 +293,20 @@ def test_internal_error_leaks_no_details(server: Server, monkeypatch: pytest.Mon
     assert "secret detail" not in response.text
 
 
-def test_failed_attempts_block_only_the_address_and_expire(server: Server) -> None:
+def test_failure_limit_applies_only_to_wrong_secrets_and_expires(server: Server) -> None:
     """JO-056."""
     tenant = server.tenant()
     tenant.project("p1")
-    bob, eve = tenant.agent("bob", "agent:p1:read"), tenant.agent("eve", "agent:p1:read")
+    bob = tenant.agent("bob", "agent:p1:read")
     wrong = {"Authorization": basic(public_id(bob), "wrong")}
+    guess = partial(server.client.post, "/oauth/token", data=FORM, headers=wrong)
+    assert guess(data=FORM | {"client_id": "x"}, headers={}).status_code == 401
     for _ in range(MAX_FAILURES):
-        response = server.client.post("/oauth/token", data=FORM, headers=wrong)
-        assert response.status_code == 401
-    response = server.ask(bob)
+        assert guess().status_code == 401
+    response = guess()
     assert response.status_code == 429
     assert 1 <= int(response.headers["Retry-After"]) <= 60
     assert response.mimetype == "application/json"
-    # The limit applies to the address, not to the client.
-    assert server.ask(eve).status_code == 429
-    elsewhere = {"REMOTE_ADDR": "192.0.2.7"}
-    right = {"Authorization": basic(public_id(eve), eve.client_secret)}
-    response = server.client.post("/oauth/token", data=FORM, headers=right, environ_base=elsewhere)
-    assert response.status_code == 200
-    right = {"Authorization": basic(public_id(bob), bob.client_secret)}
-    response = server.client.post("/oauth/token", data=FORM, headers=right, environ_base=elsewhere)
-    assert response.status_code == 200
-    server.state.database.clock_offset = timedelta(seconds=61)
     assert server.ask(bob).status_code == 200
+    server.state.database.clock_offset = timedelta(seconds=61)
+    assert guess().status_code == 401

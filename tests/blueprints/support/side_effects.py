@@ -22,12 +22,8 @@ class ChangeWatcher:
 
     world: World
     rows: Rows = field(init=False)
-    minutes: float = 0.0
 
     def __post_init__(self) -> None:
-        refusals = self.world.state.denials
-        for rates in (refusals._per_caller, refusals._per_network, refusals._all_anonymous):
-            rates._clock = lambda: self.minutes * 60
         self.rows = self._rows()
 
     @contextmanager
@@ -41,8 +37,8 @@ class ChangeWatcher:
 
     @contextmanager
     def audits(self, number: int, what: object) -> Iterator[None]:
-        """Start a new rate limit window and assert that `number` audit entries are added."""
-        self.minutes += 1
+        """Start a new window for repeats and assert that `number` audit entries are added."""
+        self.world.state.audit_repeats.end_window(self.world.state.database)
         before = self._entries()
         yield
         assert self._entries() - before == number, what

@@ -244,12 +244,8 @@ def test_address_is_rate_limited_after_20_wrong_links(
     for number in range(20):
         guess = database.run(lambda s, n=number: sign_in_by_link(s, f"rstl_{n}", audit=FROM))
         assert guess == LinkRejected(LinkRejectionReason.UNKNOWN)
-    good = link(database, who)
     with pytest.raises(RateLimited):
-        database.run(lambda s: sign_in_by_link(s, good, audit=FROM))
-    elsewhere = AuditContext(FROM.actor, "192.0.2.8")
-    assert isinstance(database.run(lambda s: sign_in_by_link(s, good, audit=elsewhere)), str)
-    later(database, seconds=61)
+        database.run(lambda s: sign_in_by_link(s, "rstl_guess", audit=FROM))
     signed_in(database, who)
 
 

@@ -163,14 +163,13 @@ def test_next_url_is_limited_to_console_pages(visitor: Visitor, wanted: str) -> 
     assert back.headers["Location"] == "/overview"
 
 
-def test_state_guessing_is_rate_limited_per_address(visitor: Visitor, world: World) -> None:
+def test_state_guessing_is_rate_limited_per_address(visitor: Visitor) -> None:
     params = visitor.provider.approve(visitor.leave())
     for number in range(20):
         assert visitor.come_back({"code": "x", "state": f"guess-{number}"}).status_code == 400
-    limited = visitor.come_back(params)
+    limited = visitor.come_back({"code": "x", "state": "guess"})
     assert limited.status_code == 429
     assert int(limited.headers["Retry-After"]) > 0
-    world.pass_time(61)
     assert visitor.come_back(params).status_code == 303
 
 

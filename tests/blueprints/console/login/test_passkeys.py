@@ -265,7 +265,8 @@ def test_another_operators_passkey_does_not_confirm(
 def test_failed_sign_ins_are_rate_limited(world: World, key: Authenticator) -> None:
     form = PasskeyForm.open(Browser(world), "/sign-in")
     assert {form.submit("{}").status_code for _ in range(20)} == {403}
-    assert form.submit(key.get(form.fetch_options())).status_code == 429
+    assert form.submit("{}").status_code == 429
+    assert form.submit(key.get(form.fetch_options())).status_code == 303
 
 
 def test_disabled_operator_and_suspended_tenant_cannot_sign_in(
