@@ -84,7 +84,7 @@ def test_jo_056_secret_guessing_is_rate_limited(alice: Attacker) -> None:
         statuses.append(answer.status)
     assert statuses == [401] * MAX_FAILURES + [429] * (30 - MAX_FAILURES)
     entries = alice.arena.audited("token.refuse", alice.id)
-    assert len(entries) == 1
+    assert len(entries) in (1, 2), "one from each worker that was asked"
     assert {(e.actor_kind, e.actor_id, e.address) for e in entries} == {
         ("client", alice.id, alice.address)
     }

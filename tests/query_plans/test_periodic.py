@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import delete, insert, update
 
+from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.auth.access_tokens import Claims
 from restante.auth.login.sessions import Watcher
 from restante.notifications import tailer
@@ -145,6 +146,7 @@ def give_jobs_work(state: AppState, mail: Mailbox) -> None:
     checked.heartbeat_at = console.heartbeat_at = swept.sweep_at = 0
     swept.heartbeat_at = float("inf")
     state.presence.record(mail.id)
+    state.audit_repeats._unsaved.append(AuditEntry(None, SERVER, Action.SCHEDULE_PAUSE))
     state.source_refusals._keep({(new_id(), Outcome.BAD_SIGNATURE): _Unsaved(1, "")})
     state.console_changes.record(mail.tenant.id, [Topic.FIGURES])
     hook = {

@@ -153,5 +153,4 @@ def test_agents_write_scope_cannot_assign_grants(world: World, alice: Caller) ->
     refused = replace_grants(maker, alice, *verbs("main"))
     assert (refused.status_code, refused.json["required_scope"]) == (403, "tenant:grants:write")
     reported = [action for action, _, _ in audited(world, by=maker)]
-    # A second refusal of the same kind within a minute is not audited.
-    assert sorted(reported) == ["agent.create", "grant.assign", "request.refuse"]
+    assert sorted(reported) == ["agent.create", "grant.assign", "request.refuse", "request.refuse"]

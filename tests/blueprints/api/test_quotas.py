@@ -61,7 +61,7 @@ def test_removing_an_agent_frees_the_rooms_that_nobody_else_uses(
     shared = alice.post("rooms", room | {"members": ["bob"]}).json["room_id"]
     assert boss.post(f"admin/agents/{alice.id}/remove").status_code == 200
     assert [bob.post("rooms", room).status_code for _ in range(2)] == [201, 429]
-    assert [member["agent_id"] for member in bob.get(f"rooms/{shared}").json["members"]] == [bob.id]
+    assert bob.get(f"rooms/{shared}").json["members"] == [bob.id]
 
 
 def test_each_count_quota_refuses_the_object_after_the_last(world: World, boss: Caller) -> None:

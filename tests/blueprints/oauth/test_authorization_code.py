@@ -60,6 +60,7 @@ def test_rejected_redemption_changes_nothing(
     ]
     for overrides in attempts:
         assert get_error(client.redeem(code, **overrides)) == (400, "invalid_grant"), overrides
+        world.state.audit_repeats.end_window(world.state.database)
     assert actions(world).count(("token.refuse", "refused")) == len(attempts)
     assert get_error(client.redeem(code, resource="https://a.example")) == (400, "invalid_target")
     assert get_error(client.redeem(code, client_id=None)) == (401, "invalid_client")

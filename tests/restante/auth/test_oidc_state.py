@@ -155,7 +155,13 @@ def test_login_replaces_the_previous_session(database: TestDatabase, tenant: Ten
 
     def enter(session: object, before: str | None) -> LoginSucceeded | LoginFailed:
         return sign_in_identity(
-            session, PERSON, groups=None, return_path="/account", audit=FROM, replaces=before
+            session,
+            PERSON,
+            groups=None,
+            return_path="/account",
+            audit=FROM,
+            replaces=before,
+            authenticated_ago=timedelta(0),
         )
 
     first = database.run(lambda s: enter(s, None))

@@ -167,7 +167,9 @@ def test_jo_082_all_invalid_codes_get_the_same_page(
     pages.append(normalize_page(browser, over.user_code))
     assert set(pages) == {pages[0]}
     assert "Code not found" in pages[0]
-    assert actions(world).count(("device.refuse", "refused")) == 6
+    assert actions(world).count(("device.refuse", "refused")) == 1
+    world.state.audit_repeats.end_window(world.state.database)
+    assert audit_entries(world)[-1].reason.startswith("5 more")
     assert not [e for e in audit_entries(world) if foreign.user_code in repr(e)]
 
 
