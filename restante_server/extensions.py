@@ -25,6 +25,7 @@ from restante.accounts.origins import AllowedOrigins
 from restante.audit.repeats import RepeatSummarizer
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Authenticator
+from restante.auth.denials import DenialRecorder
 from restante.auth.login.oidc_client import OidcProvider
 from restante.auth.login.oidc_flow import OidcFlow
 from restante.auth.login.relying_party import RelyingParty
@@ -128,6 +129,7 @@ class AppState:
     Attributes:
         signing_keys: The keys with which clients sign their requests.
         tenant_limiter: Counts each tenant's requests and streams against its quotas.
+        denials: Writes denied requests to the audit log.
         audit_repeats: Summarizes repeated audit entries.
         hub: Delivers notifications to the subscribers in this process.
         streams: The open SSE streams of agents (doorbells) and of A2A tasks.
@@ -156,6 +158,7 @@ class AppState:
     origins: AllowedOrigins
     rate_limiter: RateLimiter
     tenant_limiter: TenantLimiter
+    denials: DenialRecorder
     audit_repeats: RepeatSummarizer
     hub: Hub
     streams: OpenStreams[Claims]
@@ -206,6 +209,7 @@ def install(app: Flask, settings: Settings) -> AppState:
         origins=AllowedOrigins(database),
         rate_limiter=RateLimiter(settings.rate_limit_per_second),
         tenant_limiter=TenantLimiter(),
+        denials=DenialRecorder(database, audit_repeats),
         audit_repeats=audit_repeats,
         hub=hub,
         streams=OpenStreams(

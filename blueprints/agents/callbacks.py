@@ -34,7 +34,7 @@ from blueprints.api.fields import (
 from blueprints.api.parsing import idempotency_key
 from blueprints.api.schemas import TimestampText
 from restante.audit.entries import Action
-from restante.auth.denials import DeniedRequest, record_denial
+from restante.auth.denials import DeniedRequest
 from restante.egress.url import Target
 from restante.errors import (
     CallbackConflict,
@@ -275,7 +275,7 @@ def _check_url_and_audit(call: ApiRequest, url: str) -> Target:
         )
         reason, route = describe_url_error(error), describe_route(call.http_request)
         action = Action.CALLBACK_REGISTER
-        record_denial(state.database, DeniedRequest(audit, caller_id, route, reason, action))
+        state.denials.record(DeniedRequest(audit, caller_id, route, reason, action))
         raise
 
 

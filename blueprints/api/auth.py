@@ -24,7 +24,7 @@ from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import EXPIRED, Claims
 from restante.auth.audiences import Audience
 from restante.auth.authenticator import Caller
-from restante.auth.denials import DeniedRequest, record_denial
+from restante.auth.denials import DeniedRequest
 from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.errors import (
     DigestError,
@@ -349,7 +349,7 @@ def audit_denial(error: RestanteError, request: Request) -> None:
     """
     denial = _build_denial(error, request)
     if denial is not None:
-        record_denial(app_state().database, denial)
+        app_state().denials.record(denial)
 
 
 def _build_denial(error: RestanteError, request: Request) -> DeniedRequest | None:

@@ -37,7 +37,6 @@ from restante.auth.denials import (
     DeniedRequest,
     count_invalid_grant,
     count_wrong_secret,
-    record_denial,
     record_token_denial,
 )
 from restante.errors import RateLimited, TenantSuspended
@@ -175,7 +174,7 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
         if (client := error.bearer) is not None:
             reason = "the tenant is suspended"
             denial = DeniedRequest(attempt.audit, client, client, reason, Action.TOKEN_REFUSE)
-            record_denial(app_state().database, denial)
+            app_state().denials.record(denial)
         return oauth_error("invalid_client", error.detail, 401, WWW_Authenticate=BASIC_CHALLENGE)
 
 

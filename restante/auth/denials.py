@@ -10,7 +10,7 @@ counter per client would let anyone lock a client out.
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from sqlalchemy import select
 from sqlalchemy.exc import DBAPIError
@@ -19,15 +19,18 @@ from sqlalchemy.orm import Session
 from restante.accounts.enrollment import parse_client_id
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.repeats import RepeatSummarizer
 from restante.auth.rate_limits import (
     get_network,
     limit_attempts,
 )
+from restante.cache import LRUCache
 from restante.errors import RestanteError
 from restante.storage.tables.accounts import principal
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.identity")
+MAX_CACHED_CALLERS = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,28 +51,50 @@ class DeniedRequest:
     action: Action = Action.REQUEST_REFUSE
 
 
-def record_denial(database: Database, denial: DeniedRequest) -> None:
-    """Audit a denied request in a transaction of its own. A failed write is logged, not raised."""
-    entry = AuditEntry(
-        None, denial.audit, denial.action, denial.target, AuditOutcome.REFUSED, denial.reason
-    )
-    repeats = database.context.audit_repeats
-    if denial.caller_id is None and repeats is not None and repeats.is_repeat(entry):
-        repeats.count(entry, written=False)  # A flood of forged tokens needs no transactions.
-        return
-    try:
-        database.run(
-            lambda s: record(s, replace(entry, tenant_id=_find_tenant_id(s, denial.caller_id)))
+class DenialRecorder:
+    """A writer of audit entries for denied requests. A repeated denial runs no statement."""
+
+    def __init__(self, database: Database, repeats: RepeatSummarizer) -> None:
+        self._database = database
+        self._repeats = repeats
+        self._tenant_ids: LRUCache[str, bytes] = LRUCache(MAX_CACHED_CALLERS)
+
+    def record(self, denial: DeniedRequest) -> None:
+        """Audit a denial in a transaction of its own. A failed write is logged, not raised."""
+        try:
+            self._record(denial)
+        except (RestanteError, DBAPIError) as error:
+            log.warning(
+                "Could not write a denied request to the audit log.",
+                extra={
+                    "verb": "refusal_not_audited",
+                    "request_id": denial.audit.request_id,
+                    "cause": type(error).__name__,
+                },
+            )
+
+    def _record(self, denial: DeniedRequest) -> None:
+        tenant_id = None if denial.caller_id is None else self._load_tenant_id(denial.caller_id)
+        entry = AuditEntry(
+            tenant_id,
+            denial.audit,
+            denial.action,
+            denial.target,
+            AuditOutcome.REFUSED,
+            denial.reason,
         )
-    except (RestanteError, DBAPIError) as error:
-        log.warning(
-            "Could not write a denied request to the audit log.",
-            extra={
-                "verb": "refusal_not_audited",
-                "request_id": denial.audit.request_id,
-                "cause": type(error).__name__,
-            },
-        )
+        if self._repeats.is_repeat(entry):
+            self._repeats.count(entry, written=False)
+        else:
+            self._database.run(lambda session: record(session, entry))
+
+    def _load_tenant_id(self, caller_id: str) -> bytes | None:
+        tenant_id = self._tenant_ids.get(caller_id)
+        if tenant_id is None and (
+            tenant_id := self._database.run(lambda s: _find_tenant_id(s, caller_id))
+        ):
+            self._tenant_ids.put(caller_id, tenant_id)
+        return tenant_id
 
 
 MAX_INVALID_GRANTS = 100
