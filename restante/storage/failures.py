@@ -30,18 +30,29 @@ _CODES = {
     # Lock wait timeout, deadlock, NOWAIT, record changed (MariaDB's snapshot isolation), table
     # definition changed, and write conflicts or failed certification in a cluster.
     Refusal.CONFLICT: (1205, 1213, 3572, 1020, 1412, 1180, 3100, 3101),
-    Refusal.READ_ONLY: (*WRITE_REJECTED_CODES, 1036, 1792, 1874),
-    # Disk full, table full, error writing a file, undo log or temporary space full.
-    Refusal.DISK_FULL: (1021, 1114, 1026, 3019, 3675),
+    # A read-only server, table, transaction, storage engine or database, and forced recovery.
+    Refusal.READ_ONLY: (*WRITE_REJECTED_CODES, 1036, 1792, 1874, 3989, 1881),
+    # Disk full, table or index full, error writing a file, undo log or temporary space full.
+    Refusal.DISK_FULL: (1021, 1114, 4139, 1026, 3019, 3675, 1878),
     Refusal.LIMIT: (1040, 1203, 1226),
     Refusal.DENIED: (1044, 1142, 1143),
     Refusal.UNAVAILABLE: (
         *(1053, 1077, 1152, 1184, 1927, 3169, 4031),  # Shutdown, or a killed or idle session.
         *(1028, 1317, 1969, 3024),  # The statement was killed or timed out.
         *(1037, 1038, 1041, 1135, 1197, 1206, 1637, 3170),  # Out of memory, threads or locks.
-        *(1004, 1015, 1016, 1024, 1030, 1598),  # A file or the binary log cannot be used.
-        *(1129, 1130, 1820, 1862, 3118, 3955, 4151),  # The host or account is blocked or expired.
-        *(1047, 3032),  # The node is not ready, or is in offline mode.
+        *(1705, 3015, 3044, 3950, 4081, 4082),  # A cache, the engine or a session is out of memory.
+        *(
+            1004,
+            1015,
+            1016,
+            1024,
+            1030,
+            1598,
+            1810,
+            1811,
+        ),  # A file or the binary log cannot be used.
+        *(1129, 1130, 1820, 1862, 3118, 3955, 4150, 4151),  # A blocked or expired host or account.
+        *(1047, 3032, 3168, 6400, 6401),  # The node is not ready, or is in offline mode.
         1105,  # "Unknown error", which Vitess and Aurora use for their own failures.
     ),
 }
@@ -55,8 +66,11 @@ _BY_SQLSTATE_PREFIX = {
     **dict.fromkeys(("08", "28", "70", "HY001", "HY008", "HYT"), Refusal.UNAVAILABLE),
 }
 _BY_SQLITE_CODE = {
-    **dict.fromkeys((sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED), Refusal.CONFLICT),
+    **dict.fromkeys(
+        (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_PROTOCOL), Refusal.CONFLICT
+    ),
     sqlite3.SQLITE_READONLY: Refusal.READ_ONLY,
+    sqlite3.SQLITE_PERM: Refusal.DENIED,
     sqlite3.SQLITE_FULL: Refusal.DISK_FULL,
     **dict.fromkeys(
         (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_NOMEM), Refusal.UNAVAILABLE

@@ -228,6 +228,30 @@ def test_read_only_server_is_not_ready(managed: ManagedServer, *, administrator:
         assert world.client.get("/health/ready").status_code == 200
 
 
+def test_server_that_takes_no_writes_gives_503(managed: ManagedServer, backend: str) -> None:
+    switches = ["SET GLOBAL read_only"]
+    if backend == "mysql":
+        switches += ["SET GLOBAL offline_mode", "ALTER DATABASE mail READ ONLY"]
+    url = managed.url(managed.create_user())
+    with open_world(url, {}, populate=False) as world, managed.server.connect() as administrator:
+        world.tenant("refused", "main")
+        agent = world.agent("refused", "agent", verbs("main"))
+        for switch in switches:
+            agent.publish(agent)
+            administrator.query(f"{switch} = 1")
+            try:
+                responses = [
+                    agent.post("A/events", {"project": "main", "type": "t", "payload": {}}),
+                    agent.post("A/inbox/claim", {}),
+                    agent.call("PUT", "A/memory/main/k", json={"value": 1}),
+                    world.client.get("/health/ready"),
+                ]
+            finally:
+                administrator.query(f"{switch} = 0")
+            assert [response.status_code for response in responses] == [503] * 4, switch
+            assert len(agent.claim()) == 1
+
+
 @pytest.mark.parametrize(
     "change",
     [
