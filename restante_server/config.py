@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal, get_args, get_origin
+from typing import Any, ClassVar, Literal, get_args, get_origin
 from urllib.parse import urlsplit
 
 from pydantic import (
@@ -43,6 +43,7 @@ from restante.egress.policy import (
     parse_ports,
 )
 from restante.operations.instance_dir import (
+    SECRET_FILE,
     InstanceError,
     describe_unusable_folder,
     load_or_create_secret,
@@ -89,6 +90,7 @@ class Settings(BaseSettings):
     """The server's settings. Durations are in seconds and sizes in bytes, unless named otherwise."""
 
     model_config = SettingsConfigDict(frozen=True, extra="ignore", validate_default=False)
+    needs_secret_key: ClassVar[bool] = True
 
     instance: Path = Field(default_factory=default_instance_folder)
     database_url: str = ""
@@ -348,7 +350,8 @@ class Settings(BaseSettings):
                 "RESTANTE_MAINTENANCE=off is not supported with SQLite, because only the server "
                 "process can run maintenance. Unset the variable, or use MySQL or MariaDB."
             )
-        if not self.secret_key.get_secret_value():
+        has_key_file = self.embedded and os.path.lexists(self.instance / SECRET_FILE)
+        if not self.secret_key.get_secret_value() and (self.needs_secret_key or has_key_file):
             if not self.embedded:
                 raise ValueError(
                     "RESTANTE_SECRET_KEY is not set. With MySQL or MariaDB, set it to at least "
@@ -366,14 +369,20 @@ class Settings(BaseSettings):
         return self
 
 
-def load_settings(**overrides: Any) -> Settings:
+class BackupSettings(Settings):
+    """The settings for backing up and restoring, which leave a missing secret key empty."""
+
+    needs_secret_key = False
+
+
+def load_settings(kind: type[Settings] = Settings, /, **overrides: Any) -> Settings:
     """Load the settings from the environment. Keyword arguments take precedence.
 
     Raises:
         SettingsError: A setting is invalid.
     """
     try:
-        return Settings(**overrides)
+        return kind(**overrides)
     except ValidationError as error:
         raise SettingsError(list(_format_errors(error))) from None
 

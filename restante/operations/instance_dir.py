@@ -116,8 +116,8 @@ def lock_for_serving(database_file: Path) -> int:
         holder = _read_holder(descriptor)
         os.close(descriptor)
         raise InstanceError(
-            f"Another `restante serve` (process {holder}) has locked {file}. SQLite supports only "
-            "one server. Stop the running server first, or use MySQL or MariaDB."
+            f"A `restante serve` (process {holder}) has locked {file}. Stop the running "
+            "server first. To run several servers, use MySQL or MariaDB."
         )
     os.ftruncate(descriptor, 0)
     os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)

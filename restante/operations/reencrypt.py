@@ -18,6 +18,7 @@ from restante.auth.login import oidc_state
 from restante.auth.signatures import signing_keys
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.sources import secrets as source_secrets
+from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import oidc_transaction, server_key
 from restante.storage.tables.auth import signing_key
@@ -129,3 +130,23 @@ def reencrypt_batch(
         reencrypted += result.rowcount
     last = getattr(rows[-1], target.key.name) if len(rows) == BATCH_SIZE else None
     return ReencryptResult(last, reencrypted, already_current, tuple(undecryptable))
+
+
+def check_secret_keys(session: Session, secret_keys: Sequence[str]) -> None:
+    """Raise DecryptionFailed unless the keys belong to this database. This changes nothing.
+
+    The active signing key decides, as it does when a server starts. In a database that was never
+    served, any other secret does.
+    """
+    keys, now = (
+        server_keys.ServerKeys(secret_keys, server_keys.KeyPurpose.TOKEN),
+        database_now(session),
+    )
+    if keys.list_live(session, now):
+        keys.check_decryptable(session, now)
+        return
+    for target in ENCRYPTED_COLUMNS:
+        query = select(target.column.table).where(target.column.is_not(None)).limit(1)
+        for row in session.connection().execute(query).all():
+            encryptor = Encryptor(secret_keys, target.purpose(row))
+            encryptor.decrypt(getattr(row, target.column.name), target.context(row))

@@ -106,9 +106,9 @@ def handle_errors(command: Command) -> Command:
 
 
 @contextmanager
-def open_database() -> Iterator[Database]:
+def open_database(settings: Settings | None = None) -> Iterator[Database]:
     """Open the configured database, check its schema, and close its connections afterwards."""
-    settings = load_settings()
+    settings = settings or load_settings()
     engine = open_engine(settings)
     try:
         migrate.check(engine, MIGRATIONS)

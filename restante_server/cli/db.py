@@ -1,10 +1,12 @@
-"""The `restante db` commands: upgrade, copy, and recover after a restore."""
+"""The `restante db` commands: upgrade, back up, restore and copy."""
 
 from __future__ import annotations
 
 import functools
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import click
@@ -14,10 +16,17 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.audit.verify import VerificationProgress, verify_batch
 from restante.notifications.registry import count_live_nodes
-from restante.operations import copy, incarnation
+from restante.operations import copy, incarnation, sqlite_files
 from restante.operations.copy import CopyError
 from restante.operations.incarnation import RestoreLog
-from restante.operations.instance_dir import lock_for_serving, make_database_file, require_writable
+from restante.operations.instance_dir import (
+    SECRET_FILE,
+    lock_for_serving,
+    make_database_file,
+    make_folder,
+    require_writable,
+)
+from restante.operations.reencrypt import check_secret_keys
 from restante.operations.restore import (
     delete_stream_records,
     end_logins,
@@ -34,6 +43,7 @@ from restante_server.app_root import MIGRATIONS
 from restante_server.cli.base import (
     COMMAND_READ_TIMEOUT_SECONDS,
     command_audit_context,
+    escape_unprintable,
     format_examples,
     handle_errors,
     json_option,
@@ -42,12 +52,12 @@ from restante_server.cli.base import (
     print_result,
 )
 from restante_server.cli.progress import Progress
-from restante_server.config import Settings, load_settings
+from restante_server.config import BackupSettings, Settings, load_settings
 
 
 @click.group()
 def db() -> None:
-    """Upgrade, copy or recover the database."""
+    """Upgrade, back up, restore or copy the database."""
 
 
 @db.command(
@@ -65,18 +75,7 @@ def db_upgrade(*, as_json: bool) -> None:
     """
     settings = load_settings()
     warn_if_default_database(settings)
-    if settings.embedded:
-        make_database_file(settings.database_file)
-    # Not open_engine(), whose check would time out behind another upgrade on SQLite. The upgrade
-    # checks the server itself once it has the lock.
-    engine = make_engine(
-        settings.database_url, read_timeout_seconds=COMMAND_READ_TIMEOUT_SECONDS, busy_seconds=1
-    )
-    try:
-        with Progress("Upgrading the schema"):
-            revision = migrate.upgrade(engine, MIGRATIONS)
-    finally:
-        engine.dispose()
+    revision = _upgrade_schema(settings)
     with open_database():  # Raises if the database is an unfinished copy.
         pass
     result = {"revision": revision, "database": settings.redacted_database_url}
@@ -86,59 +85,80 @@ def db_upgrade(*, as_json: bool) -> None:
     print_result(result, text, as_json=as_json)
 
 
+@db.command("backup", epilog=format_examples("restante db backup ~/restante-backups/monday.db"))
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@json_option
+@handle_errors
+def db_backup(file: Path, *, as_json: bool) -> None:
+    """Save a SQLite database to the new file FILE.
+
+    The server can keep running. The backup does not contain the secret key, which a restore needs.
+    """
+    settings = _load_sqlite_settings()
+    _require_database(settings)
+    database_file = settings.database_file.resolve()
+    with Progress("Backing up"):
+        tenants = sqlite_files.back_up(database_file, file)
+    print_result(
+        {"database": str(database_file), "backup": str(file.resolve()), "tenants": tenants},
+        f"Backed up {database_file} to {file}.\nTenants: {_format_names(tenants)}.\nA restore also "
+        "needs the secret key. Keep a copy of RESTANTE_SECRET_KEY, or if that is not set, of "
+        f"{settings.instance / SECRET_FILE}.",
+        as_json=as_json,
+    )
+
+
+@db.command("restore", epilog=format_examples("restante db restore ~/restante-backups/monday.db"))
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@click.option("--yes", is_flag=True, help="Replace an existing database without asking.")
+@json_option
+@handle_errors
+def db_restore(file: Path, *, yes: bool, as_json: bool) -> None:
+    """Replace a SQLite database with the backup FILE.
+
+    Stop the server first. The command checks the file and the secret key before it changes
+    anything, keeps the database that it replaces, and includes `restante db restored`.
+    """
+    settings = _load_sqlite_settings()
+    database_file = settings.database_file.resolve()
+    with sqlite_files.copy_backup(file, database_file) as restored:
+        copy_settings = settings.model_copy(update={"database_url": f"sqlite:///{restored}"})
+        _upgrade_schema(copy_settings)
+        _check_secret_key(copy_settings)
+        tenants = sqlite_files.list_tenants(restored)
+        make_folder(database_file.parent)
+        with os.fdopen(lock_for_serving(settings.database_file)):
+            if database_file.exists() and not yes:
+                _confirm_replacement(database_file, tenants)
+            result, effects = _recover(copy_settings)
+            kept = sqlite_files.replace_database(database_file, restored)
+    result |= {"database": str(database_file), "tenants": tenants, "replaced": kept and str(kept)}
+    text = f"Restored {database_file} from {file}.\nTenants: {_format_names(tenants)}.\n"
+    if kept:
+        text += f"The previous database is now {kept}. Delete it when you no longer need it.\n"
+    print_result(result, text + effects, as_json=as_json)
+
+
 @db.command("restored")
 @json_option
 @handle_errors
 def db_restored(*, as_json: bool) -> None:
-    """Recover after a restore or a lossy failover.
+    """Recover after a manual restore or a lossy failover.
 
     Run this command once. It changes the epoch (the ID of the history) of every inbox, so that
     agents reload their state. It also signs out all devices and operators. On SQLite, stop the
     server first. Other servers answer 503 until the command has finished.
     """
-    settings = load_settings()
+    settings = load_settings(BackupSettings)
+    if settings.embedded:
+        _require_database(settings)
     warn_if_default_database(settings)
-    require_writable(settings.instance)
-    with open_database() as database, Progress("Recovering", unit="inboxes") as progress:
-        if settings.embedded:
-            lock_for_serving(settings.database_file)  # Held until the command exits.
-        restore_log = RestoreLog(settings.instance, database.run(incarnation.current).id)
-        database.run(incarnation.mark_rewound)
-        last: bytes | None = b""
-        inboxes = 0
-        while last is not None:
-            last, count = database.run(
-                functools.partial(restore_inboxes, after=last, skip_count=restore_log.skip_count)
-            )
-            inboxes += count
-            progress.advance(count)
-        progress.start_step("Recovering memory, rooms and logins")
-        last = b""
-        while last is not None:
-            last = database.run(functools.partial(restore_memory, after=last))
-        database.run(restore_rooms)
-        ended = database.run(end_logins)
-        database.run(delete_stream_records)
-        new_incarnation = database.run(incarnation.begin)
-        restore_log.record(new_incarnation.id)
-        database.run(
-            lambda s: record(s, AuditEntry(None, command_audit_context(), Action.DATABASE_RESTORED))
-        )
-    print_result(
-        {
-            "incarnation_id": new_incarnation.id,
-            "inboxes": inboxes,
-            "logins": ended.logins,
-            "sessions": ended.sessions,
-            "database": settings.redacted_database_url,
-        },
-        f"Recovered {settings.redacted_database_url}.\nInboxes with a new epoch: {inboxes}. Their "
-        f"agents will be told to reload their state.\nDevice logins revoked: {ended.logins}. Those "
-        f"devices must sign in again.\nConsole sessions closed: {ended.sessions}. Create new "
-        "sign-in links for operators who need them.\nIf you revoked or disabled anything in the time "
-        "that was lost, revoke or disable it again now.",
-        as_json=as_json,
-    )
+    _check_secret_key(settings)
+    if settings.embedded:
+        lock_for_serving(settings.database_file)  # Held until the command exits.
+    result, effects = _recover(settings)
+    url = settings.redacted_database_url
+    print_result(result | {"database": url}, f"Recovered {url}.\n{effects}", as_json=as_json)
 
 
 @db.command(
@@ -244,6 +264,111 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
         yield database
     finally:
         engine.dispose()
+
+
+def _upgrade_schema(settings: Settings) -> str | None:
+    if settings.embedded:
+        make_database_file(settings.database_file)
+    # Not open_engine(), whose check would time out behind another upgrade on SQLite. The upgrade
+    # checks the server itself once it has the lock.
+    engine = make_engine(
+        settings.database_url, read_timeout_seconds=COMMAND_READ_TIMEOUT_SECONDS, busy_seconds=1
+    )
+    try:
+        with Progress("Upgrading the schema"):
+            return migrate.upgrade(engine, MIGRATIONS)
+    finally:
+        engine.dispose()
+
+
+def _load_sqlite_settings() -> Settings:
+    settings = load_settings(BackupSettings)
+    if not settings.embedded:
+        raise click.UsageError(
+            f"This command is for SQLite, but the database is {settings.redacted_database_url}. "
+            "For MySQL and MariaDB, follow docs/how-to/upgrade-and-back-up.md."
+        )
+    return settings
+
+
+def _require_database(settings: Settings) -> None:
+    if not settings.database_file.exists():
+        raise click.ClickException(
+            f"There is no database at {settings.database_file}. Change to the server's data "
+            "folder, or set RESTANTE_INSTANCE or RESTANTE_DATABASE_URL as for the server."
+        )
+
+
+def _check_secret_key(settings: Settings) -> None:
+    if not settings.secret_key.get_secret_value():
+        in_file = f", or copy it to {settings.instance / SECRET_FILE}" if settings.embedded else ""
+        raise click.ClickException(
+            f"The secret key is missing. Set RESTANTE_SECRET_KEY to the saved key{in_file}."
+        )
+    with open_database(settings) as database:
+        database.run(lambda session: check_secret_keys(session, settings.secret_keys))
+
+
+def _confirm_replacement(database_file: Path, tenants: list[str]) -> None:
+    try:
+        present = _format_names(sqlite_files.list_tenants(database_file))
+    except sqlite_files.DatabaseFileError:
+        present = "unreadable"
+    question = (
+        f"Replace {database_file} (tenants: {present}) with the backup "
+        f"(tenants: {_format_names(tenants)})?"
+    )
+    try:
+        click.confirm(question, abort=True, err=True)
+    except click.Abort:
+        raise click.ClickException(
+            "Nothing was changed. To restore, answer y or pass --yes."
+        ) from None
+
+
+def _format_names(names: list[str]) -> str:
+    return escape_unprintable(", ".join(names)) or "none"
+
+
+def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
+    """Make a restored database safe to serve, and return the effects as data and as text."""
+    require_writable(settings.instance)
+    with open_database(settings) as database, Progress("Recovering", unit="inboxes") as progress:
+        restore_log = RestoreLog(settings.instance, database.run(incarnation.current).id)
+        database.run(incarnation.mark_rewound)
+        last: bytes | None = b""
+        inboxes = 0
+        while last is not None:
+            last, count = database.run(
+                functools.partial(restore_inboxes, after=last, skip_count=restore_log.skip_count)
+            )
+            inboxes += count
+            progress.advance(count)
+        progress.start_step("Recovering memory, rooms and logins")
+        last = b""
+        while last is not None:
+            last = database.run(functools.partial(restore_memory, after=last))
+        database.run(restore_rooms)
+        ended = database.run(end_logins)
+        database.run(delete_stream_records)
+        new_incarnation = database.run(incarnation.begin)
+        restore_log.record(new_incarnation.id)
+        database.run(
+            lambda s: record(s, AuditEntry(None, command_audit_context(), Action.DATABASE_RESTORED))
+        )
+    result = {
+        "incarnation_id": new_incarnation.id,
+        "inboxes": inboxes,
+        "logins": ended.logins,
+        "sessions": ended.sessions,
+    }
+    return result, (
+        f"Inboxes with a new epoch: {inboxes}. Their agents will be told to reload their state.\n"
+        f"Device logins revoked: {ended.logins}. Those devices must sign in again.\n"
+        f"Console sessions closed: {ended.sessions}. Create new sign-in links for operators who "
+        "need them.\nIf you revoked or disabled anything in the time that was lost, revoke or "
+        "disable it again now."
+    )
 
 
 def _database_identity(settings: Settings) -> Any:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import shutil
 import sqlite3
 import subprocess
@@ -68,30 +67,20 @@ def tenants(file: Path) -> list[str]:
 
 
 @pytest.mark.timeout(300)
-def test_documented_commands_back_up_and_restore_sqlite(
-    installation: dict[str, str], tmp_path: Path
-) -> None:
-    RestanteCommand(installation["RESTANTE_DATABASE_URL"], settings=installation).create_tenant(
-        "acme"
+def test_documented_commands_back_up_and_restore_sqlite(tmp_path: Path) -> None:
+    instance = tmp_path / "instance"
+    settings = {"RESTANTE_INSTANCE": str(instance), "RESTANTE_SECRET_KEY": ""}
+    env = environment("", settings) | {"HOME": str(tmp_path)}
+    run_shell(
+        "restante db upgrade; restante tenant create acme; restante keys rotate", tmp_path, env
     )
-    (back_up,) = find_blocks("how-to/upgrade-and-back-up", "Back up SQLite")
-    (restore,) = find_blocks("how-to/upgrade-and-back-up", "Restore SQLite")
-    installation["HOME"] = str(tmp_path)
-    run_shell(back_up, tmp_path, installation)
+    run_shell("\n".join(find_blocks("how-to/upgrade-and-back-up", "Back up SQLite")), tmp_path, env)
     (backup,) = (tmp_path / "restante-backups").iterdir()
     assert [path.stat().st_mode & 0o077 for path in (backup.parent, backup)] == [0, 0]
-    database = tmp_path / "instance" / "restante.db"
-    with closing(sqlite3.connect(database)) as connection, connection:
-        connection.execute("UPDATE restante_tenant SET name = 'later'")
-    assert tenants(backup) == ["acme"]
-    restoring = f"BACKUP={backup}\n{restore}"
-    with (database.parent / "restante.db.serve-lock").open("w") as held:
-        fcntl.flock(held, fcntl.LOCK_EX)  # as `serve` does
-        with pytest.raises(AssertionError):
-            run_shell(restoring, tmp_path, installation)
-        assert tenants(database) == ["later"]
-    run_shell(restoring, tmp_path, installation)
-    assert tenants(database) == ["acme"]
+    shutil.rmtree(instance)
+    restore = find_blocks("how-to/upgrade-and-back-up", "Restore SQLite")
+    run_shell("\n".join(restore), tmp_path, env | {"BACKUP": str(backup)})
+    assert tenants(instance / "restante.db") == ["acme"]
 
 
 @pytest.mark.timeout(300)

@@ -9,6 +9,8 @@ from restante_server.cli.main import main
 
 COMMANDS = {
     "db upgrade": (),
+    "db backup": (),
+    "db restore": ("--yes",),
     "db restored": (),
     "db copy": ("--to",),
     "serve": ("--host", "--port", "--workers"),
