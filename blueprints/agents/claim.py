@@ -44,6 +44,7 @@ from blueprints.api.schemas import ClaimedEvent, TimestampText
 from restante.errors import CursorGone, PageTokenInvalid, ValidationFailed
 from restante.inbox.envelope import format_timestamp
 from restante.inbox.leasing.claim import ClaimRequest as EngineClaimRequest
+from restante.inbox.leasing.claim import ClaimResult
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.summary import COUNT_CAP
@@ -228,10 +229,14 @@ def claim_events(call: ApiRequest) -> ApiResponse:
         traceparent=traceparent(call.http_request),
         count_cap=1 if items else COUNT_CAP,
     )
-    started_at = monotonic()
+    started_at, refusal = monotonic(), call.caller.find_claim_refusal()
     results, result = settle_then_claim(
-        call, () if _RESULTS_KEY in environ else items, None if call.settle_only else request
+        call,
+        () if _RESULTS_KEY in environ else items,
+        None if call.settle_only or refusal else request,
     )
+    if refusal and not items:  # The transaction has confirmed that the refusal is up to date.
+        raise refusal
     settled_at, results = environ.setdefault(_RESULTS_KEY, (started_at, results))
     if body.renew and settled_at < started_at:
         results = _subtract_wait(results, monotonic() - settled_at)
@@ -244,6 +249,13 @@ def claim_events(call: ApiRequest) -> ApiResponse:
         return ApiResponse(
             {**unclaimed, "next_poll_ms": _QUOTA_POLL_MS, "results": results, "reason": "quota"}
         )
+    content = _serialize_claim(result)
+    if not _SETTLEMENT_FIELDS.isdisjoint(body.model_fields_set):
+        content["results"] = results
+    return ApiResponse(content, empty=not (result.events or result.spent or result.reason))
+
+
+def _serialize_claim(result: ClaimResult) -> dict[str, Any]:
     # The events are already JSON. Fragment embeds them without parsing them again.
     content = {
         "events": [Fragment(event) for event in result.events],
@@ -251,15 +263,13 @@ def claim_events(call: ApiRequest) -> ApiResponse:
         "claimable": result.claimable,
         "next_poll_ms": result.next_poll_ms,
     }
-    if not _SETTLEMENT_FIELDS.isdisjoint(body.model_fields_set):
-        content["results"] = results
     if result.reason is not None:
         content["reason"] = result.reason
     if result.throttled_until is not None:
         content["throttled_until"] = format_timestamp(result.throttled_until)
     if result.spent:
         content["spent"] = True
-    return ApiResponse(content, empty=not (result.events or result.spent or result.reason))
+    return content
 
 
 def _subtract_wait(results: list[dict[str, Any]], seconds: float) -> list[dict[str, Any]]:

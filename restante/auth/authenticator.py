@@ -54,11 +54,12 @@ from restante.auth.token_state import (
     load_snapshot,
 )
 from restante.cache import LRUCache
-from restante.errors import TenantSuspended, Unauthenticated
+from restante.errors import QuotaExceeded, TenantSuspended, Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.protocols import select_protocols
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from restante.quotas.limits import QuotaLimits, decode_limits
+from restante.quotas.limits import Quota, QuotaLimits, decode_limits
+from restante.quotas.volume import build_claim_error
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.mysql.statements import CompiledStatement, not_null
 from restante.storage.tables.accounts import project
@@ -126,6 +127,12 @@ class Caller:
     def quota_limits(self) -> QuotaLimits:
         """The quotas of the caller's tenant."""
         return decode_limits(not_null(self.assumption.state.account).quota_limits)
+
+    def find_claim_refusal(self) -> QuotaExceeded | None:
+        """Return the error for a claim if the tenant's claims are stopped. See `quotas.volume`."""
+        limit = self.quota_limits[Quota.STORED_BYTES]
+        is_stopped = not_null(self.assumption.state.account).claims_stopped
+        return build_claim_error(limit) if is_stopped and limit is not None else None
 
 
 class Authenticator:

@@ -63,6 +63,7 @@ class Account(NamedTuple):
     credential_kind: str
     require_signatures: bool
     quota_limits: str | None
+    claims_stopped: bool
     protocols: str
     tenant_status: str
 
@@ -226,6 +227,7 @@ _ACCOUNTS = (
         credential.c.kind.label("credential_kind"),
         tenant.c.require_signatures,
         tenant.c.quota_limits,
+        tenant.c.claims_stopped,
         tenant.c.protocols,
         tenant.c.status.label("tenant_status"),
         tenant.c.projects_revision,

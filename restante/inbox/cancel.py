@@ -185,7 +185,7 @@ def _cancel_in_inbox(
     if state in FINAL_STATES:
         raise EventFinal.with_status(STATUS_BY_STATE[state])
     generation = row.claim_generation
-    if only_unclaimed and generation:
+    if only_unclaimed and row.first_claimed_at is not None:
         return None
     if state is State.CLAIMED and row.claim_expires_at > now:  # type: ignore[operator]  # set while claimed
         rows.update_event(session, row, {"cancel_requested": True})

@@ -16,7 +16,7 @@ from datetime import datetime
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import Select, bindparam, case, func, insert, select, update
+from sqlalchemy import Select, bindparam, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -93,6 +93,8 @@ def escalate(session: Session, policy: EscalationPolicy, recipient_id: bytes) ->
     head = None if target_id is None else lock_inboxes(session, [target_id])[target_id].head
     checkpoint = _lock_checkpoint(session, policy, recipient_id)
     now = database_now(session)
+    # Read the head first. If no event follows the checkpoint, there is then none up to the head.
+    examined = connection.scalar(select(inbox.c.head).where(inbox.c.recipient_id == recipient_id))
     rows = connection.execute(_NEXT_EVENTS, {"recipient": recipient_id, "mark": checkpoint}).all()
     cutoff = now - policy.after
     if may_have_buffered_marks(session, recipient_id, now):
@@ -101,8 +103,15 @@ def escalate(session: Session, policy: EscalationPolicy, recipient_id: bytes) ->
     overdue = []
     for row in rows:
         if row.available_at > cutoff:
+            examined = row.sequence_number - 1
             break
+        examined = row.sequence_number
         overdue.append(row)
+    connection.execute(
+        update(unread_mark)
+        .filter_by(recipient_id=recipient_id, project_id=policy.project_id)
+        .values(sequence_number=examined)
+    )
     if not overdue:
         return EscalationResult(0, has_more=False)
     unclaimed = [
@@ -115,14 +124,6 @@ def escalate(session: Session, policy: EscalationPolicy, recipient_id: bytes) ->
     ]
     read = read_times(session, unclaimed)
     unread = [row for row in unclaimed if row.sequence_number not in read]
-    connection.execute(
-        update(unread_mark)
-        .where(
-            unread_mark.c.recipient_id == recipient_id,
-            unread_mark.c.project_id == policy.project_id,
-        )
-        .values(sequence_number=overdue[-1].sequence_number)
-    )
     if unread:
         ids = new_ids(len(unread)) if target_id is not None else [None] * len(unread)
         _record_escalations(session, policy, unread, target_id, ids, now)
@@ -142,9 +143,6 @@ def _lock_checkpoint(session: Session, policy: EscalationPolicy, recipient_id: b
     stored = connection.execute(
         select(unread_mark.c.sequence_number).where(*where).with_for_update()
     ).scalar()
-    oldest_cursor = connection.execute(
-        select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
-    ).scalar_one()
     if stored is None:
         try:
             connection.execute(
@@ -152,13 +150,12 @@ def _lock_checkpoint(session: Session, policy: EscalationPolicy, recipient_id: b
                 {
                     "recipient_id": recipient_id,
                     "project_id": policy.project_id,
-                    "sequence_number": oldest_cursor,
+                    "sequence_number": 0,
                 },
             )
         except IntegrityError:
             raise RetryTransaction from None
-    checkpoint: int = max(stored or 0, oldest_cursor)
-    return checkpoint
+    return stored or 0
 
 
 def _record_escalations(
@@ -238,14 +235,13 @@ def _build_payload(row: UnreadEventRow, envelope: dict[str, Any], now: datetime)
 
 _PENDING_VALUES = frozenset(state.value for state in PENDING_STATES)
 _CHECKPOINT = func.coalesce(unread_mark.c.sequence_number, 0)
-_SCAN_START = case((inbox.c.oldest_cursor < _CHECKPOINT, _CHECKPOINT), else_=inbox.c.oldest_cursor)
-# Sequence numbers above the oldest cursor have no gaps. With `>`, this correlated subquery would
-# read the inbox from its start.
+# With `>`, this correlated subquery would read the inbox from its start. If retention or a restore
+# has left a gap here, the inbox counts as due, and `escalate` moves the checkpoint across the gap.
 _FIRST_AVAILABLE_AT = (
     select(agent_inbox.c.available_at)
     .where(
         agent_inbox.c.recipient_id == inbox.c.recipient_id,
-        agent_inbox.c.sequence_number == _SCAN_START + 1,
+        agent_inbox.c.sequence_number == _CHECKPOINT + 1,
     )
     .correlate(inbox, unread_mark)
     .scalar_subquery()
@@ -260,8 +256,8 @@ _DUE_INBOXES: Select[Any] = (
     .where(
         inbox.c.tenant_id == bindparam("tenant"),
         inbox.c.recipient_id > bindparam("after"),
-        inbox.c.head > _SCAN_START,
-        bindparam("cutoff") >= _FIRST_AVAILABLE_AT,
+        inbox.c.head > _CHECKPOINT,
+        (bindparam("cutoff") < _FIRST_AVAILABLE_AT).is_not(True),
     )
     .order_by(inbox.c.recipient_id)
     .limit(bindparam("max_rows"))

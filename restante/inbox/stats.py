@@ -15,6 +15,7 @@ from restante.lifecycle import PENDING_STATES, ClaimEnd, State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.numbering import load_numbering
 from restante.storage.tables.inbox import (
     agent_inbox,
     lease_entry,
@@ -80,7 +81,7 @@ def load_stats(
     if summary.throttled_until is not None:
         result["throttled_until"] = format_timestamp(summary.throttled_until)
     if last_claim:
-        claimed_at = load_last_claim(session, agent.id, projects, head=summary.head)
+        claimed_at = load_last_claim(session, agent.id, projects)
         result["last_claimed_at"] = format_timestamp(claimed_at)
     oldest = oldest_pending_at(session, agent.id, projects)
     streams, last_seen_at = _load_presence(session, agent.id, summary.now)
@@ -97,9 +98,9 @@ def load_stats(
 
 
 def load_last_claim(
-    session: Session, recipient_id: bytes, projects: Sequence[Project], *, head: int
+    session: Session, recipient_id: bytes, projects: Sequence[Project]
 ) -> datetime | None:
-    """Return when the agent last took one of the 10,000 events up to `head`, or None.
+    """Return when the agent last took one of its newest 10,000 events, or None.
 
     Completing an event without a claim counts too. For an event that the agent keeps releasing
     without a delay, only the first claim counts, so that `restante-agent wake` backs off.
@@ -117,7 +118,7 @@ def load_last_claim(
     )
     query = select(func.max(taken_at)).where(
         columns.recipient_id == recipient_id,
-        columns.sequence_number > head - COUNT_CAP,
+        columns.sequence_number > load_numbering(session, recipient_id).rewind(COUNT_CAP),
         columns.project_id.in_([project.id for project in projects]),
     )
     return session.connection().execute(query).scalar()

@@ -27,6 +27,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import clock_offset, utc_now, utc_now_plus
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.numbering import load_numbering
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import (
     archived_event,
@@ -238,7 +239,8 @@ def check_cursor(
     if wrong_epoch or (after_cursor is not None and after_cursor > bounds.head):
         reason = "epoch"
     elif after_cursor is not None and after_cursor < bounds.oldest_cursor:
-        reason = "retention"
+        wrong_epoch = load_numbering(session, recipient_id).has_skip_after(after_cursor)
+        reason = "epoch" if wrong_epoch else "retention"
     if reason is None:
         return
     lost = None

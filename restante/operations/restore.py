@@ -10,6 +10,9 @@ Everything that happened after the backup is lost, but clients remember it. So:
 - Device logins and sessions end, and unused links and codes are invalidated, because they may have
   been used, rotated or revoked since the backup. Nonces need no cleanup, because requests signed
   before the restore are rejected.
+
+A counter therefore says nothing about rows. Count events and posts with `storage.numbering`, and use
+`first_claimed_at` to tell whether an event was ever claimed.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from sqlalchemy import Table, Update, case, delete, insert, select, update
+from sqlalchemy import Table, Update, delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
@@ -25,6 +28,7 @@ from restante.inbox import indexes
 from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
+from restante.storage.numbering import Numbering, load_numbering
 from restante.storage.tables.accounts import (
     credential,
     oidc_transaction,
@@ -74,14 +78,17 @@ def delete_stream_records(session: Session) -> None:
 
 def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
     connection = session.connection()
-    head = inbox.c.head + offset
-    # Use two statements. Within one, only MySQL lets an assignment see an earlier one's result.
+    numbering = load_numbering(session, recipient_id)
+    head = numbering.counter + offset
     connection.execute(
         _update_inbox_rows(inbox, recipient_id).values(
-            head=head, epoch=new_id(), fence_floor=inbox.c.fence_floor + offset
+            head=head,
+            oldest_cursor=head,
+            skips=numbering.encode_skip(head),
+            epoch=new_id(),
+            fence_floor=inbox.c.fence_floor + offset,
         )
     )
-    connection.execute(_update_inbox_rows(inbox, recipient_id).values(oldest_cursor=inbox.c.head))
     connection.execute(
         _update_inbox_rows(ordering_key, recipient_id).values(fence=ordering_key.c.fence + offset)
     )
@@ -182,9 +189,12 @@ def restore_memory(session: Session, after: bytes) -> bytes | None:
 
 def restore_rooms(session: Session) -> None:
     """Advance the post numbers of all rooms. Repeating this is safe: it skips ahead again."""
-    minimum = _minimum_from_clock(session)
-    advanced = case((room.c.last_number < minimum, minimum), else_=room.c.last_number + SKIP_SIZE)
-    session.connection().execute(update(room).values(last_number=advanced))
+    connection, minimum = session.connection(), _minimum_from_clock(session)
+    rooms = select(room.c.room_id, room.c.last_number, room.c.skips).with_for_update()
+    for room_id, last_number, skips in connection.execute(rooms).all():
+        raised = minimum if last_number < minimum else last_number + SKIP_SIZE
+        values = {"last_number": raised, "skips": Numbering(last_number, skips).encode_skip(raised)}
+        connection.execute(update(room).where(room.c.room_id == room_id), values)
 
 
 def _minimum_from_clock(session: Session) -> int:

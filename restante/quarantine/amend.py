@@ -85,7 +85,7 @@ def amend(
         raise AssignmentNotAmendable
     redrive.check_recipient_exists(session, found.recipient_id)
     if not force:
-        redrive.check_safe_to_rerun(session, found, keys, head, corrected=corrected)
+        redrive.check_safe_to_rerun(session, found, keys, corrected=corrected)
     now, original, copy_id = database_now(session), found.row, new_id()
     if callable(payload):
         payload = payload(original.payload or b"")

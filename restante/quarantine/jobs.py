@@ -33,6 +33,7 @@ from restante.quarantine.selection import (
     select_by_ids,
 )
 from restante.quarantine.waiting_events import WaitingFilter, select_waiting
+from restante.quotas.volume import load_quotas
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -229,6 +230,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
             amended.
         SelectionChanged: The number of events differs from `request.expected`.
         PermissionDenied: The caller lacks the permission, or the job would write a redacted path.
+        QuotaExceeded: The tenant has no room for the new payload or the patch.
     """
     selection = _select_events(session, administrator, request)
     summary = _summarize(request, selection)
@@ -238,6 +240,8 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
             f"is {request.expected}, but the selection now has {summary.total} events. Repeat the "
             "dry run and use its count.",
         )
+    if payload := request.amended_payload or request.merge_patch:
+        load_quotas(session, administrator.tenant_id).check_room(size=len(payload))
     canary = request.canary and request.action is not TriageAction.DISCARD
     job_id = insert_job(
         session,

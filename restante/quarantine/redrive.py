@@ -27,6 +27,7 @@ from restante.lifecycle import State
 from restante.notifications.notify import notify
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.numbering import load_numbering
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, blocked_event, event_content, queue_entry
 
@@ -86,13 +87,13 @@ def redrive(
     """
     found = find_quarantined(session, tenant_id, event_id)
     # Lock order: the inbox row (for its pending count), the ordering key, then the event.
-    head = lock_inboxes(session, [found.recipient_id])[found.recipient_id].head
+    lock_inboxes(session, [found.recipient_id])
     row, keys = lock_quarantined(session, found)
     if failures.get_superseded_by(session, event_id) is not None:
         raise Superseded
     check_recipient_exists(session, found.recipient_id)
     if not force:
-        check_safe_to_rerun(session, found, keys, head)
+        check_safe_to_rerun(session, found, keys)
     now = database_now(session)
     key = keys.get(transitions.ordering_key_id(row)) if row.key_hash is not None else None
     state, is_blocked = State.CLAIMABLE, False
@@ -156,7 +157,6 @@ def check_safe_to_rerun(
     session: Session,
     found: rows.LocatedEvent,
     keys: transitions.LockedKeys,
-    head: int,
     *,
     corrected: int = 0,
 ) -> None:
@@ -168,7 +168,7 @@ def check_safe_to_rerun(
     the same job.
     """
     row = found.row
-    if head - row.sequence_number > DEDUP_HORIZON:
+    if load_numbering(session, found.recipient_id).count(after=row.sequence_number) > DEDUP_HORIZON:
         raise BeyondDedupHorizon
     key = keys.get(transitions.ordering_key_id(row)) if row.key_hash is not None else None
     if key is not None and count_later_settled(session, row, key) > corrected:

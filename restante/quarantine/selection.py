@@ -21,6 +21,7 @@ from restante.inbox import indexes
 from restante.inbox.envelope import has_field
 from restante.lifecycle import State
 from restante.quarantine.redrive import DEDUP_HORIZON
+from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -74,6 +75,7 @@ class SelectedEventRow(Protocol):
     claim_only: bool
     superseded_by: bytes | None
     head: int
+    skips: str | None
     agent_status: str
 
 
@@ -235,6 +237,7 @@ def _select_quarantined(tenant_id: bytes) -> Select[Any]:
             agent_inbox.c.ordering_sequence,
             agent_inbox.c.claim_only,
             inbox.c.head,
+            inbox.c.skips,
             principal.c.status.label("agent_status"),
         )
         .join(agent_inbox, agent_inbox.c.event_id == event_failure.c.event_id)
@@ -253,7 +256,11 @@ def _build_selection(
     session: Session, rows: Sequence[SelectedEventRow], *, to_run: bool, capped: bool = False
 ) -> TriageSelection:
     removed = frozenset(r.event_id for r in rows if to_run and r.agent_status == "removed")
-    forgotten = {r.event_id for r in rows if r.head - r.sequence_number > DEDUP_HORIZON}
+    forgotten = {
+        r.event_id
+        for r in rows
+        if Numbering(r.head, r.skips).count(after=r.sequence_number) > DEDUP_HORIZON
+    }
     by_key: defaultdict[_OrderingKeyId, list[SelectedEventRow]] = defaultdict(list)
     for row in rows:
         if row.key_hash is not None:

@@ -300,7 +300,7 @@ def _claim(session: Session, row: rows.LockedEventRow, person: Operator, now: da
         "not_before": None,
     }
     rows.update_event(session, row, columns)
-    if row.claim_generation:
+    if row.first_claimed_at is not None:
         record_metric(session, EngineMetric.CLAIMED, "again")
     else:
         record_metric(session, EngineMetric.CLAIMED, "first", recipient_id=row.recipient_id)

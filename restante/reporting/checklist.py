@@ -18,6 +18,7 @@ from restante.accounts.projects import load_projects
 from restante.lifecycle import State
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.inbox import agent_inbox, inbox
 
@@ -47,19 +48,16 @@ def load_checklist(session: Session, admin: Administrator) -> Checklist | None:
     if connection.scalar(dismissed) is not None:
         return None
     inboxes = connection.execute(
-        select(inbox.c.recipient_id, inbox.c.head, inbox.c.oldest_cursor)
+        select(inbox.c.recipient_id, inbox.c.head, inbox.c.skips)
         .where(inbox.c.tenant_id == tenant_id)
         .limit(MAX_AGENTS + 1)
     ).all()
-    if len(inboxes) > MAX_AGENTS or any(
-        row.head > MAX_EVENTS_PER_INBOX or row.oldest_cursor for row in inboxes
-    ):
+    received = {row.recipient_id: Numbering(row.head, row.skips).count() for row in inboxes}
+    if len(inboxes) > MAX_AGENTS or max(received.values(), default=0) > MAX_EVENTS_PER_INBOX:
         return None
-    used_ids = [row.recipient_id for row in inboxes if row.head]
-    completed = select(agent_inbox.c.sequence_number).where(
-        agent_inbox.c.recipient_id.in_(used_ids), agent_inbox.c.state == State.COMPLETED
-    )
-    if used_ids and connection.scalar(completed.limit(1)) is not None:
+    events = select(agent_inbox.c.state).where(agent_inbox.c.recipient_id.in_(list(received)))
+    states = connection.scalars(events).all()
+    if State.COMPLETED in states or len(states) < sum(received.values()):
         return None
     agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_AGENTS).clients
     return Checklist(
@@ -67,5 +65,5 @@ def load_checklist(session: Session, admin: Administrator) -> Checklist | None:
         agent=max(
             agents, key=lambda item: (item.last_seen_at is not None, item.created_at), default=None
         ),
-        has_events=bool(used_ids),
+        has_events=bool(states),
     )

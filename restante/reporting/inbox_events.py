@@ -27,6 +27,7 @@ from restante.reporting.inboxes import InboxOverview
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.numbering import load_numbering
 from restante.storage.tables.inbox import (
     agent_inbox,
     event_content,
@@ -195,9 +196,14 @@ def count_finished(session: Session, overview: InboxOverview) -> dict[Status, Ev
     examined for them.
     """
     recipient_id = overview.agent.id
-    first, last = overview.oldest_cursor + 1, overview.head
-    middle = min(last, first + FINAL_COUNT_CAP - 1)
-    tail = max(middle, last - FINAL_COUNT_CAP) + 1
+    numbering = load_numbering(session, recipient_id)
+    first, last = overview.oldest_cursor + 1, numbering.counter
+    if numbering.has_skip_after(max(0, overview.oldest_cursor - 1)):
+        # A restore has moved the oldest cursor past events that are still in the inbox.
+        oldest = select(func.min(_NUMBER)).where(agent_inbox.c.recipient_id == recipient_id)
+        first = session.connection().scalar(oldest) or first
+    middle = numbering.advance(first - 1, FINAL_COUNT_CAP)
+    tail = max(middle, numbering.rewind(FINAL_COUNT_CAP)) + 1
     completed = select_by_pk(_NUMBER).filter_by(recipient_id=recipient_id, state=State.COMPLETED)
     queries = (
         completed.where(_NUMBER.between(first, middle)),
@@ -216,7 +222,7 @@ def count_finished(session: Session, overview: InboxOverview) -> dict[Status, Ev
     early, late, unscheduled, cancelled, expired = row.one()
     unfinished = sum(overview.counts.values()) - overview.counts[Status.SCHEDULED]
     is_all_counted = tail == middle + 1 or (
-        early + late + cancelled + expired + unfinished > last - first
+        early + late + cancelled + expired + unfinished >= numbering.count(after=first - 1)
     )
     return {
         Status.COMPLETED: EventCount(early + late, not is_all_counted),
@@ -240,9 +246,10 @@ def load_cursor_positions(session: Session, agent: Client) -> dict[str, int]:
     if not positions:
         return {}
     read = max(positions.values())
+    last = load_numbering(session, agent.id).advance(read, FINAL_COUNT_CAP)
     claimed = select_by_pk(_NUMBER).where(
         agent_inbox.c.recipient_id == agent.id,
-        _NUMBER.between(read + 1, read + FINAL_COUNT_CAP),
+        _NUMBER.between(read + 1, last),
         agent_inbox.c.first_claimed_at.is_not(None),
     )
     return positions if session.connection().scalar(claimed.limit(1)) is None else {}

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
-from sqlalchemy import func, null, select
+from sqlalchemy import func, null, or_, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -20,6 +20,7 @@ from restante.permissions.roles import Permission
 from restante.reporting.content_access import grant_access, has_access
 from restante.storage import pagination
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.numbering import Numbering
 from restante.storage.tables.coordination import room, room_member, room_post
 
 
@@ -32,15 +33,17 @@ class RoomRow(Protocol):
     created_by: str
     created_at: datetime
     last_number: int
+    skips: str | None
 
 
 @dataclass(frozen=True, slots=True)
 class RoomOverview:
-    """A room with its member count and the time of its last post, if any."""
+    """A room with its member count, the time of its last post, if any, and its posts' numbers."""
 
     room: Room
     members: int
     posted_at: datetime | None
+    posts: Numbering
 
     @property
     def public_id(self) -> str:
@@ -150,13 +153,13 @@ def _build_overviews(
         .group_by(room_member.c.room_id)
     )
     counts = {result.room_id: result.members for result in members}
+    posts = {row.room_id: Numbering(row.last_number, row.skips) for row in rows}
+    is_latest = (
+        (room_post.c.room_id == room_id) & (room_post.c.number == numbering.rewind(0))
+        for room_id, numbering in posts.items()
+    )
     latest = connection.execute(
-        select(room.c.room_id, room_post.c.created_at)
-        .join(
-            room_post,
-            (room_post.c.room_id == room.c.room_id) & (room_post.c.number == room.c.last_number),
-        )
-        .where(room.c.room_id.in_(ids))
+        select(room_post.c.room_id, room_post.c.created_at).where(or_(*is_latest))
     )
     posted = {result.room_id: result.created_at for result in latest}
     return [
@@ -171,6 +174,7 @@ def _build_overviews(
             ),
             counts.get(row.room_id, 0),
             posted.get(row.room_id),
+            posts[row.room_id],
         )
         for row in rows
     ]

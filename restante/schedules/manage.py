@@ -108,10 +108,12 @@ def create_schedule(
         InsufficientScope: The creator may not publish in the project.
         RecipientRefused: A recipient or the `reply_to` agent is unknown or lacks the project.
         ValidationFailed: The expression, the time zone or the publication is invalid.
-        QuotaExceeded: The tenant has reached its quota of schedules.
+        QuotaExceeded: The tenant has reached its quota of schedules or of stored bytes.
     """
-    now = prepare_batch(session, creator, [publication]).now
+    batch = prepare_batch(session, creator, [publication])
+    now = batch.now
     recurrence, next_at = parse_recurrence(cron, timezone, now)
+    batch.recipients.quotas.check_room(size=len(publication.payload))
     reserve_object(session, creator.tenant_id, Quota.SCHEDULES)
     _lock_active_creator(session, creator)
     schedule_id = new_id()

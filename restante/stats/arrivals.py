@@ -19,6 +19,7 @@ from restante.stats.counters import ActivityCounts, CounterKey, add_counts
 from restante.stats.slots import upsert
 from restante.storage.ids import not_self_test
 from restante.storage.lookups import find_tenant_ids
+from restante.storage.numbering import Numbering
 from restante.storage.tables.inbox import agent_inbox, inbox
 from restante.storage.tables.stats import arrival_mark
 from restante.storage.transaction import RetryTransaction
@@ -47,15 +48,14 @@ def count_arrivals(session: Session, after: bytes) -> ArrivalBatch:
     inboxes = connection.execute(_WITH_NEW_EVENTS, {"after": after}).all()
     marks, ranges, budget = {}, [], EVENTS_PER_BATCH
     for row in inboxes:
-        # Retention has archived the events up to `oldest_cursor`, or a restore has skipped them.
-        start = max(row.mark or 0, row.oldest_cursor)
-        end = min(row.head, start + budget)
+        numbering, start = Numbering(row.head, row.skips), row.mark or 0
+        end = numbering.advance(start, budget)
         marks[row.recipient_id] = (row.mark, end)
         ranges.append(
             (agent_inbox.c.recipient_id == row.recipient_id)
             & agent_inbox.c.sequence_number.between(start + 1, end)
         )
-        budget -= end - start
+        budget -= min(budget, numbering.count(after=start))
         if end == row.head:
             after = row.recipient_id
         if not budget:
@@ -98,7 +98,7 @@ _WITH_NEW_EVENTS = (
     select(
         inbox.c.recipient_id,
         inbox.c.head,
-        inbox.c.oldest_cursor,
+        inbox.c.skips,
         arrival_mark.c.sequence_number.label("mark"),
     )
     .outerjoin(arrival_mark, arrival_mark.c.recipient_id == inbox.c.recipient_id)

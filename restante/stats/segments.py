@@ -1,31 +1,37 @@
 """Divide the data that counts as `stored_bytes` into segments, and measure them.
 
-Listing reads only indexes and counters. Measuring reads a segment's rows. See `stats.usage`.
+Listing reads only indexes and counters. Measuring reads a segment's rows, and `POLICIES` says what
+each row costs. See `stats.usage`.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator, Sequence
-from enum import Enum, auto
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cache
 from typing import Any, NamedTuple
 
 from sqlalchemy import (
+    Column,
     ColumnElement,
+    FromClause,
     LargeBinary,
     Select,
     Table,
+    and_,
     bindparam,
-    case,
     func,
+    literal,
     or_,
     select,
+    true,
 )
 from sqlalchemy.orm import Session
 
 from restante.inbox.indexes import select_in_states
 from restante.lifecycle import PENDING_STATES, State
-from restante.storage.tables.a2a import a2a_message, a2a_task
+from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.coordination import (
     agent_memory,
@@ -37,29 +43,53 @@ from restante.storage.tables.coordination import (
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
-    event_content,
     inbox,
-    kept_payload,
     lease_entry,
     queue_entry,
     scheduled_event,
 )
+from restante.storage.tables.policies import POLICIES, Counted
+from restante.storage.tables.quarantine import triage_job
+from restante.storage.tables.schedules import schedule
 
 SEGMENT_ROWS = 1_000
 OWNERS_PER_BATCH = 200
+_MEMORY_ROWS = 100
+"""The assumed number of keys in a memory, because counting them would read them all."""
 _TIME_PREFIX_BYTES = 4
 """The leading bytes that the ids of about one minute have in common."""
 
 
-class SegmentKind(Enum):
-    """The data in a segment."""
+@dataclass(frozen=True, eq=False, slots=True)
+class SegmentKind:
+    """A way to divide the rows of some tables into segments.
 
-    EVENTS = auto()  # Consecutive events of an inbox, whether or not they are archived.
-    SCHEDULED = auto()  # The scheduled events of an inbox.
-    CANCELLED = auto()  # The events of an inbox that were cancelled while they were scheduled.
-    MEMORY = auto()  # The memory of an agent.
-    POSTS = auto()  # Consecutive posts in a room.
-    ASSIGNMENTS = auto()  # One minute of a tenant's assignments that no agent has.
+    Attributes:
+        owner: The name of the column that all rows of a segment have in common.
+        position: The name of a number or an id that divides an owner's rows further, into ranges
+            of `SEGMENT_ROWS` numbers or of one minute.
+        condition: The rows that count.
+    """
+
+    tables: tuple[Table, ...]
+    owner: str
+    position: str | None = None
+    condition: ColumnElement[bool] = true()  # noqa: RUF009 - It is a constant.
+
+
+_EVENTS = SegmentKind((agent_inbox, archived_event), "recipient_id", "sequence_number")
+_SCHEDULED = SegmentKind((scheduled_event,), "recipient_id")
+_MEMORY = SegmentKind((memory_entry,), "agent_id")
+_POSTS = SegmentKind((room_post,), "room_id", "number")
+_BY_MINUTE = (
+    SegmentKind((schedule,), "tenant_id", "schedule_id"),
+    # The payload and the result of any other assignment are counted with its event.
+    SegmentKind((assignment,), "tenant_id", "assignment_id", assignment.c.state == "unroutable"),
+    # A job keeps its payload only while it runs or can be continued.
+    SegmentKind((triage_job,), "tenant_id", "job_id", triage_job.c.due_at.is_not(None)),
+    SegmentKind((triage_job,), "tenant_id", "job_id", triage_job.c.needs_attention == true()),
+)
+SEGMENT_KINDS = (_EVENTS, _SCHEDULED, _MEMORY, _POSTS, *_BY_MINUTE)
 
 
 class SegmentKey(NamedTuple):
@@ -88,10 +118,11 @@ class Segment(NamedTuple):
 
 
 class Size(NamedTuple):
-    """The measured size of a segment."""
+    """The measured size of a segment. `output` is the part of `bytes` that came with settlements."""
 
-    bytes: int
-    rows: int
+    bytes: int = 0
+    output: int = 0
+    rows: int = 0
 
 
 Page = tuple[list[Segment], bytes | None]
@@ -104,158 +135,140 @@ def _list_inboxes(session: Session, after: bytes) -> Page:
         return [], None
     execute, values = session.connection().execute, {"owners": [row[0] for row in inboxes]}
     pending: Counter[tuple[bytes, int]] = Counter()
-    unfinished: Counter[tuple[bytes, int]] = Counter()
-    for query in (*_PENDING_COUNTS, _QUARANTINED_COUNTS, _CLAIMED_COUNTS):
-        counts = {(owner, int(start)): count for owner, start, count in execute(query, values)}
-        unfinished.update(counts)
-        if query in _PENDING_COUNTS:
-            pending.update(counts)
+    activity: dict[tuple[bytes, int], list[object]] = defaultdict(list)
+    for number, query in enumerate((*_PENDING_COUNTS, _QUARANTINED_COUNTS, _CLAIMED_COUNTS)):
+        for owner, start, count, *lease_end in execute(query, values):
+            activity[owner, start].append((number, count, lease_end))
+            pending[owner, start] += count if query in _PENDING_COUNTS else 0
     scheduled: dict[bytes, int] = dict(execute(_SCHEDULED_COUNTS, values).all())
     segments = []
-    for inbox_id, tenant_id, head, oldest_cursor, scheduled_total, erasures, first in inboxes:
-        for start, rows in _divide(head):
-            archived = _count_below(oldest_cursor + 1, start, rows)
-            pruned = _count_below(first or oldest_cursor + 1, start, rows)
-            version = (rows, unfinished[inbox_id, start], archived, pruned, erasures)
-            key = SegmentKey(SegmentKind.EVENTS, inbox_id, start)
-            segments.append(Segment(key, tenant_id, version, rows, pending[inbox_id, start]))
+    for owner, tenant_id, head, skips, cursor, scheduled_total, erasures, *firsts in inboxes:
+        first = min(filter(None, firsts), default=None)
+        for start, rows in _divide(Numbering(head, skips), first).items():
+            # Archiving and pruning move these numbers through the segment.
+            removed = [min(max(n or 0, start - 1), start + SEGMENT_ROWS) for n in (cursor, *firsts)]
+            version = (rows, activity.get((owner, start)), removed, erasures)
+            key = SegmentKey(_EVENTS, owner, start)
+            segments.append(Segment(key, tenant_id, version, rows, pending[owner, start]))
         if scheduled_total:
-            waiting = scheduled.get(inbox_id, 0)
-            for kind, count in ((SegmentKind.SCHEDULED, waiting), (SegmentKind.CANCELLED, 0)):
-                rows = count or min(scheduled_total, SEGMENT_ROWS)
-                key = SegmentKey(kind, inbox_id)
-                segments.append(
-                    Segment(key, tenant_id, (scheduled_total, waiting, erasures), rows, count)
-                )
+            waiting, key = scheduled.get(owner, 0), SegmentKey(_SCHEDULED, owner)
+            rows = max(waiting, min(scheduled_total, SEGMENT_ROWS))
+            segments.append(
+                Segment(key, tenant_id, (scheduled_total, waiting, erasures), rows, waiting)
+            )
     return segments, last
 
 
 def _list_memories(session: Session, after: bytes) -> Page:
     memories, last = _load_owners(session, _MEMORIES, after)
     return [
-        Segment(
-            SegmentKey(SegmentKind.MEMORY, agent), tenant_id, revision, min(revision, SEGMENT_ROWS)
-        )
-        for agent, tenant_id, revision in memories
+        Segment(SegmentKey(_MEMORY, agent_id), tenant_id, revision, _MEMORY_ROWS)
+        for agent_id, tenant_id, revision, first_revision in memories
+        if first_revision is not None
     ], last
 
 
 def _list_rooms(session: Session, after: bytes) -> Page:
     rooms, last = _load_owners(session, _ROOMS, after)
     return [
-        Segment(
-            SegmentKey(SegmentKind.POSTS, room_id, start),
-            tenant_id,
-            (rows, _count_below(first or last_number + 1, start, rows)),
-            rows,
-        )
-        for room_id, tenant_id, last_number, first in rooms
-        for start, rows in _divide(last_number)
+        Segment(SegmentKey(_POSTS, room_id, start), tenant_id, (rows, max(first, start)), rows)
+        for room_id, tenant_id, last_number, skips, first in rooms
+        for start, rows in _divide(Numbering(last_number, skips), first).items()
     ], last
 
 
-def _list_assignments(session: Session, after: bytes) -> Page:
-    tenants, last = _load_owners(session, _TENANTS, after)
-    counts = session.connection().execute(_ASSIGNMENT_COUNTS, {"owners": [t for (t,) in tenants]})
-    return [
-        Segment(SegmentKey(SegmentKind.ASSIGNMENTS, tenant_id, prefix), tenant_id, rows, rows)
-        for tenant_id, prefix, rows in counts
-    ], last
+def _list_minutes(session: Session, after: bytes) -> Page:
+    tenants, last = _load_owners(session, select(tenant.c.tenant_id), after)
+    segments = []
+    for kind in _BY_MINUTE:
+        (table,) = kind.tables
+        (row_id,) = table.primary_key
+        groups = (table.c.tenant_id, _start_of(row_id))
+        query = select(*groups, func.count(), func.max(row_id)).group_by(*groups)
+        query = query.where(table.c.tenant_id.in_([each for (each,) in tenants]), kind.condition)
+        segments += [
+            Segment(SegmentKey(kind, tenant_id, start), tenant_id, (rows, newest), rows)
+            for tenant_id, start, rows, newest in session.connection().execute(query)
+        ]
+    return segments, last
 
 
-LISTINGS = (_list_inboxes, _list_memories, _list_rooms, _list_assignments)
+LISTINGS = (_list_inboxes, _list_memories, _list_rooms, _list_minutes)
 """The functions that together list all segments. Each returns the `Page` after an id."""
 
 
 def measure_segments(session: Session, keys: Sequence[SegmentKey]) -> dict[SegmentKey, Size]:
     """Return the sizes of segments that all have the same kind."""
     kind = keys[0].kind
-    sizes = dict.fromkeys(keys, Size(0, 0))
-    for query in _select_sizes(kind, keys):
-        for *fields, size, rows in session.connection().execute(query):
+    sizes = dict.fromkeys(keys, Size())
+    for table in kind.tables:
+        groups: list[ColumnElement[Any]] = [table.c[kind.owner]]
+        groups += [_start_of(table.c[kind.position])] if kind.position else []
+        query = _select_sizes(table).add_columns(*groups).group_by(*groups)
+        query = query.where(kind.condition, or_(*(_is_in_segment(table, key) for key in keys)))
+        for content, output, rows, *fields in session.connection().execute(query):
             key = SegmentKey(kind, *fields)
-            sizes[key] = Size(sizes[key].bytes + int(size), sizes[key].rows + rows)
+            size = sizes[key]
+            sizes[key] = Size(
+                size.bytes + int(content + output), size.output + int(output), size.rows + rows
+            )
     return sizes
 
 
-def _select_sizes(kind: SegmentKind, keys: Sequence[SegmentKey]) -> Iterator[Select[Any]]:
-    """Yield the queries whose rows are an owner, a start if the kind has one, bytes and a count."""
-    owners = [key.owner_id for key in keys]
-    match kind:
-        case SegmentKind.EVENTS:
-            yield from _select_event_sizes(keys)
-        case SegmentKind.SCHEDULED:
-            row = scheduled_event.c
-            query = _sum(row.payload_bytes, row.recipient_id)
-            yield query.where(row.recipient_id.in_(owners), row.due_at.is_not(None))
-        case SegmentKind.CANCELLED:
-            row = scheduled_event.c
-            query = _sum(_length(row.payload), row.recipient_id)
-            yield query.where(row.recipient_id.in_(owners), row.due_at.is_(None))
-        case SegmentKind.MEMORY:
-            row = memory_entry.c
-            yield _sum(row.value_bytes, row.agent_id).where(row.agent_id.in_(owners))
-        case SegmentKind.POSTS:
-            row = room_post.c
-            yield _sum_ranges(_length(row.content), row.room_id, row.number, keys)
-        case SegmentKind.ASSIGNMENTS:
-            row = assignment.c
-            ranges = (
-                (row.tenant_id == key.owner_id)
-                & _IS_UNROUTABLE
-                & row.assignment_id.between(
-                    key.start.ljust(16, b"\0"), key.start.ljust(16, b"\xff")
+@cache
+def _select_sizes(table: Table) -> Select[Any]:
+    """Select the content bytes, the output bytes and the number of a table's rows."""
+    source: FromClause = table
+    content: list[ColumnElement[int]] = []
+    output: list[ColumnElement[int]] = []
+    for other, policy in POLICIES.items():
+        rule = policy.storage
+        if not isinstance(rule, Counted):
+            continue
+        if other is table:
+            content += rule.content
+            output += rule.output
+        elif rule.with_event and table in _EVENTS.tables:
+            same_event = [c == table.c[c.name] for c in other.primary_key if c.name in table.c]
+            is_one_row = len(same_event) == len(other.primary_key)
+            source = source.outerjoin(other, and_(*same_event)) if is_one_row else source
+            for total, sizes in ((content, rule.content), (output, rule.output)):
+                sums = (
+                    select(func.sum(size)).where(*same_event).scalar_subquery() for size in sizes
                 )
-                for key in keys
-            )
-            yield _sum(_length(row.payload), row.tenant_id, _TIME_PREFIX).where(or_(*ranges))
+                total.extend(sizes if is_one_row else sums)
+    return select(_sum(content), _sum(output), func.count()).select_from(source)
 
 
-def _select_event_sizes(keys: Sequence[SegmentKey]) -> Iterator[Select[Any]]:
-    """Yield the queries for unfinished, finished and archived events, each with their A2A tasks."""
-    live, content, archived, kept = agent_inbox.c, event_content.c, archived_event.c, kept_payload.c
+def _sum(sizes: Sequence[ColumnElement[int]]) -> ColumnElement[int]:
+    return func.sum(sum((func.coalesce(size, 0) for size in sizes), literal(0)))
 
-    def sum_events(table: Table, size: ColumnElement[int]) -> Select[Any]:
-        # A task's size is divided among the events that carry its messages.
-        task_share = func.coalesce(a2a_task.c.stored_bytes // a2a_task.c.message_count, 0)
-        return (
-            _sum_ranges(size + task_share, table.c.recipient_id, table.c.sequence_number, keys)
-            .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            .select_from(table)
-            .outerjoin(a2a_message, a2a_message.c.event_id == table.c.event_id)
-            .outerjoin(a2a_task, a2a_task.c.task_id == a2a_message.c.task_id)
+
+def _is_in_segment(table: Table, key: SegmentKey) -> ColumnElement[bool]:
+    is_owned = table.c[key.kind.owner] == key.owner_id
+    if key.kind.position is None:
+        return is_owned
+    position, start = table.c[key.kind.position], key.start
+    if isinstance(start, bytes):
+        return is_owned & position.between(start.ljust(16, b"\0"), start.ljust(16, b"\xff"))
+    return is_owned & position.between(start, start + SEGMENT_ROWS - 1)
+
+
+def _start_of(position: ColumnElement[Any]) -> ColumnElement[Any]:
+    if position.type.python_type is bytes:
+        return func.substr(position, 1, _TIME_PREFIX_BYTES, type_=LargeBinary).label(
+            "segment_start"
         )
-
-    # The payload of an unfinished event, and a kept payload, need not be read to know its size.
-    is_final = live.state >= State.COMPLETED.value
-    yield sum_events(agent_inbox, live.payload_bytes).where(~is_final)
-    size = _length(content.payload, content.result, content.progress)
-    size += case((kept.event_id.is_not(None), live.payload_bytes), else_=0)
-    yield (
-        sum_events(agent_inbox, size)
-        .outerjoin(
-            event_content,
-            (content.recipient_id == live.recipient_id)
-            & (content.sequence_number == live.sequence_number),
-        )
-        .outerjoin(kept_payload, kept.event_id == live.event_id)
-        .where(is_final)
-    )
-    size = _length(archived.payload, archived.result, archived.progress, kept.payload)
-    yield sum_events(archived_event, size).outerjoin(
-        kept_payload, kept.event_id == archived.event_id
-    )
+    return (position - (position - 1) % SEGMENT_ROWS).label("segment_start")
 
 
-def _divide(last_number: int) -> Iterator[tuple[int, int]]:
-    """Yield the first number and the length of each segment of the numbers from 1 to `last_number`."""
-    for start in range(1, last_number + 1, SEGMENT_ROWS):
-        yield start, min(SEGMENT_ROWS, last_number - start + 1)
-
-
-def _count_below(number: int, start: int, rows: int) -> int:
-    """Return how many of a segment's numbers are less than `number`."""
-    return max(0, min(number - start, rows))
+def _divide(numbering: Numbering, first: int | None) -> Counter[int]:
+    """Count the rows of each segment, by its start. `first` is the number of the first row, if any."""
+    rows: Counter[int] = Counter()
+    for used in numbering.list_ranges(after=first - 1) if first else ():
+        for start in range(used.start - (used.start - 1) % SEGMENT_ROWS, used.stop, SEGMENT_ROWS):
+            rows[start] += min(used.stop, start + SEGMENT_ROWS) - max(used.start, start)
+    return rows
 
 
 def _load_owners(
@@ -266,32 +279,6 @@ def _load_owners(
     page = query.where(owner > after).order_by(owner).limit(OWNERS_PER_BATCH)
     rows = session.connection().execute(page).all()
     return rows, rows[-1][0] if len(rows) == OWNERS_PER_BATCH else None
-
-
-def _length(*values: ColumnElement[Any]) -> ColumnElement[int]:
-    first, *others = (func.coalesce(func.length(value), 0) for value in values)
-    return sum(others, first)
-
-
-def _start_of(number: ColumnElement[int]) -> ColumnElement[int]:
-    return (number - (number - 1) % SEGMENT_ROWS).label("segment_start")
-
-
-def _sum(size: ColumnElement[int], *groups: ColumnElement[Any]) -> Select[Any]:
-    return select(*groups, func.sum(size), func.count()).group_by(*groups)
-
-
-def _sum_ranges(
-    size: ColumnElement[int],
-    owner: ColumnElement[bytes],
-    number: ColumnElement[int],
-    keys: Sequence[SegmentKey],
-) -> Select[Any]:
-    ranges = (
-        (owner == key.owner_id) & number.between(key.start, key.start + SEGMENT_ROWS - 1)
-        for key in keys
-    )
-    return _sum(size, owner, _start_of(number)).where(or_(*ranges))
 
 
 def _count_queued(state: State) -> Select[Any]:
@@ -306,46 +293,52 @@ def _count_queued(state: State) -> Select[Any]:
     )
 
 
-_OWNERS = bindparam("owners", expanding=True)  # type: ignore[var-annotated]
-# The archived event that is pruned next. One that never entered the inbox has no number.
-_FIRST_ARCHIVED = (
-    select(func.coalesce(archived_event.c.sequence_number, 1))
-    .with_hint(
-        archived_event, "FORCE INDEX (ix_restante_archived_event_recipient_id_archived_at)", "mysql"
+def _select_first(
+    number: Column[int], owner: Column[bytes], index: str = "PRIMARY"
+) -> ColumnElement[int]:
+    """Select an owner's lowest number. An event that never entered its inbox counts as number 1."""
+    same_owner = number.table.c[owner.name]
+    return (
+        select(func.coalesce(number, 1))
+        .with_hint(number.table, f"FORCE INDEX ({index})", "mysql")
+        .where(same_owner == owner)
+        .order_by(same_owner, number)
+        .limit(1)
+        .scalar_subquery()
     )
-    .where(archived_event.c.recipient_id == inbox.c.recipient_id)
-    .order_by(archived_event.c.recipient_id, archived_event.c.archived_at)
-    .limit(1)
-    .scalar_subquery()
-)
-_FIRST_POST = (
-    select(room_post.c.number)
-    .with_hint(room_post, "FORCE INDEX (PRIMARY)", "mysql")
-    .where(room_post.c.room_id == room.c.room_id)
-    .order_by(room_post.c.room_id, room_post.c.number)
-    .limit(1)
-    .scalar_subquery()
-)
+
+
+_OWNERS = bindparam("owners", expanding=True)  # type: ignore[var-annotated]
 _INBOXES = select(
-    inbox.c.recipient_id,
-    inbox.c.tenant_id,
-    inbox.c.head,
-    inbox.c.oldest_cursor,
-    inbox.c.scheduled_total,
-    inbox.c.erasures,
-    _FIRST_ARCHIVED,
+    *inbox.c[
+        "recipient_id", "tenant_id", "head", "skips", "oldest_cursor", "scheduled_total", "erasures"
+    ],
+    _select_first(agent_inbox.c.sequence_number, inbox.c.recipient_id),
+    _select_first(
+        archived_event.c.sequence_number,
+        inbox.c.recipient_id,
+        "ix_restante_archived_event_recipient_id_sequence_number",
+    ),
 ).where(inbox.c.head + inbox.c.scheduled_total > 0)
 _MEMORIES = select(
-    agent_memory.c.agent_id, agent_memory.c.tenant_id, agent_memory.c.memory_revision
+    *agent_memory.c["agent_id", "tenant_id", "memory_revision"],
+    _select_first(
+        memory_entry.c.revision,
+        agent_memory.c.agent_id,
+        "ix_restante_memory_entry_agent_id_revision",
+    ),
 )
-_ROOMS = select(room.c.room_id, room.c.tenant_id, room.c.last_number, _FIRST_POST)
-_TENANTS = select(tenant.c.tenant_id)
+_ROOMS = select(
+    *room.c["room_id", "tenant_id", "last_number", "skips"],
+    _select_first(room_post.c.number, room.c.room_id),
+)
 
 _PENDING_COUNTS = tuple(map(_count_queued, PENDING_STATES))
 _QUARANTINED_COUNTS = _count_queued(State.QUARANTINED)
 _LEASE_GROUPS = (lease_entry.c.recipient_id, _start_of(lease_entry.c.sequence_number))
+# A renewal, which can store progress, moves the end of its lease.
 _CLAIMED_COUNTS = (
-    select(*_LEASE_GROUPS, func.count())
+    select(*_LEASE_GROUPS, func.count(), func.max(lease_entry.c.due_at))
     .where(lease_entry.c.recipient_id.in_(_OWNERS))
     .group_by(*_LEASE_GROUPS)
 )
@@ -358,18 +351,4 @@ _SCHEDULED_COUNTS = (
     )
     .where(scheduled_event.c.recipient_id.in_(_OWNERS), scheduled_event.c.due_at.is_not(None))
     .group_by(scheduled_event.c.recipient_id)
-)
-
-# The payload of any other assignment is counted with its event.
-_IS_UNROUTABLE = assignment.c.state == "unroutable"
-_TIME_PREFIX = func.substr(
-    assignment.c.assignment_id, 1, _TIME_PREFIX_BYTES, type_=LargeBinary
-).label("time_prefix")
-_ASSIGNMENT_COUNTS = (
-    select(assignment.c.tenant_id, _TIME_PREFIX, func.count())
-    .with_hint(
-        assignment, "FORCE INDEX (ix_restante_assignment_tenant_id_state_assignment_id)", "mysql"
-    )
-    .where(assignment.c.tenant_id.in_(_OWNERS), _IS_UNROUTABLE)
-    .group_by(assignment.c.tenant_id, _TIME_PREFIX)
 )

@@ -6,9 +6,9 @@ divided into segments, such as 1,000 consecutive events of one inbox. Each segme
 that is cheap to read and that changes when data is added, finished, pruned or erased. `UsageMeter`
 remembers each segment's size, and measures a segment again only if its version has changed.
 
-Some deletions change no version, such as the expiry of a kept payload. Every pass therefore also
-measures some unchanged segments of each tenant, oldest measurement first. A tenant that is close to
-its quota gets a much larger share.
+Some changes leave the version as it is, such as the expiry of a kept payload. Every pass therefore
+also measures some unchanged segments of each tenant, oldest measurement first. A tenant that is
+close to its quota gets a much larger share.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from restante.quotas.limits import (
     decode_limits,
     encode_amounts,
 )
-from restante.quotas.volume import TenantQuotas
+from restante.quotas.volume import is_output_excessive
 from restante.stats.segments import (
     LISTINGS,
+    SEGMENT_KINDS,
     Segment,
     SegmentKey,
-    SegmentKind,
     Size,
     measure_segments,
 )
@@ -65,6 +65,14 @@ class _Measured(NamedTuple):
     version: object
     size: Size
     pass_number: int
+
+
+class _StoredUsage(NamedTuple):
+    """The columns of a tenant's row that the meter uses."""
+
+    quota_limits: str | None
+    quota_usage: str | None
+    claims_stopped: bool
 
 
 class UsageMeter:
@@ -107,14 +115,14 @@ class UsageMeter:
                 batch, after = self._database.run(partial(listing, after=after))
                 yield from batch
 
-    def _choose(self, segments: Sequence[Segment], quotas: TenantQuotas) -> Iterator[Segment]:
+    def _choose(self, segments: Sequence[Segment], quotas: _StoredUsage) -> Iterator[Segment]:
         """Yield the segments of one tenant that this pass measures."""
         limit = decode_limits(quotas.quota_limits)[Quota.STORED_BYTES]
         used = decode_amounts(quotas.quota_usage).get(Quota.STORED_BYTES, 0)
         is_urgent = limit is not None and used >= URGENT_SHARE * limit
         row_budget = MAX_CHANGED_ROWS
         byte_budget = URGENT_RECHECK_BYTES if is_urgent else RECHECK_BYTES
-        never = _Measured(None, Size(0, 0), 0)
+        never = _Measured(None, Size(), 0)
         for segment in sorted(segments, key=lambda s: self._measured.get(s.key, never).pass_number):
             measured = self._measured.get(segment.key, never)
             size, age = measured.size, self._pass_number - measured.pass_number
@@ -129,7 +137,7 @@ class UsageMeter:
                 yield segment
 
     def _measure_segments(self, due: Sequence[Segment], should_stop: Callable[[], bool]) -> None:
-        for kind in SegmentKind:
+        for kind in SEGMENT_KINDS:
             for batch in _split([segment for segment in due if segment.key.kind is kind]):
                 if should_stop():
                     return
@@ -142,7 +150,7 @@ class UsageMeter:
                     )
 
     def _save_usage(
-        self, tenants: Mapping[bytes, TenantQuotas], segments: Mapping[bytes, Sequence[Segment]]
+        self, tenants: Mapping[bytes, _StoredUsage], segments: Mapping[bytes, Sequence[Segment]]
     ) -> int:
         """Store the usage of those tenants for which it has changed, and return their number."""
         counted = self._database.run(partial(_count_all_objects, tenant_ids=list(tenants)))
@@ -151,14 +159,17 @@ class UsageMeter:
             usage = {quota: amounts.get(tenant_id, 0) for quota, amounts in counted.items()}
             usage[Quota.PENDING_EVENTS] = sum(segment.pending for segment in segments[tenant_id])
             measured = [self._measured.get(segment.key) for segment in segments[tenant_id]]
-            usage[Quota.STORED_BYTES] = sum(
-                each.size.bytes for each in measured if each is not None
+            sizes = [each.size for each in measured if each is not None]
+            usage[Quota.STORED_BYTES] = sum(size.bytes for size in sizes)
+            stopped = is_output_excessive(
+                sum(size.output for size in sizes), decode_limits(quotas.quota_limits)
             )
             if None in measured:  # After a restart, a large tenant takes several passes.
                 before = decode_amounts(quotas.quota_usage).get(Quota.STORED_BYTES, 0)
                 usage[Quota.STORED_BYTES] = max(usage[Quota.STORED_BYTES], before)
-            if (text := encode_amounts(usage)) != quotas.quota_usage:
-                self._database.run(partial(_write_usage, tenant_id=tenant_id, text=text))
+            new = _StoredUsage(quotas.quota_limits, encode_amounts(usage), stopped)
+            if new != quotas:
+                self._database.run(partial(_write_usage, tenant_id=tenant_id, usage=new))
                 changed += 1
         return changed
 
@@ -181,7 +192,7 @@ class QuotaUse:
 def list_measured_usage(session: Session) -> list[QuotaUse]:
     """Return the last measured usage of all tenants, without the quotas that count per process."""
     found = []
-    for tenant_id, stored_limits, stored_usage in session.connection().execute(_TENANTS):
+    for tenant_id, stored_limits, stored_usage, _ in session.connection().execute(_TENANTS):
         limits, usage = decode_limits(stored_limits), decode_amounts(stored_usage)
         found += [
             QuotaUse(tenant_id, quota, usage.get(quota, 0), limit)
@@ -205,9 +216,9 @@ def _split(segments: Sequence[Segment]) -> Iterator[list[Segment]]:
         yield batch
 
 
-def _list_tenants(session: Session, after: bytes) -> dict[bytes, TenantQuotas]:
+def _list_tenants(session: Session, after: bytes) -> dict[bytes, _StoredUsage]:
     query = _TENANTS.where(tenant.c.tenant_id > after).limit(TENANTS_PER_BATCH)
-    return {row[0]: TenantQuotas(*row[1:]) for row in session.connection().execute(query)}
+    return {row[0]: _StoredUsage(*row[1:]) for row in session.connection().execute(query)}
 
 
 def _count_all_objects(
@@ -216,14 +227,16 @@ def _count_all_objects(
     return {quota: count_objects(session, quota, tenant_ids) for quota in COUNT_QUOTAS}
 
 
-def _write_usage(session: Session, tenant_id: bytes, text: str) -> None:
+def _write_usage(session: Session, tenant_id: bytes, usage: _StoredUsage) -> None:
     session.connection().execute(
-        update(tenant).where(tenant.c.tenant_id == tenant_id).values(quota_usage=text)
+        update(tenant)
+        .where(tenant.c.tenant_id == tenant_id)
+        .values(quota_usage=usage.quota_usage, claims_stopped=usage.claims_stopped)
     )
 
 
 _TENANTS = (
-    select(tenant.c.tenant_id, tenant.c.quota_limits, tenant.c.quota_usage)
+    select(tenant.c.tenant_id, tenant.c.quota_limits, tenant.c.quota_usage, tenant.c.claims_stopped)
     .where(not_self_test(tenant.c.tenant_id))
     .order_by(tenant.c.tenant_id)
 )

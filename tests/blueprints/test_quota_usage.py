@@ -13,6 +13,7 @@ from sqlalchemy import delete
 from restante.accounts.agents import create_agent
 from restante.errors import QuotaExceeded
 from restante.inbox.retention import advance_oldest_cursor, archive
+from restante.quotas import volume
 from restante.stats import usage
 from restante.stats.usage import UsageMeter
 from restante.storage.ids import Prefix, decode_id
@@ -22,8 +23,8 @@ from restante_server.jobs.retention import RetentionJob
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.support.a2a import A2AClient, settle, turn_on_a2a
 from tests.blueprints.support.administration import step
-from tests.blueprints.support.quotas import measure, set_quotas
-from tests.blueprints.support.route_requests import ALL_TENANT
+from tests.blueprints.support.quotas import get_refusal, measure, set_quotas
+from tests.blueprints.support.route_requests import ALL_TENANT, LEAP_DAY, PUBLICATION
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
 
@@ -72,6 +73,54 @@ def test_usage_follows_every_kind_of_data(world: World, alice: Caller, bob: Call
     A2AClient(bob, alice.id).send("x" * 1000)
     settle(alice, alice.claim()[0])
     assert read()[1] > 1000
+
+
+def test_schedules_progress_errors_and_patches_count(
+    world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(usage, "RECHECK_BYTES", 0)
+    meter, boss = UsageMeter(world.state.database), world.service("acme", "boss", ALL_TENANT)
+    large = {"text": "x" * 1_000}
+    event = {**PUBLICATION, "recipients": [alice.id], "payload": large}
+    event_id = boss.publish(alice)[0]["event_id"]
+    alice.claim()
+    schedule = ("schedules", {"name": "s", "cron": LEAP_DAY, "event": event})
+    patch = (
+        "admin/quarantine/redrive",
+        {"event_ids": [event_id], "reason": "x", "merge_patch": large},
+    )
+    for caller, (path, body) in (
+        (boss, schedule),
+        (alice, (f"A/inbox/{event_id}/renew", {"claim_generation": 1, "progress": large})),
+        (alice, (f"A/inbox/{event_id}/reject", {"claim_generation": 1, "reason": "é" * 500})),
+        (boss, patch),
+    ):
+        before = measure(world, meter)["stored_bytes"]
+        assert caller.post(path, body).status_code < 300, path
+        assert measure(world, meter)["stored_bytes"] >= before + 1_000, path
+    set_quotas(world, stored_bytes=measure(world, meter)["stored_bytes"] + 500)
+    assert {get_refusal(boss.post(*request)) for request in (schedule, patch)} == {"stored_bytes"}
+
+
+def test_claims_stop_once_results_are_far_beyond_the_quota(
+    world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(volume, "MIN_OUTPUT_BYTES", 0)
+    for _ in range(4):
+        alice.publish(alice, payload={"text": "x" * 1_000})
+    set_quotas(world, stored_bytes=100)
+    (held,), result = alice.claim(limit=1), "x" * 150
+    for _ in range(2):
+        settle(alice, alice.claim(limit=1)[0], result=result)
+        measure(world)
+    assert get_refusal(alice.post("A/inbox/claim", {})) == "stored_bytes"
+    ack = {"event_id": held["event_id"], "claim_generation": 1, "result": result}
+    response = alice.post("A/inbox/claim", {"ack": [ack]}).json
+    assert (response["events"], response["reason"]) == ([], "quota")
+    assert alice.get(f"events/{held['event_id']}").json["result"] == result
+    set_quotas(world, stored_bytes=1_000)
+    measure(world)
+    assert len(alice.claim()) == 1
 
 
 def test_kept_payload_counts_until_it_is_erased(world: World, alice: Caller) -> None:

@@ -1,7 +1,7 @@
-"""Restore a backup, run `restante db restored`, and check that clients notice the restore.
+"""Restore a backup, and check that clients notice it and that every feature still works.
 
 Run `python -m tests.chaos.restoring mariadb`. It fails if a reader silently continues past the
-restore, or if a claim from before the restore can still be settled.
+restore, if a claim from before the restore can still be settled, or if a page, route or job fails.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.acceptance.seeds import say
 from tests.acceptance.stage import Stage, call
+from tests.chaos.restored_features import drill_features
 from tests.support.servers import start
 from tests.support.serving import RestanteCommand, Served
 from tests.support.unavailable import Unavailable
@@ -30,26 +31,27 @@ BEFORE, LOST, AFTER = 6, 5, 12
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A database whose files can be backed up and restored while it is stopped."""
+    """A database, and the steps that back it up and restore it."""
 
     url: str
-    keep: Callable[[], None]
+    keep: Callable[[], object]
     put_back: Callable[[], None]
 
 
 @contextmanager
 def place(backend: str, folder: Path) -> Iterator[Place]:
-    """Yield an empty database, or raise Unavailable."""
-    kept = folder / "kept"
+    """Yield a database with empty tables, or raise Unavailable."""
+    kept, settings = folder / "kept", {"RESTANTE_INSTANCE": str(folder / "instance")}
     if backend == "sqlite":
-        data = folder / "data"
-        data.mkdir()
-        copy = shutil.copytree
-        yield Place(
-            f"sqlite:///{data / 'mail.db'}",
-            lambda: copy(data, kept) and None,
-            lambda: shutil.rmtree(data) or (copy(kept, data) and None),
-        )
+        url = f"sqlite:///{folder / 'instance' / 'mail.db'}"
+        command = RestanteCommand(url, settings=settings)
+        command.upgrade()
+
+        def restore_after_disk_loss() -> None:
+            shutil.rmtree(folder / "instance")
+            command.text("db", "restore", str(kept))
+
+        yield Place(url, lambda: command.text("db", "backup", str(kept)), restore_after_disk_loss)
         return
     server = start(backend, folder / backend)
     data = server.folder / "data"
@@ -64,9 +66,13 @@ def place(backend: str, folder: Path) -> Iterator[Place]:
         shutil.rmtree(data)
         shutil.copytree(kept, data)
         server.launch()
+        command.text("db", "restored")
 
     try:
-        yield Place(server.create_database("restante"), keep, put_back)
+        url = server.create_database("restante")
+        command = RestanteCommand(url, settings=settings)
+        command.upgrade()
+        yield Place(url, keep, put_back)
     finally:
         server.kill()
 
@@ -102,8 +108,6 @@ def drill(backend: str, folder: Path) -> None:
     """Run the restore drill on a new database."""
     with place(backend, folder) as here:
         settings = {"RESTANTE_INSTANCE": str(folder / "instance")}
-        command = RestanteCommand(here.url, settings=settings)
-        command.upgrade()
         engine = make_engine(here.url, busy_seconds=5)
         stage = Stage(Database(engine), None)  # type: ignore[arg-type]  # nothing is served yet
         engine.dispose()
@@ -112,15 +116,16 @@ def drill(backend: str, folder: Path) -> None:
                 stage.publish(payload={"n": number})
             early, held = Reader(stage, 0), stage.claim(limit=1, lease_seconds=3_000)[0]
             assert len(early.read()) == BEFORE
-        here.keep()
+            if backend == "sqlite":  # Its backup works while the server runs.
+                here.keep()
+        if backend != "sqlite":
+            here.keep()
         with served(here, stage, folder, settings):
             lost = [stage.publish(payload={"lost": number}) for number in range(LOST)]
             late = Reader(stage, BEFORE)
             assert late.read() == [event["event_id"] for event in lost]
             lost_claim = stage.claim(limit=1, lease_seconds=3_000)[0]
         here.put_back()
-        refused = command.run("db", "restored")
-        assert refused.returncode == 0, refused.stderr
         with served(here, stage, folder, settings):
             new = [stage.publish(payload={"new": n}) for n in range(AFTER)]
             _go_on(stage, [early, late, Reader(stage, 0), Reader(stage, BEFORE - 1)])
@@ -131,6 +136,17 @@ def drill(backend: str, folder: Path) -> None:
             taken = {event["event_id"] for event in stage.claim(limit=100)}
             assert {event["event_id"] for event in new} <= taken
             assert min(event["sequence_number"] for event in new) > BEFORE + LOST
+
+
+def drill_full_tenant(backend: str, folder: Path) -> None:
+    """Run `drill_features` on a new database."""
+    with place(backend, folder) as here:
+
+        def back_up_and_restore() -> None:
+            here.keep()
+            here.put_back()
+
+        drill_features(here.url, folder, back_up_and_restore)
 
 
 @contextmanager
@@ -175,13 +191,14 @@ def main() -> None:
     args = parser.parse_args()
     say(f"Testing a restore from backup on {args.backend}.")
     try:
-        with tempfile.TemporaryDirectory(prefix="restante-restore-") as folder:
-            drill(args.backend, Path(folder))
+        for run in (drill, drill_full_tenant):
+            with tempfile.TemporaryDirectory(prefix="restante-restore-") as folder:
+                run(args.backend, Path(folder))
     except Unavailable as error:
         sys.exit(f"Cannot run the restore drill. {error}")
     say(
-        "Passed: every reader got a 410, old claims were rejected, and no sequence number was "
-        "reused."
+        "Passed: every reader got a 410, old claims were rejected, no sequence number was "
+        "reused, and every page, route and job worked."
     )
 
 

@@ -138,8 +138,8 @@ def counts(large: Large) -> Iterator[Guard]:
     """Return budgets for counts, which stop at 10,000 per state and read each row twice."""
     mail = large.mail
     yield Guard("stats", lambda s: load_stats(s, mail.agent), LOOK + 12 * 10_001, sorts=True)
-    projects, head = mail.agent.require_any(ScopeAction.READ), mail.inbox_row().head
-    last_claim = partial(load_last_claim, recipient_id=mail.agent.id, projects=projects, head=head)
+    projects = mail.agent.require_any(ScopeAction.READ)
+    last_claim = partial(load_last_claim, recipient_id=mail.agent.id, projects=projects)
     yield Guard("last claim", last_claim, LOOK + 10_001)
 
 

@@ -119,7 +119,7 @@ def _render_room(
     ]
     parties = [summary.room.created_by, *(post.author for post in posts)]
     parties += [public_id for public_id, _ in members[:MAX_MEMBERS_SHOWN]]
-    newer = (before or 0) + POSTS_PER_PAGE
+    newer = summary.posts.advance((before or 1) - 1, POSTS_PER_PAGE) + 1
     return render_page(
         "inboxes/room.html",
         session,
@@ -133,7 +133,7 @@ def _render_room(
         max_bytes=choose_message_bytes(post.content for post in posts),
         before=before,
         older=posts[0].number if len(listed) > POSTS_PER_PAGE else None,
-        newer=newer if newer <= summary.room.last_number else None,
+        newer=newer if summary.posts.count(after=newer - 1) else None,
         members=members[:MAX_MEMBERS_SHOWN],
         more_members=max(0, len(members) - MAX_MEMBERS_SHOWN),
         names=display_names(session, admin.tenant_id, parties),

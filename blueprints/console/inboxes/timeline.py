@@ -147,7 +147,7 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             icon=icon,
             title=title,
             at=datetime.fromisoformat(step["at"].removesuffix("Z")),
-            generation=step["generation"] or None,
+            generation=(step["generation"] or None) if event.first_claimed_at else None,
             actor=step.get("actor") or step["consumer"],
             quoted=reason,
             link=corrected[1] if corrected and step["kind"] == "discarded" else None,

@@ -327,7 +327,7 @@ def _fit_page(
     live = (row for row in rows if row.expires_at is None or row.expires_at > now)
     page = fit_page(live, lambda row: row.payload_bytes)
     # Only an event that was claimed before can have progress.
-    if reclaimed := [row.sequence_number for row in page if row.claim_generation]:
+    if reclaimed := [row.sequence_number for row in page if row.first_claimed_at]:
         sizes = dict(
             _PROGRESS_SIZES.rows(session, {"recipient": recipient_id, "numbers": reclaimed})
         )
@@ -377,7 +377,7 @@ def _grant_leases(session: Session, claims: Sequence[_Claim]) -> None:
             failures.add_claim_entries(
                 session, item.rows, now, consumer=request.consumer, traceparent=request.traceparent
             )
-        again = sum([row.claim_generation > 0 for row in item.rows])
+        again = sum([row.first_claimed_at is not None for row in item.rows])
         if first := len(item.rows) - again:
             record_metric(
                 session, EngineMetric.CLAIMED, "first", count=first, recipient_id=recipient_id

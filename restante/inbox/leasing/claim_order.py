@@ -52,6 +52,7 @@ class ClaimRow(NamedTuple):
     attempts: int
     max_attempts: int
     claim_generation: int
+    first_claimed_at: datetime | None
     ordering_sequence: int | None
     fence_base: int | None
     available_at: datetime
@@ -191,6 +192,7 @@ _COLUMNS = (
     agent_inbox.c.attempts,
     agent_inbox.c.max_attempts,
     agent_inbox.c.claim_generation,
+    agent_inbox.c.first_claimed_at,
     agent_inbox.c.ordering_sequence,
     agent_inbox.c.fence_base,
     agent_inbox.c.available_at,

@@ -78,7 +78,7 @@ def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[
         row
         for row in rows
         if row.state in _PENDING_VALUES
-        and row.claim_generation == 0
+        and row.first_claimed_at is None
         and (row.expires_at is None or row.expires_at > now)
     ]
     reports.send_reports(session, completed, State.COMPLETED, now, reason=None)
@@ -123,7 +123,7 @@ _PENDING_ROWS = (
         queue_entry.c.state == bindparam("state_is"),
         queue_entry.c.rank == bindparam("rank_is"),
         queue_entry.c.sequence_number <= bindparam("through"),
-        agent_inbox.c.claim_generation == 0,
+        agent_inbox.c.first_claimed_at.is_(None),
         agent_inbox.c.claim_only.is_(False),
     )
     .order_by(queue_entry.c.sequence_number)

@@ -447,8 +447,8 @@ def _replay_ack(
     row = locked.rows.get(settlement.event_id) or find_archived(session, agent, settlement.event_id)
     if row is None or State(row.state) is not State.COMPLETED:
         return None
-    # A cursor commit completes events at generation 0. That was not an ack.
-    if settlement.claim_generation < 1 or row.claim_generation != settlement.claim_generation:
+    # A cursor commit completes events without a claim. That was not an ack.
+    if row.first_claimed_at is None or row.claim_generation != settlement.claim_generation:
         return None
     return _ack_result(row, not_null(row.finished_at))
 

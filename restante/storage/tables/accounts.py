@@ -44,6 +44,8 @@ tenant = Table(
     Column("quota_limits", Text, nullable=True),
     # The usage at the last background measurement.
     Column("quota_usage", Text, nullable=True),
+    # Set while the output of agents is far beyond stored_bytes. See restante/quotas/volume.py.
+    Column("claims_stopped", Boolean, nullable=False, server_default="0"),
     # Upper bounds of the numbers of agents, rooms and so on, which let most creations skip a count.
     Column("quota_bounds", Text, nullable=True),
     Column("created_at", Instant, nullable=False),

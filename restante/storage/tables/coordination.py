@@ -164,6 +164,8 @@ room = Table(
     Column("created_at", Instant, nullable=False),
     # The number of the latest post.
     Column("last_number", Number, nullable=False, server_default="0"),
+    # The numbers that restores have skipped. See restante/storage/numbering.py.
+    Column("skips", Text, nullable=True),
     # Since when the room has had no members. Indexed for pruning.
     Column("empty_since", Instant, nullable=True, index=True),
     # Lists a tenant's rooms.

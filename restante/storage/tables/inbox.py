@@ -17,6 +17,7 @@ from sqlalchemy import (
     SmallInteger,
     String,
     Table,
+    Text,
 )
 
 from restante.storage.types import (
@@ -273,6 +274,8 @@ inbox = Table(
     Column("epoch", Id, nullable=False),
     # The last sequence number that was assigned.
     Column("head", Number, nullable=False, server_default="0"),
+    # The numbers that restores have skipped. See restante/storage/numbering.py.
+    Column("skips", Text, nullable=True),
     # Smaller cursors get a 410 response. Retention commits a new value before it removes rows.
     Column("oldest_cursor", Number, nullable=False, server_default="0"),
     # An upper bound of the pending and claimed events. It is recounted when it reaches max_pending.

@@ -74,6 +74,7 @@ OTHER_COLUMNS = {
     "assignment": "candidates capability",
     "callback": "challenge_certificate_names projects status_reason",
     "event_content": "options",
+    "inbox": "skips",
     "principal": "name",
     "schedule": "cron delayed_reason event_type name paused_reason",
     "scheduled_event": "options",

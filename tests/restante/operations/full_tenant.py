@@ -44,6 +44,7 @@ _VARIANTS: dict[str, list[dict[str, Any]]] = {
         {"mode": "notify", "status": "removed", "due_at": None, "challenge_due_at": None},
     ],
     "device_authorization": [{"status": "approved"}],
+    "room": [{"skips": None}],
     "memory_entry": [{"deleted_at": None}, {"value": None}],
     "operator": [{"role": "tenant_admin", "status": "active"}],
     "operator_session": [{"method": "link"}],
@@ -106,6 +107,15 @@ class FullTenant:
                 for column in table.c:
                     self.ids.setdefault(column, row[column.name])
 
+    def fill_empty_tables(self) -> None:
+        """Add generated rows to the tables that have none. The database has no other tenant."""
+        for table, rows in dump(self.database).items():
+            if rows:
+                self._filled.add(table)
+                self.ids = dict(zip(table.c, min(rows, key=repr), strict=True)) | self.ids
+        for table in POLICIES:
+            self.fill(table)
+
     def _find_owner(self, owner: Owner) -> Any:
         self.fill(owner.parent.table)
         found = self.ids[owner.parent]
@@ -131,15 +141,21 @@ class FullTenant:
 
 def make_full_tenant(database: Database, marker: str) -> FullTenant:
     """Create a tenant with rows in all of its tables. This advances the clock by 31 days."""
+    full = start_full_tenant(database, marker)
+    for table, policy in POLICIES.items():
+        if policy.owners:
+            full.fill(table)
+    return full
+
+
+def start_full_tenant(database: Database, marker: str) -> FullTenant:
+    """Create a tenant with events in every state. This advances the clock by 31 days."""
     full = FullTenant(database, marker, make_tenant(database).agent())
     rename = update(tenant).where(tenant.c.tenant_id == full.id).values(name=marker)
     database.run(lambda session: session.connection().execute(rename))
     created = AuditEntry(full.id, IN_PROCESS, Action.AGENT_CREATE, reason=marker)
     database.run(lambda session: record(session, created))
     _add_events(full)
-    for table, policy in POLICIES.items():
-        if policy.owners:
-            full.fill(table)
     return full
 
 

@@ -60,7 +60,7 @@ def list_rooms(connection: Connection) -> None:
         rooms = client.rooms()
     if rooms and not connection.as_json:
         rows = ((item.room_id, item.name, item.project, item.last_number) for item in rooms)
-        print_table(["room", "name", "project", "posts"], rows)
+        print_table(["room", "name", "project", "last number"], rows)
     else:
         listing = {"rooms": [item.raw for item in rooms], "next_page_token": None}
         connection.print_result(listing, "No rooms.")
@@ -149,6 +149,6 @@ def _print_room(connection: Connection, found: Room) -> None:
             "name": found.name,
             "project": found.project,
             "members": ", ".join(found.members) or "none",
-            "posts": found.last_number,
+            "last number": found.last_number,
         }
     )

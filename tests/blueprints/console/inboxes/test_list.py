@@ -207,7 +207,7 @@ def test_sequence_gap_from_restore_is_not_counted_as_unread(
     browser.get(f"/inboxes/{alice.id}")
     read = browser.page.one("section", id="read").text
     assert "newer event" not in read
-    assert "Read up to #1. Some later events have been archived" in read
+    assert "Read up to #1. Later events were archived or the database was restored" in read
     bob.publish(alice)
     browser.get(f"/inboxes/{alice.id}")
     read = browser.page.one("section", id="read").text

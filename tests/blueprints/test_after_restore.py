@@ -1,0 +1,144 @@
+"""Test that no feature takes the numbers that a restore skips for events, posts or claims."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+import pytest
+
+from blueprints.console.inboxes import rooms
+from restante.operations.restore import SKIP_SIZE, restore_inboxes, restore_memory, restore_rooms
+from restante.permissions.roles import Role
+from restante.stats.arrivals import count_arrivals
+from restante.stats.usage import UsageMeter
+from restante_server.jobs.schedule import ASSIGNMENTS_JOB, ESCALATIONS_JOB
+from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.support.a2a import settle
+from tests.blueprints.support.quotas import measure
+from tests.blueprints.support.route_requests import ALL_TENANT
+from tests.blueprints.support.world import Caller, World, open_world
+from tests.support.databases import TestDatabase
+
+
+@pytest.fixture
+def world(database: TestDatabase) -> Iterator[World]:
+    with open_world(database.url, {}) as opened:
+        yield opened
+
+
+@pytest.fixture
+def boss(world: World) -> Caller:
+    return world.service("acme", "boss", ALL_TENANT)
+
+
+def restore(world: World) -> None:
+    world.state.database.run(partial(restore_inboxes, after=b""))
+    world.state.database.run(partial(restore_memory, after=b""))
+    world.state.database.run(restore_rooms)
+
+
+def create_room(member: Caller) -> str:
+    body = {"name": "r", "project": "main", "members": [member.id]}
+    return f"rooms/{member.post('rooms', body).json['room_id']}"
+
+
+def test_usage_job_measures_only_rows_that_exist(world: World, alice: Caller, bob: Caller) -> None:
+    room = create_room(alice)
+    for _ in range(2):
+        bob.publish(alice, payload={})
+        alice.post(f"{room}/posts", {"content": "a"})
+        restore(world)
+    assert UsageMeter(world.state.database).measure()["segments"] == 4
+    assert measure(world)["stored_bytes"] == 2 * len('{}"a"')
+
+
+def test_cursor_commit_completes_events_that_were_never_claimed(
+    world: World, alice: Caller
+) -> None:
+    (event,) = alice.publish(alice, delay_seconds=15)
+    restore(world)
+    world.pass_time(16)
+    cursor = alice.get("A/inbox").json["next_cursor"]
+    assert alice.post("A/inbox/commit", {"through_cursor": cursor}).json["completed"] == 1
+    ack = alice.post(f"A/inbox/{event['event_id']}/ack", {"claim_generation": SKIP_SIZE})
+    assert ack.status_code == 409
+
+
+def test_old_cursor_is_not_told_that_retention_removed_events(world: World, alice: Caller) -> None:
+    restore(world)
+    gone = alice.get("A/inbox?after_cursor=0").json
+    assert (gone["reason"], gone["lost"]) == ("epoch", None)
+
+
+def test_unread_assignment_moves_on(world: World, alice: Caller, bob: Caller, boss: Caller) -> None:
+    work = {"project": "main", "payload": {}, "candidates": [alice.id, bob.id]}
+    first = boss.post("assignments", work | {"unread_timeout_seconds": 10}).json
+    restore(world)
+    world.pass_time(60)
+    ASSIGNMENTS_JOB.bind(world.state.database).run_once()
+    assert len((bob if first["agent_id"] == alice.id else alice).claim()) == 1
+
+
+def test_unread_events_are_escalated(
+    world: World, alice: Caller, bob: Caller, boss: Caller
+) -> None:
+    policy = {"unread_after_seconds": 60, "unread_escalate_to": bob.id}
+    assert boss.call("PATCH", "admin/projects/main", json=policy).status_code == 200
+    job = ESCALATIONS_JOB.bind(world.state.database)
+    for _ in range(2):
+        boss.publish(alice)
+        restore(world)
+        job.run_once()
+        world.pass_time(120)
+        job.run_once()
+        (escalation,) = bob.claim()
+        settle(bob, escalation)
+
+
+def test_redrive_needs_no_force(world: World, alice: Caller, boss: Caller) -> None:
+    event_id = boss.publish(alice)[0]["event_id"]
+    alice.claim()
+    alice.post(f"A/inbox/{event_id}/reject", {"claim_generation": 1, "reason": "no"})
+    restore(world)
+    boss.post("admin/quarantine/redrive", {"event_ids": [event_id], "reason": "fixed"})
+    run_triage_jobs(world)
+    assert len(alice.claim()) == 1
+
+
+def test_statistics_include_earlier_events(world: World, alice: Caller) -> None:
+    alice.publish(alice)
+    restore(world)
+    settle(alice, alice.claim()[0])
+    assert alice.get("A/inbox/stats?last_claim=true").json["last_claimed_at"] is not None
+    assert len(world.state.database.run(partial(count_arrivals, after=b"")).counts) == 1
+
+
+def test_console_counts_events_and_claims(world: World, alice: Caller) -> None:
+    (event,) = alice.publish(alice)
+    restore(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    assert 'id="checklist-title"' in browser.get("/overview").text
+    assert "never claimed" in browser.get(f"/events/{event['event_id']}").text
+    settle(alice, alice.claim()[0])
+    browser.get(f"/inboxes/{alice.id}")
+    assert browser.page.one("a", href="?state=completed").one("b").text == "1"
+
+
+def test_console_counts_and_pages_posts(
+    world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rooms, "POSTS_PER_PAGE", 1)
+    room = create_room(alice)
+    for _ in range(2):
+        alice.post(f"{room}/posts", {"content": "a"})
+        restore(world)
+    browser = signed_in(world)
+    browser.get("/rooms")
+    assert "2 messages" in browser.page.text
+    assert "None" not in browser.page.one("table").text
+    browser.get(f"/{room}?before=2")
+    assert " 2 messages" in browser.page.text
+    assert " 2 unread" in browser.page.text
+    assert "Newer messages" not in browser.page.text
