@@ -10,6 +10,7 @@ import shutil
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -59,9 +60,8 @@ def replace_database(database_file: Path, copy: Path) -> Path | None:
     kept = None
     if database_file.exists():
         _merge_log(database_file)
-        number = 1
-        while (kept := Path(f"{database_file}.replaced-{number}")).exists():
-            number += 1
+        names = (Path(f"{database_file}.replaced-{number}") for number in count(1))
+        kept = next(name for name in names if not name.exists())
         kept.hardlink_to(database_file)
         if _get_log(database_file).exists():
             _get_log(database_file).rename(_get_log(kept))

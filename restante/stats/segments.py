@@ -216,7 +216,7 @@ def measure_segments(session: Session, keys: Sequence[SegmentKey]) -> dict[Segme
 
 
 @cache
-def _select_sizes(table: Table) -> Select[Any]:
+def _select_sizes(table: Table) -> Select[*tuple[Any, ...]]:
     """Select the content bytes, the output bytes and the number of a table's rows."""
     source: FromClause = table
     content: list[ColumnElement[int]] = []

@@ -211,7 +211,7 @@ def test_sequence_gap_from_restore_is_not_counted_as_unread(
     bob.publish(alice)
     browser.get(f"/inboxes/{alice.id}")
     read = browser.page.one("section", id="read").text
-    assert "Read up to #1. The inbox has 1 newer event. Some later events" in read
+    assert "Read up to #1. The inbox has 1 newer event. Later events" in read
 
 
 @pytest.mark.parametrize("state", ["pending", "scheduled"])
