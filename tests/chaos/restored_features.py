@@ -12,7 +12,8 @@ from restante.accounts.projects import create_project
 from restante.permissions.roles import Role
 from restante.stats.usage import UsageMeter
 from restante.storage.tables.policies import POLICIES
-from restante_server.jobs.runtime import Runtime
+from restante.storage.transaction import Database
+from restante_server.jobs.runtime import Runtime, make_maintenance_jobs
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.callbacks import Receiver, call_out_to, http
@@ -76,13 +77,16 @@ def _run_jobs(world: World, folder: Path) -> None:
     assert runtime.maintenance is not None
     jobs = [*runtime.jobs.jobs, *runtime.maintenance.jobs.jobs]
     try:
-        for days in (0, 31):
-            runtime.database.clock_offset += timedelta(days=days)
-            for job in jobs:
-                assert not job.run_once().get("failed"), job.name
+        for job in jobs:
+            assert not job.run_once().get("failed"), job.name
     finally:
         for job in jobs:
             job.finish()
         runtime.stop()
         runtime.database.engine.dispose()
     assert receiver.requests, "No webhook was delivered."
+    # This prunes the commit marks, so it cannot use a `Database` that still remembers them.
+    database = world.state.database
+    later = Database(database.engine, context=database.context, clock_offset=timedelta(days=31))
+    for job in make_maintenance_jobs(later):
+        assert not job.run_once().get("failed"), job.name
