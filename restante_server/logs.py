@@ -10,6 +10,7 @@ If `logging` reserves a field's name, add an underscore: `name_` is written as `
 
 from __future__ import annotations
 
+import json
 import logging
 import re
 import sys
@@ -55,6 +56,13 @@ def make_formatter(log_format: LogFormat) -> logging.Formatter:
     return ProcessorFormatter(processors=[_collect_fields, _redact, render])
 
 
+def escape_unprintable(text: str, *, keep: str = "") -> str:
+    """Replace control and invisible characters with JSON escapes, so that they cannot alter a terminal."""
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() or c in keep else json.dumps(c)[1:-1] for c in text)
+
+
 def _collect_fields(logger: logging.Logger, method: str, entry: EventDict) -> EventDict:
     """Add the record's fields. Records of other libraries have no `verb`, and their extras are dropped."""
     record = entry["_record"]
@@ -85,11 +93,11 @@ def _to_text(logger: logging.Logger, method: str, entry: EventDict) -> str:
     parts = [_time_formatter.formatTime(record), record.levelname, record.name]
     if "verb" in fields:
         parts += [fields.pop("verb"), _render_pairs(logger, method, fields), "-"]
-    line = " ".join(filter(None, [*parts, entry["event"]]))
-    return f"{line}\n{entry['traceback']}" if entry["traceback"] else line
+    line = " ".join(filter(None, [*parts, entry["event"].replace("\n", "\n  ")]))
+    return escape_unprintable(f"{line}\n{entry['traceback']}".rstrip("\n"), keep="\n")
 
 
-def _to_json(logger: logging.Logger, method: str, entry: EventDict) -> str | bytes:
+def _to_json(logger: logging.Logger, method: str, entry: EventDict) -> str:
     """Render one object with `at`, `level`, `logger`, `message`, `verb` and the record's fields."""
     record = entry["_record"]
     line = {
@@ -102,7 +110,7 @@ def _to_json(logger: logging.Logger, method: str, entry: EventDict) -> str | byt
     }
     if entry["traceback"]:
         line["error"] = entry["traceback"]
-    return _render_json(logger, method, line)
+    return escape_unprintable(str(_render_json(logger, method, line)))
 
 
 def _remove_queries(text: str) -> str:

@@ -24,7 +24,6 @@ from restante.questions.answerers import change_agent_and_answerers, list_answer
 from restante.storage.ids import Prefix, encode_id
 from restante_server.cli.base import (
     command_audit_context,
-    escape_unprintable,
     format_examples,
     handle_errors,
     json_option,
@@ -33,6 +32,7 @@ from restante_server.cli.base import (
     tenant_option,
 )
 from restante_server.cli.public_url import load_public_url
+from restante_server.logs import escape_unprintable
 
 MAX_PAGE_SIZE = 1000
 A2A_HELP = (

@@ -28,6 +28,7 @@ from restante.storage.url import check_database_url
 from restante_server.app_root import MIGRATIONS
 from restante_server.config import Settings, SettingsError, load_settings
 from restante_server.engine_context import build_engine_context
+from restante_server.logs import escape_unprintable
 
 COMMAND_READ_TIMEOUT_SECONDS = 3600
 BUSY_TIMEOUT_SECONDS = 10
@@ -54,11 +55,6 @@ def check_reason(_: click.Context, __: click.Parameter, text: str | None) -> str
     if text is not None and not re.fullmatch(REASON_PATTERN, text):
         raise click.BadParameter(f"It {REASON_MESSAGE}.")
     return text
-
-
-def escape_unprintable(text: str) -> str:
-    """Replace control and invisible characters with escapes, so that they cannot alter a terminal."""
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
 def _name_parameter(pointer: str) -> str:
@@ -89,7 +85,9 @@ def handle_errors(command: Command) -> Command:
         except RestanteError as error:
             cause = error.__cause__
             reason = f" The database said: {cause.orig}" if isinstance(cause, DBAPIError) else ""
-            raise click.ClickException(error.detail + reason) from None
+            raise click.ClickException(
+                escape_unprintable(error.detail + reason, keep="\n")
+            ) from None
         except UnicodeEncodeError:
             raise click.ClickException("An argument or a variable is not valid UTF-8.") from None
         except OSError as error:
@@ -153,7 +151,7 @@ def command_audit_context() -> AuditContext:
 
 def format_result(data: dict[str, Any], text: str, *, as_json: bool) -> str:
     """Return `data` as JSON if `json_option` is set, and `text` otherwise."""
-    return json.dumps(data) if as_json else text
+    return json.dumps(data) if as_json else escape_unprintable(text, keep="\n")
 
 
 def print_result(data: dict[str, Any], text: str, *, as_json: bool) -> None:

@@ -20,7 +20,6 @@ from restante.storage.ids import Prefix, decode_id
 from restante_server.cli.accounts import get_administrator
 from restante_server.cli.base import (
     check_reason,
-    escape_unprintable,
     format_examples,
     handle_errors,
     json_option,
@@ -108,7 +107,7 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool, as_json: boo
             return agents.start_agent_erasure(session, admin, found.public_id, reason)
 
         job = finish_job(database, admin, database.run(start), progress)
-    text = f"Erased the data of {escape_unprintable(agent)}. Events erased: {job.done}."
+    text = f"Erased the data of {agent}. Events erased: {job.done}."
     _print_job(job, text, as_json=as_json)
 
 

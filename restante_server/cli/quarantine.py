@@ -35,7 +35,6 @@ from restante.storage.transaction import Database
 from restante_server.cli.accounts import Page, get_administrator, pagination_options, print_page
 from restante_server.cli.base import (
     check_reason,
-    escape_unprintable,
     format_examples,
     handle_errors,
     json_option,
@@ -45,6 +44,7 @@ from restante_server.cli.base import (
 )
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.progress import Progress
+from restante_server.logs import escape_unprintable
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -257,7 +257,7 @@ def _format_payload(content: EventContent) -> str:
     text = "null" if content.payload is None else content.payload.read().decode(errors="replace")
     text = _REDACTED_VALUE.sub(lambda match: json.dumps(f"[redacted: {match[1]}]"), text)
     text = re.sub(r"[\t\n\r]+", " ", text)  # In JSON, these occur only between tokens.
-    return "".join(c if c.isprintable() else json.dumps(c)[1:-1] for c in text)
+    return escape_unprintable(text)
 
 
 def _describe_event(facts: dict[str, Any], payload: str) -> str:

@@ -128,3 +128,12 @@ def test_secrets_in_fields_and_cached_tracebacks_are_removed(formatter: logging.
     assert "planted" not in formatter.format(record)
     other_library = logging.makeLogRecord({"msg": "Sent.", "password": "planted"})
     assert "planted" not in formatter.format(other_library)
+
+
+def test_control_characters_are_escaped() -> None:
+    text = "\x1b[2J\x9b\r\u202e"
+    record = raised(OSError(text))
+    vars(record).update(msg=text, cause=text)
+    assert TEXT.format(record).replace("\n", "").isprintable()
+    assert JSON.format(record).isprintable()
+    assert json.loads(JSON.format(record))["cause"] == text
