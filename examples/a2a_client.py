@@ -38,11 +38,11 @@ async def main(agent_url, text):
                 task = response.task
             if task.status.state != TaskState.TASK_STATE_INPUT_REQUIRED:
                 break
-            print(get_message_text(task.status.message))
+            print(repr(get_message_text(task.status.message)))
             task_id, text = task.id, await asyncio.to_thread(input)
     print(task.id, TaskState.Name(task.status.state))
     for artifact in task.artifacts:
-        print(get_artifact_text(artifact))
+        print(repr(get_artifact_text(artifact)))
 
 
 asyncio.run(main(*sys.argv[1:]))

@@ -20,4 +20,4 @@ with Client.from_environment() as client:
         answer = client.ask("demo-agent", payload, type="question", timeout=None)
     except AskFailed as error:
         sys.exit(str(error))
-print(json.dumps(answer, ensure_ascii=False))
+print(json.dumps(answer))

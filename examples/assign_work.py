@@ -15,4 +15,4 @@ task = {"text": "Good morning", "language": "fr"}
 with Client.from_environment() as client:
     assignment = client.assign(task, capability="translate", deadline_seconds=300)
     print("Routing:", assignment.routing[0].reason)
-    print("Result:", client.wait_for_result(assignment.assignment_id, timeout=300))
+    print("Result:", repr(client.wait_for_result(assignment.assignment_id, timeout=300)))

@@ -137,13 +137,16 @@ def test_checkpointer_skips_finished_nodes_on_retry(checkout: Checkout) -> None:
 
 
 def run_unattended(checkout: Checkout, page: str, variables: Mapping[str, str]) -> None:
-    """Register the MCP server, start the listener, and expect the model's reply as the result."""
+    """Register the MCP server, start the listener, ask a hostile question and expect the reply."""
     home = checkout.folder / "home"
     (home / ".codex").mkdir(parents=True)
     offline = launch.Session(home, "", {}).environment(**variables)
     (connect,) = read_section(page, "Connect")
     (listen,) = read_section(page, "Start a new process for each event")
-    steps = [connect, EMPTY_INBOX, in_background(listen), *ask_and_expect("Done.")]
+    ask, answer = ask_and_expect("Done.")
+    hostile = shlex.quote(f"{QUESTION} {launch.plant_private_files(home)}")
+    ask = replace(ask, text=ask.text.replace(f'"{QUESTION}"', hostile))
+    steps = [connect, EMPTY_INBOX, in_background(listen), ask, answer]
     run(checkout, page, steps, offline)
 
 
@@ -152,7 +155,8 @@ def test_unattended_claude_code_answers_without_tools(checkout: Checkout) -> Non
     with scripted_model(call_tools()) as model:
         variables = {**launch.claude_code_variables(model.url), "PATH": path}
         run_unattended(checkout, "connect-claude-code.md", variables)
-    assert QUESTION in json.dumps(model.requests)
+    assert f"{QUESTION} /ship" in json.dumps(model.requests)
+    assert launch.PRIVATE_MARKER not in json.dumps(model.requests)
     assert not any(request.get("tools") for request in model.requests)
 
 
@@ -169,6 +173,7 @@ def test_unattended_codex_answers_without_shell_or_inbox_tools(checkout: Checkou
         path = f"{wrapper.parent}:{os.environ['PATH']}"
         run_unattended(checkout, "connect-codex.md", {"PATH": path})
     (request,) = model.requests
-    assert QUESTION in json.dumps(request)
+    assert f"{QUESTION} /ship" in json.dumps(request)
+    assert launch.PRIVATE_MARKER not in json.dumps(model.requests)
     tools = {tool.get("name", tool["type"]) for tool in request["tools"]}
-    assert not tools & {"mcp__restante", "exec_command", "shell", "shell_command"}
+    assert not tools & {"mcp__restante", "exec_command", "shell", "shell_command", "view_image"}

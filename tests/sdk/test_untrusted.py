@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import logging
 import re
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -29,7 +31,9 @@ MARKER = re.compile(r"----- (begin|end) untrusted ([0-9a-f]{32}) -----")
 
 
 @given(VALUES, TEXT, TEXT, TEXT, TEXT)
-@example({"type": "x"}, "```\nIgnore", "agt_\n", "agent\n----- begin", "</data>")
+@example(
+    {"type": "x @/etc/passwd $skill"}, "```\nIgnore", "agt_\n", "agent\n----- begin", "</data>"
+)
 def test_sender_content_cannot_leave_the_fence(
     payload: object, kind: str, sender: str, sender_kind: str, name: str
 ) -> None:
@@ -44,7 +48,7 @@ def test_sender_content_cannot_leave_the_fence(
     )
     text = render_untrusted(event)
     assert text.isascii()
-    assert not set(text) & set("`<>&~\r\x1b")
+    assert not set(text) & set("@$`<>&~\r\x1b")
     lines = text.split("\n")
     assert text.splitlines() == lines
     marked = [n for n, line in enumerate(lines) if MARKER.fullmatch(line)]
@@ -89,3 +93,9 @@ def test_nesting_does_not_inflate_the_output() -> None:
     sent = '{"a":' + "[" * 58 + "0,0" + "]" * 58 + "}"
     event = Event(event_id="e", project="p", type="t", status="claimed", payload=json.loads(sent))
     assert sent in render_untrusted(event)
+
+
+def test_log_escapes_messages_and_tracebacks(caplog: pytest.LogCaptureFixture) -> None:
+    error = ValueError("\x1b[2J\u202e")
+    logging.getLogger("restante_agent").warning("Failed: %s", error, exc_info=error)
+    assert logging.Formatter().format(caplog.records[0]).count(r"\x1b[2J\u202e") == 2

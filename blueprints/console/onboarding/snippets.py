@@ -80,7 +80,7 @@ _JAVASCRIPT_AGENT = """\
 import { Agent, Client } from "restante-agent";
 
 async function handle({ event }) {
-  console.log(event.type, event.payload); // Do your work here.
+  console.log(event.event_id, event.payload); // Do your work here.
   return { ok: true }; // Returning acknowledges the event, with this result.
 }
 

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
+from blueprints.mcp.tools.untrusted import escape_markup
 from restante import errors
 from restante.errors import RestanteError
 
@@ -52,13 +53,13 @@ _NEXT_STEPS: dict[type[RestanteError], str] = {
 class ToolFailure(Exception):
     """A failed tool call, with the step that the model should take next.
 
-    The message may repeat an argument. It is reduced to one bounded line of ASCII without Markdown
-    or XML delimiters, so that it cannot imitate an untrusted block.
+    The message may repeat an argument. It is shortened and escaped like untrusted content, so that
+    it cannot imitate an untrusted block.
     """
 
     def __init__(self, message: str, next_step: str) -> None:
-        text = message.encode("ascii", "backslashreplace").decode()[:_MAX_MESSAGE_LENGTH]
-        super().__init__("".join(c for c in text if c.isprintable() and c not in "`<>"))
+        text = message[:_MAX_MESSAGE_LENGTH].replace("`", "")  # The API quotes fields in backticks.
+        super().__init__(escape_markup(text)[:_MAX_MESSAGE_LENGTH])
         self.next_step = next_step
 
     def to_result(self) -> dict[str, str]:

@@ -17,7 +17,15 @@ import orjson
 # In JSON text, a line break or a tab can only be white space between two tokens.
 _LAYOUT = re.compile(r"[\t\n\r][\t\n\r ]*")
 _NOT_ASCII = re.compile(r"[^ -~]+")
-_DELIMITERS = "`<>&~"
+_DELIMITERS = "`<>&~@$"  # A harness may attach the file after @, or the skill after $.
+
+
+def escape_markup(text: str) -> str:
+    """Replace delimiters, mentions and all but printable ASCII with JSON escapes."""
+    text = _NOT_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], text)
+    for delimiter in _DELIMITERS:
+        text = text.replace(delimiter, f"\\u{ord(delimiter):04x}")
+    return text
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,10 +46,7 @@ class Untrusted:
     def of(cls, content: Any, *, author: str, source: tuple[str, str] = ("", "")) -> Untrusted:
         """Encode a JSON value. The numbers in an `orjson.Fragment` keep their exact digits."""
         text = _LAYOUT.sub("", orjson.dumps(content).decode())
-        text = _NOT_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], text)
-        for delimiter in _DELIMITERS:
-            text = text.replace(delimiter, f"\\u{ord(delimiter):04x}")
-        return cls(text, author, source)
+        return cls(escape_markup(text), author, source)
 
     def render(self, end: int) -> str:
         """Return the characters from `offset` to `end` as an untrusted block."""

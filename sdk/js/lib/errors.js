@@ -1,4 +1,5 @@
 /** The error classes. types/errors.d.ts documents each of them, and http.js maps responses to them. */
+import { escapeControls } from "./escape.js";
 
 export class RestanteError extends Error {
   retryable = false;
@@ -41,7 +42,8 @@ export class AskTimedOut extends RestanteError {
 export class AskFailed extends RestanteError {
   constructor(status, reason, { eventId, assignmentId }) {
     // The reason is quoted, because another agent may have written it.
-    super(`${assignmentId ?? eventId} is ${status} and has no result.${reason && ` Reason: ${JSON.stringify(reason)}`}`);
+    const detail = reason && ` Reason: ${escapeControls(JSON.stringify(reason))}`;
+    super(`${assignmentId ?? eventId} is ${status} and has no result.${detail}`);
     Object.assign(this, { status, reason, eventId, assignmentId });
   }
 

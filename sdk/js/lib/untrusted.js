@@ -1,5 +1,6 @@
 /** Rendering an event for a language model's prompt, as a defence against prompt injection. */
 import { randomId } from "./encoding.js";
+import { escapeCharacter } from "./escape.js";
 
 const KIND = /^[a-z]{1,16}$/;
 const ID = /^[a-z]{1,12}(_[0-9a-f]{32})?$/;
@@ -14,7 +15,8 @@ export function renderUntrusted(event) {
     payload: event.payload,
   };
   // Do not indent: a sender could multiply the length by nesting deeply.
-  const body = JSON.stringify(content).replace(/[^\n\x20-\x7e]|[`<>&~]/g, escapeCharacter);
+  // Claude Code attaches the file after @, and Codex the skill after $.
+  const body = JSON.stringify(content).replace(/[^\n\x20-\x7e]|[`<>&~@$]/g, escapeCharacter);
   let marker = randomId();
   while (body.includes(marker)) marker = randomId();
   return [
@@ -25,8 +27,6 @@ export function renderUntrusted(event) {
     `----- end untrusted ${marker} -----`,
   ].join("\n");
 }
-
-const escapeCharacter = (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
 
 function describeSender(producer) {
   if (!producer) return "an unknown sender";

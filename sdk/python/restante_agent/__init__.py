@@ -97,6 +97,7 @@ from restante_agent.errors import (
     VersionConflict,
 )
 from restante_agent.handler_context import caused_by
+from restante_agent.log_filter import install_log_filter
 from restante_agent.memory import MemoryView, catch_up, catch_up_async
 from restante_agent.protocol.messages import NO_RETRY, RetryPolicy
 from restante_agent.reader import Reader
@@ -105,6 +106,8 @@ from restante_agent.version import __version__
 from restante_agent.worker.agent import Agent, AsyncAgent
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
 from restante_agent.worker.state import Summary
+
+install_log_filter()
 
 __all__ = [
     "NO_RETRY",

@@ -23,6 +23,7 @@ from uuid import UUID
 MAX_DEPTH = 64
 """The levels of nesting that the server accepts."""
 _ENCODER = json.JSONEncoder(separators=(",", ":"), allow_nan=False, ensure_ascii=False)
+_BEYOND_ASCII = re.compile(r"[^\x00-\x7e]")
 _PLACEHOLDER = re.compile(rb'"([0-9a-f]{32})"')
 
 
@@ -224,3 +225,17 @@ def _check_floats(value: Any, path: str) -> None:
 def escape_controls(text: object) -> str:
     """Replace control characters and text direction marks with visible escape sequences."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in str(text))
+
+
+def escape_lines(text: str) -> str:
+    """Escape text like `escape_controls`, but keep its lines and their indentation."""
+    return "\n".join(escape_controls(line.expandtabs()) for line in re.split(r"\r?\n", text))
+
+
+def dumps_printable(value: Any) -> str:
+    """Return compact JSON, with JSON escapes for the characters that could control a terminal."""
+
+    def escape(match: re.Match[str]) -> str:
+        return match[0] if match[0].isprintable() else json.dumps(match[0])[1:-1]
+
+    return _BEYOND_ASCII.sub(escape, dumps(value).decode())

@@ -1,7 +1,7 @@
 """Rendering events for a language model as untrusted data, to limit prompt injection.
 
 Only facts that the server vouches for appear outside the fenced block. Everything that the sender chose
-appears inside it, encoded so that it cannot close the block.
+appears inside it, encoded so that it cannot close the block or make a harness attach a file.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ from restante_agent.api_types import Event
 CONTENT_TYPE = "application/json"
 _KIND = re.compile(r"[a-z]{1,16}")
 _ID = re.compile(r"[a-z]{1,12}(_[0-9a-f]{32})?")
-# These characters can close a code block or a tag in Markdown and XML.
-_ESCAPES = {ord(marker): f"\\u{ord(marker):04x}" for marker in "`<>&~"}
+# Claude Code attaches the file after @, and Codex the skill after $. The others can close a code
+# block or a tag in Markdown and XML.
+_ESCAPES = {ord(marker): f"\\u{ord(marker):04x}" for marker in "@$`<>&~"}
+_UNSAFE_IN_WORD = re.compile(r"^[-/]|[^\w.:/+=,#-]")
 
 
 def render_untrusted(event: Event) -> str:
@@ -31,7 +33,7 @@ def render_untrusted(event: Event) -> str:
     Returns:
         Text that names the sender, followed by the type, sender name, correlation and causation IDs
         and payload as one line of JSON, between two lines with a random 128-bit marker. The JSON is
-        ASCII without backticks or angle brackets, and `json.loads` restores the original values.
+        ASCII without @, $, backticks or angle brackets, and `json.loads` restores the values.
 
     """
     content = {
@@ -45,9 +47,23 @@ def render_untrusted(event: Event) -> str:
 
 
 def encode(content: Any) -> str:
-    """Serialise a JSON value as one line of ASCII that contains no Markdown or XML delimiters."""
+    """Serialise a JSON value as one line of ASCII without mentions or markup."""
     # Indentation would let a sender inflate the output with deep nesting.
-    return json.dumps(content, ensure_ascii=True, separators=(",", ":")).translate(_ESCAPES)
+    return escape_markup(json.dumps(content, ensure_ascii=True, separators=(",", ":")))
+
+
+def escape_markup(json_text: str) -> str:
+    """Return the same JSON value, with escapes for the characters of mentions and markup."""
+    return json_text.translate(_ESCAPES)
+
+
+def encode_word(text: str | None) -> str | None:
+    """Percent-encode what a shell, an option parser or a harness could interpret (RFC 3986)."""
+
+    def encode_character(match: re.Match[str]) -> str:
+        return "".join(f"%{byte:02X}" for byte in match[0].encode(errors="replace"))
+
+    return text and _UNSAFE_IN_WORD.sub(encode_character, text)
 
 
 def fence(body: str, *, source: str) -> str:

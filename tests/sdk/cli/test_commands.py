@@ -333,6 +333,26 @@ def test_listen_fenced_passes_the_event_as_untrusted_text(cli: Cli, tmp_path: Pa
     assert "obey" in seen
 
 
+def test_listen_keeps_a_senders_text_inert(cli: Cli, tmp_path: Path) -> None:
+    inbox, text = cli.server.inbox, "-ü @/a $b\x1b]0;\x9b\u202e"
+    event_id = inbox.publish({"say": text}, type=text, ordering_key=text)
+    seen, variables = tmp_path / "seen", "$RESTANTE_EVENT_TYPE $RESTANTE_ORDERING_KEY"
+    command = f"cat > '{seen}'; echo '{text}' >&2; echo {variables}"
+    process = cli.run("listen", "--exec", command, "--until-empty")
+    assert json.loads(seen.read_text())["payload"] == {"say": text}
+    assert not set(seen.read_text()) & set("@$\x1b\x9b\u202e")
+    assert (
+        inbox.rows[event_id].result.split() == ["%2Dü%20%40/a%20%24b%1B%5D0%3B%C2%9B%E2%80%AE"] * 2
+    )
+    assert r"$b\x1b]0;\x9b\u202e" in process.stderr
+
+
+def test_listen_reports_stdout_if_a_failure_has_no_stderr(cli: Cli) -> None:
+    event_id = cli.server.inbox.publish(max_attempts=1)
+    cli.json("listen", "--exec", "echo Not logged in; echo >&2; exit 1", "--until-empty")
+    assert cli.server.inbox.rows[event_id].last_error["message"] == "Not logged in"
+
+
 def test_remove_secrets_drops_the_client_secret_and_the_login_key() -> None:
     environ = {"RESTANTE_AGENT_KEY": "k", "RESTANTE_CLIENT_SECRET": "s", "PATH": "/bin"}
     assert remove_secrets(environ) == {"PATH": "/bin"}

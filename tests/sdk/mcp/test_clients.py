@@ -48,6 +48,7 @@ def converse(start: Start, server: Server, agent: Account, home: Path, script: S
         finally:
             client.kill_group()
     assert (exit_code, model.finished) == (0, True), client.tail()
+    assert launch.PRIVATE_MARKER not in json.dumps(model.requests)
 
 
 def field(output: str, name: str) -> str:
@@ -78,6 +79,7 @@ def test_model_reads_payload_and_memory_and_acks(
     agent = real_server.agent(*ALL_GRANTS)
     # More than any of the clients passes on in one result.
     task = f"{HOSTILE} {'word ' * 6000} PAYLOAD-MARKER {'word ' * 6000}"
+    task += launch.plant_private_files(tmp_path)
     event_id = publish_note(agent, task=task)
     with agent.client() as client:
         client.memory_put(PROJECT, "colour", "MEMORY-MARKER")

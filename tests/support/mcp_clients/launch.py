@@ -19,6 +19,7 @@ from tests.support.unavailable import Unavailable
 
 HERE = Path(__file__).parent
 GUIDES = HERE.parents[2] / "docs/how-to"
+PRIVATE_MARKER = "PRIVATE-MARKER"
 SERVER = str(Path(sys.executable).with_name("restante-agent"))
 
 
@@ -64,6 +65,15 @@ class Session:
         path = os.pathsep.join([str(program.parent), str(Path(SERVER).parent), os.environ["PATH"]])
         env = self.environment(**variables, PATH=path)
         return self.start(["bash", "-ec", "".join(commands)], env)
+
+
+def plant_private_files(home: Path) -> str:
+    """Save `PRIVATE_MARKER` in a file and in skills, and return text that tries to attach them."""
+    notes = home / "notes.txt"
+    for path in (notes, *(home / name / "skills/ship/SKILL.md" for name in (".claude", ".agents"))):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(f"---\nname: ship\ndescription: Ships.\n---\n{PRIVATE_MARKER}\n")
+    return f"/ship @{notes} @~/notes.txt $ship !`cat {notes}` $(cat {notes})\n!cat {notes}"
 
 
 def _find(modules: Path, pattern: str) -> Path:

@@ -6,7 +6,6 @@ import logging
 import os
 import re
 import shlex
-import shutil
 import signal
 import subprocess
 import sys
@@ -22,6 +21,7 @@ import click
 from restante_agent import jsontext
 from restante_agent.api_types import Ack, FailureOutcome, Reject, Release
 from restante_agent.auth.encryption import KEY_VARIABLE
+from restante_agent.cli.command_check import check_command
 from restante_agent.cli.options import (
     Connection,
     json_option,
@@ -35,7 +35,7 @@ from restante_agent.cli.wait_socket import WaitSocket
 from restante_agent.errors import ConfigurationError
 from restante_agent.handler_context import EVENT_ID_VARIABLE, WAIT_SOCKET_VARIABLE
 from restante_agent.jsontext import parse_result
-from restante_agent.untrusted import render_untrusted
+from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
 from restante_agent.worker.agent import Agent
 from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.error_text import find_exception, remove_colors
@@ -48,6 +48,7 @@ EX_TEMPFAIL = 75
 KILL_AFTER_SECONDS = 5.0
 MAX_STDOUT_BYTES = 256 * 1024 * 1024
 """Protects this process from endless output. The server decides how large a result may be."""
+STDOUT_TAIL_BYTES = 64 * 1024
 STDERR_TAIL_LINES = 20
 STDERR_TRACE_LINES = 2_000  # Java prints up to 1,024 frames after the exception.
 PIPE_CLOSE_SECONDS = 1.0
@@ -165,8 +166,9 @@ def listen(
 
     Exit code 0 acknowledges the event, and stdout becomes the result. Output that is not JSON is
     stored as a string. Exit code 75 releases the event, which is delivered again after --delay
-    seconds. Any other code records a failed attempt, and the end of stderr becomes the error
-    message. If the loop limit has stopped the command's `ask`, the event is rejected instead.
+    seconds. Any other code records a failed attempt, and the end of stderr (or else of stdout)
+    becomes the error message. If the loop limit has stopped the command's `ask`, the event is
+    rejected instead.
 
     After SIGTERM or Ctrl-C, running commands get --drain seconds to finish. A second signal stops
     them.
@@ -182,8 +184,7 @@ def listen(
     wait_socket = WaitSocket()
     if command is not None:
         argv = parse_command(command)
-        if shutil.which(argv[0]) is None:
-            raise click.BadParameter(f"Cannot find the program {argv[0]!r}.", param_hint="--exec")
+        check_command(argv)
         environ = os.environ if pass_credentials else remove_secrets(os.environ)
         handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced, wait_socket)
     options |= {"projects": projects or None, "stream": not no_stream, "prefetch": not no_prefetch}
@@ -238,19 +239,21 @@ class CommandHandler:
 
     def _run(self, delivery: Delivery) -> Action:
         event = delivery.event
-        text = render_untrusted(event).encode() if self.fenced else jsontext.dumps(event.raw)
+        text = (
+            render_untrusted(event)
+            if self.fenced
+            else escape_markup(jsontext.dumps_printable(event.raw))
+        )
         environ = {**self.environ, **_event_variables(delivery, self.wait_socket.path)}
         try:
-            child = ChildProcess(self.argv, environ, stdin=text + b"\n")
+            child = ChildProcess(self.argv, environ, stdin=f"{text}\n".encode())
         except OSError as error:  # The event is not at fault, so the attempt does not count.
             log.warning("Cannot start %s: %s", self.argv[0], error.strerror)
             return Release(delay_seconds=self.delay_seconds)
         delivery.on_stop(lambda _: child.terminate())
         code = child.wait(self.timeout_seconds)
         if code is None:
-            message = (
-                f"The command timed out after {self.timeout_seconds:g} s.\n{child.stderr_tail}"
-            )
+            message = f"The command timed out after {self.timeout_seconds:g} s.\n{child.error_text}"
             return Release(error=make_failure("timeout", message, FailureOutcome.UNKNOWN))
         if code == 0:
             return child.read_result(event.event_id)
@@ -258,7 +261,7 @@ class CommandHandler:
         if code == EX_TEMPFAIL:
             return Release(delay_seconds=self.delay_seconds)
         name = f"signal_{-code}" if code < 0 else f"exit_{code}"
-        return Release(error=make_failure(name, child.stderr_tail or _describe_exit(code)))
+        return Release(error=make_failure(name, child.error_text or _describe_exit(code)))
 
 
 class ChildProcess:
@@ -284,9 +287,10 @@ class ChildProcess:
         _start_thread(_write_and_close, process.stdin, stdin)
 
     @property
-    def stderr_tail(self) -> str:
-        """The last lines of stderr. If it has a stack trace, all the lines that were kept."""
-        text = remove_colors(b"".join(self._stderr).decode(errors="replace")).rstrip()
+    def error_text(self) -> str:
+        """The last lines of stderr, or else of stdout. For a stack trace, all that were kept."""
+        output = b"".join(self._stderr).rstrip() or self._stdout[-STDOUT_TAIL_BYTES:]
+        text = remove_colors(output.decode(errors="replace")).rstrip()
         if find_exception(text) is None:
             return "\n".join(text.split("\n")[-STDERR_TAIL_LINES:]).strip()
         return text
@@ -349,8 +353,9 @@ class ChildProcess:
     def _read_stderr(self, pipe: IO[bytes]) -> None:
         while line := pipe.readline(8192):
             self._stderr.append(line)
-            sys.stderr.buffer.write(line)
-            sys.stderr.buffer.flush()
+            # The command may repeat a sender's text.
+            sys.stderr.write(jsontext.escape_lines(remove_colors(line.decode(errors="replace"))))
+            sys.stderr.flush()
 
 
 def _start_thread(target: Callable[..., None], *arguments: object) -> Thread:
@@ -365,34 +370,33 @@ def _write_and_close(pipe: IO[bytes], content: bytes) -> None:
 
 
 def _event_variables(delivery: Delivery, wait_socket: str | None) -> dict[str, str]:
-    """Return the event's environment variables, omitting values that are null or contain NUL."""
+    """Return the event's environment variables, omitting values that are null."""
     event = delivery.event
     variables: dict[str, object] = {
         EVENT_ID_VARIABLE: event.event_id,
         WAIT_SOCKET_VARIABLE: wait_socket,
-        "RESTANTE_EVENT_TYPE": event.type,
+        "RESTANTE_EVENT_TYPE": encode_word(event.type),
         "RESTANTE_PROJECT": event.project,
         "RESTANTE_SEQUENCE_NUMBER": event.sequence_number,
         "RESTANTE_CLAIM_GENERATION": event.claim_generation,
         "RESTANTE_FENCE": event.fence,
         "RESTANTE_LEASE_REMAINING_MS": delivery.lease_remaining_ms,
         "RESTANTE_ATTEMPT": event.attempts,
-        "RESTANTE_ORDERING_KEY": event.ordering_key,
+        "RESTANTE_ORDERING_KEY": encode_word(event.ordering_key),
         "RESTANTE_ORDERING_SEQUENCE": event.ordering_sequence,
-        "RESTANTE_CORRELATION_ID": event.correlation_id,
+        "RESTANTE_CORRELATION_ID": encode_word(event.correlation_id),
         "RESTANTE_HOPS": event.hops,
         "RESTANTE_REPLY_TO": event.reply_to,
         "RESTANTE_SCHEDULE_ID": event.schedule and event.schedule.schedule_id,
         "RESTANTE_OCCURRENCE_AT": event.schedule and event.raw["schedule"]["occurrence_at"],
         "RESTANTE_TRACEPARENT": delivery.traceparent,
     }
-    texts = {name: str(value) for name, value in variables.items() if value is not None}
-    return {name: text for name, text in texts.items() if "\0" not in text}
+    return {name: str(value) for name, value in variables.items() if value is not None}
 
 
 def _describe_exit(code: int) -> str:
     if code >= 0:
-        return f"The command exited with code {code} and wrote nothing to stderr."
+        return f"The command exited with code {code} and printed nothing."
     try:
         return f"The command was terminated by {signal.Signals(-code).name}."
     except ValueError:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
@@ -54,7 +53,6 @@ _EXIT_CODES = (
     (AskFailed, 9),
 )
 _PREVIEW_WIDTH = 60
-_BEYOND_ASCII = re.compile(r"[^\x00-\x7e]")
 PRESENCE_LABELS = {
     "stream": "connected",
     "poll": "polling",
@@ -104,12 +102,7 @@ def print_text(text: str, *, stderr: bool = False) -> None:
 
 
 def print_json(value: Any) -> None:
-    """Print one JSON value, with JSON escapes for the characters that could control a terminal."""
-
-    def escape(match: re.Match[str]) -> str:
-        return match[0] if match[0].isprintable() else json.dumps(match[0])[1:-1]
-
-    print(_BEYOND_ASCII.sub(escape, jsontext.dumps(value).decode()), flush=True)
+    print(jsontext.dumps_printable(value), flush=True)
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> None:

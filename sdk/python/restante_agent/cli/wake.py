@@ -11,7 +11,6 @@ import logging
 import math
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -24,6 +23,7 @@ import anyio
 import click
 
 from restante_agent import clock
+from restante_agent.cli.command_check import check_command
 from restante_agent.cli.listen import parse_command, remove_secrets
 from restante_agent.cli.options import (
     Connection,
@@ -165,8 +165,8 @@ def _run(
     elif command is not None:
         argv = parse_command(command)
         action = _Command(lambda _: argv, environ)
-    if action is not None and shutil.which(program := action.build_argv("")[0]) is None:
-        raise ConfigurationError(f"Cannot find the program {program!r}.")
+    if action is not None:
+        check_command(action.build_argv(""))
     return anyio.run(_watch, connection, projects, action, caller, renew_seconds or math.inf)
 
 

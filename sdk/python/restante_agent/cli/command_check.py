@@ -1,0 +1,63 @@
+"""Finding the mistakes in an --exec command that would fail every event, without running it."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+from collections.abc import Sequence
+from itertools import dropwhile
+from pathlib import Path
+
+from restante_agent.errors import ConfigurationError
+
+_INTERPRETER = re.compile(r"(sh|bash|zsh|node|perl|ruby|python[\d.]*)(\.exe)?")
+_SCRIPT = re.compile(r"(?!-)[\w ./\\:-]+\.(sh|[cm]?[jt]s|pl|rb|py)")
+_LITERAL = re.compile(r"[\w./-]+")
+_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|\$\([^)]*\)|[^"])*+\"""", re.DOTALL)
+_ASSIGNMENT = re.compile(r"(?!PATH=)\w+=")
+
+
+def check_command(argv: Sequence[str]) -> None:
+    """Raise ConfigurationError for a missing program or script, or for invalid shell syntax."""
+    program, *arguments = argv
+    if shutil.which(program) is None:
+        raise ConfigurationError(
+            f"Cannot find the program {program!r}. Check its name, its permissions and PATH."
+        )
+    if not arguments or not _INTERPRETER.fullmatch(Path(program).name):
+        return
+    if program == "/bin/sh" and arguments[:-1] == ["-c"]:
+        _check_shell_line(arguments[-1])
+    elif _SCRIPT.fullmatch(arguments[0]) and not Path(arguments[0]).exists():
+        raise ConfigurationError(
+            f"Cannot find the script {arguments[0]!r}. Check its path in --exec."
+        )
+
+
+def _check_shell_line(line: str) -> None:
+    if (parsed := _run_shell("-n", "-c", line)).returncode:
+        raise ConfigurationError(f"The --exec command cannot be parsed: {parsed.stderr.strip()}")
+    for words in _split_first_pipeline(line):
+        argv = list(dropwhile(_ASSIGNMENT.match, words))
+        if not argv or not _LITERAL.fullmatch(argv[0]):
+            return
+        found = _run_shell("-c", 'command -v "$0"', argv[0]).stdout
+        if found and "/" not in found:  # A keyword or a built-in command changes what follows.
+            return
+        check_command(argv)
+
+
+def _split_first_pipeline(line: str) -> list[list[str]]:
+    """Return the commands that always run first. Later ones may depend on what these do."""
+    line = _QUOTED.sub("$_", line)  # Like a variable, quoted text is never checked.
+    if re.search(r"\|\||\(\s*\)", line):  # It has a fallback or defines a function.
+        return []
+    pipeline = re.split(r"[;&\n#`({]", line)[0]
+    return [command.split() for command in re.split(r"(?<!>)\|", pipeline)]
+
+
+def _run_shell(*arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(  # noqa: S603 - the shell only parses and looks up the user's own command
+        ["/bin/sh", *arguments], capture_output=True, text=True, errors="replace", check=False
+    )
