@@ -8,6 +8,7 @@
 import { Doorbell, SharedDoorbell } from "./doorbell.js";
 import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
+import { escapeControls } from "./escape.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
 import { platform } from "./platform.js";
 import { ClaimLimit, isAtRisk, MAX_WAIT_SECONDS, releaseUnstarted } from "./prefetch.js";
@@ -23,6 +24,7 @@ const HEAD_REFRESH_SECONDS = 600;
 /** How long claims leave out a project after the server denied access to it. */
 const DENIED_PROJECT_SECONDS = 60;
 const SUMMARY_KEYS = ["claimed", "acked", "known", "released", "failed", "rejected", "stale", "stopped", "unsettled"];
+const LOG_LEVELS = ["info", "warn", "error"];
 const CONSOLE_LOG = {
   info() {},
   warn: (text) => console.warn(`restante: ${text}`),
@@ -42,6 +44,7 @@ export class Agent {
     checkRange("maxWaiting", maxWaiting, 0, 1000);
     checkRange("leaseSeconds", leaseSeconds, 1, 43_200);
     checkRange("drainSeconds", drainSeconds, 0);
+    checkArguments(client, handler, options);
     this.client = client;
     this.handler = handler;
     this.log = options.log ?? CONSOLE_LOG;
@@ -57,7 +60,7 @@ export class Agent {
       throw new errors.ConfigurationError("This agent is already running. Wait for run() to finish.");
     }
     const options = { ...this.#options, untilEmpty, giveUpSeconds: untilEmpty ? giveUpSeconds : null };
-    this.#worker = new Worker(this.client, this.handler, options, this.log);
+    this.#worker = new Worker(this.client, this.handler, options, escapeLog(this.log));
     if (this.#stoppedBeforeRun) this.#worker.stop();
     const removeSignalHandlers = handleSignals ? platform.onStopSignal(() => this.stop()) : null;
     try {
@@ -75,6 +78,31 @@ export class Agent {
     else this.#worker.stop();
   }
 }
+
+/** Throw for a mistake in the program now, so that no event is charged for it. */
+function checkArguments(client, handler, { projects, recovery, log }) {
+  if (!client?.core) throw new errors.ConfigurationError("client is not a Client. Call new Agent(client, handler).");
+  checkFunction("handler", handler);
+  if (recovery) checkFunction("recovery", recovery);
+  if (log) LOG_LEVELS.forEach((level) => checkFunction(`log.${level}`, log[level]));
+  if (projects && !Array.isArray(projects)) {
+    throw new errors.ConfigurationError(`projects must be an array, but its type is ${typeof projects}.`);
+  }
+}
+
+function checkFunction(name, value) {
+  if (typeof value !== "function") {
+    throw new errors.ConfigurationError(`${name} must be a function, but its type is ${typeof value}.`);
+  }
+  if (/^class[\s{]/.test(String(value))) throw new errors.ConfigurationError(`${name} is a class. Pass a function.`);
+  if (value[Symbol.toStringTag]?.includes("Generator")) {
+    throw new errors.ConfigurationError(`${name} is a generator function. Use return instead of yield.`);
+  }
+}
+
+/** Wrap a log, because an error can quote a sender's text. */
+const escapeLog = (log) =>
+  Object.fromEntries(LOG_LEVELS.map((level) => [level, (text) => log[level](escapeControls(text))]));
 
 function checkRange(name, value, min, max = Infinity) {
   if (value >= min && value <= max) return;

@@ -7,7 +7,7 @@
  * name, which lets it find the leases that it held before.
  */
 import { createHash, randomBytes } from "node:crypto";
-import { appendFileSync, fstatSync, readSync, statSync } from "node:fs";
+import { appendFileSync, closeSync, fstatSync, openSync, readSync, statSync } from "node:fs";
 import { mkdir, open, readdir, readFile, rename, rmdir, stat, unlink, writeFile } from "node:fs/promises";
 import { homedir, hostname } from "node:os";
 import { join } from "node:path";
@@ -32,7 +32,7 @@ const READ_CHUNK_BYTES = 16 * 1024 * 1024;
 const CONSUMER_LOCK = { name: "guard", staleSeconds: 10 };
 const KEY_LOCK = { name: "key-guard", staleSeconds: 120 };
 
-/** The PID files of this process. The PID alone cannot show whether this process or an earlier one wrote a file. */
+/** The PID files of this thread. Each holds the process ID and the descriptor with which its owner keeps it open. */
 const ownPidFiles = new Set();
 
 /** Return an agent's directory under `stateDir`, RESTANTE_STATE_DIR or the user's state directory. */
@@ -157,12 +157,14 @@ export class FileState {
     return this.#withLock(CONSUMER_LOCK, async () => {
       for (const slot of consumerSlots(name)) {
         const path = this.#path(`consumer-${encodeURIComponent(slot)}.pid`);
-        if (ownPidFiles.has(path) || (await isHeldByOtherProcess(path))) continue;
-        await writeFile(path, String(process.pid), { mode: 0o600 });
+        if (ownPidFiles.has(path) || (await isHeldElsewhere(path))) continue;
+        const descriptor = openSync(path, "w", 0o600);
+        appendFileSync(descriptor, `${process.pid} ${descriptor}`);
         ownPidFiles.add(path);
         const free = async () => {
           ownPidFiles.delete(path);
           await unlink(path).catch(() => {});
+          closeSync(descriptor);
         };
         const host =
           hostname()
@@ -271,7 +273,7 @@ export class FileState {
   /** Rewrite the record without its evicted entries, unless another process may be appending to it. */
   async #compact() {
     for (const name of await readdir(this.#directory)) {
-      if (/^consumer-.*\.pid$/.test(name) && (await isHeldByOtherProcess(this.#path(name)))) return;
+      if (/^consumer-.*\.pid$/.test(name) && (await isHeldElsewhere(this.#path(name)))) return;
     }
     await this.#readNewLines();
     const lines = [...this.#finished].map(([event_id, { result }]) => JSON.stringify({ event_id, result }));
@@ -295,10 +297,13 @@ export class FileState {
   }
 }
 
-async function isHeldByOtherProcess(pidFile) {
-  const pid = Number(await readFile(pidFile, "utf8").catch(() => ""));
-  if (!pid || pid === process.pid) return false;
+/** Return whether another process, or another thread of this one, holds a PID file. */
+async function isHeldElsewhere(pidFile) {
+  const [pid, descriptor] = (await readFile(pidFile, "utf8").catch(() => "")).split(" ").map(Number);
+  if (!pid || ownPidFiles.has(pidFile)) return false;
   try {
+    // Worker threads share the ID, and so does an earlier process in a restarted container.
+    if (pid === process.pid) return fstatSync(descriptor).ino === (await stat(pidFile)).ino;
     process.kill(pid, 0);
     return true;
   } catch (error) {

@@ -14,7 +14,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, contextmanager
 from dataclasses import replace
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from random import Random
 from threading import Lock
@@ -31,6 +31,7 @@ from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.auth.tokens import ClientCredentials
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.handler_context import get_handler_context
+from restante_agent.process_state import Jitter, LoopLocal, ProcessLocal
 from restante_agent.protocol.ask import ask, wait_for_result
 from restante_agent.protocol.calls import Call, Calls
 from restante_agent.protocol.messages import (
@@ -107,6 +108,25 @@ def _resume(exchange: Exchange[T], reply: Reply | RestanteError) -> Send | Pause
     return exchange.throw(reply) if isinstance(reply, RestanteError) else exchange.send(reply)
 
 
+class _Resources:
+    """The connections and locks of a `Client` in one process."""
+
+    def __init__(self, open_transport: Callable[[], Transport]) -> None:
+        self.transport = open_transport()
+        self.token_lock, self.key_lock = Lock(), Lock()
+
+
+class _AsyncResources:
+    """The connections and locks of an `AsyncClient` in one event loop."""
+
+    def __init__(self, open_transport: Callable[[], AsyncTransport]) -> None:
+        self.transport = open_transport()
+        self.token_lock, self.key_lock = anyio.Lock(), anyio.Lock()
+
+    async def aclose(self) -> None:
+        await self.transport.aclose()
+
+
 class _BaseClient:
     session: ApiSession
 
@@ -153,7 +173,8 @@ class Client(_BaseClient):
     >>> client = Client("https://inbox.example", "agt_...", "secret")
     >>> claim = client.claim(limit=1)
 
-    Every call raises a subclass of `RestanteError` if it still fails after its retries.
+    Every call raises a subclass of `RestanteError` if it still fails after its retries. A forked or
+    unpickled client opens its own connections.
 
     Args:
         base_url: The server's origin. It must use https, except on loopback.
@@ -207,10 +228,10 @@ class Client(_BaseClient):
             base_url, credentials, agent_id, sign, retry, read_seconds, random, monotonic=monotonic
         )
         route = find_route(self.session.base_url, proxy, ca_file)
-        self._transport = Transport(transport, monotonic, route=route)
+        open_transport = partial(Transport, transport, monotonic, route=route)
+        self._resources = ProcessLocal(partial(_Resources, open_transport))
         self._key_file = _open_key_file(self.session, state_dir)
         self._monotonic, self._wall, self._sleep = monotonic, wall, sleep
-        self._token_lock, self._key_lock = Lock(), Lock()
 
     read = _blocking(Calls.read)
     read_if_changed = _blocking(Calls.read_if_changed)
@@ -285,13 +306,14 @@ class Client(_BaseClient):
         return self._run(call.exchange(self.session))
 
     def close(self) -> None:
-        """Close the connections."""
+        """Close this process's connections."""
+        resources = self._resources.get()
         # Let another thread save a login's new refresh token first, or the login would be lost.
         is_login = isinstance(self.session.credentials, LoginCredentials)
-        locked = is_login and self._token_lock.acquire(timeout=2 * REFRESH_TIMEOUT_SECONDS)
-        self._transport.close()
+        locked = is_login and resources.token_lock.acquire(timeout=2 * REFRESH_TIMEOUT_SECONDS)
+        resources.transport.close()
         if locked:
-            self._token_lock.release()
+            resources.token_lock.release()
 
     def __enter__(self) -> Self:
         return self
@@ -310,7 +332,7 @@ class Client(_BaseClient):
                     return result
                 match step:
                     case Send():
-                        reply = self._transport.send(step, streams)
+                        reply = self._resources.get().transport.send(step, streams)
                     case Pause():
                         self._sleep(step.seconds)
                         reply = None
@@ -328,7 +350,7 @@ class Client(_BaseClient):
     def _get_token(self, step: Authorize) -> str:
         if token := self.session.get_cached_token(step, self._monotonic()):
             return token
-        with self._token_lock:
+        with self._resources.get().token_lock:
             if token := self.session.get_cached_token(step, self._monotonic()):
                 return token
             return self._run(self.session.fetch_token(step.scope, step.rejected)).value
@@ -337,7 +359,7 @@ class Client(_BaseClient):
         now = self._wall()
         if signer := self.session.shared.signing.get_signer(now, step.rejected):
             return signer
-        with self._key_lock:
+        with self._resources.get().key_lock:
             return self._run(self.session.fetch_signer(self._key_file, now, step.rejected))
 
 
@@ -412,7 +434,7 @@ class AsyncApi(_BaseClient, ABC):
 
 
 class AsyncClient(AsyncApi):
-    """An async API client with the same arguments and methods as `Client`."""
+    """An async API client with the same arguments and methods as `Client`, for any event loop."""
 
     def __init__(
         self,
@@ -440,10 +462,12 @@ class AsyncClient(AsyncApi):
             base_url, credentials, agent_id, sign, retry, read_seconds, random, monotonic=monotonic
         )
         route = find_route(self.session.base_url, proxy, ca_file)
-        self._transport = AsyncTransport(transport, monotonic, route=route)
+        open_transport = partial(AsyncTransport, transport, monotonic, route=route)
+        self._resources = LoopLocal(
+            partial(_AsyncResources, open_transport), _AsyncResources.aclose
+        )
         self._key_file = _open_key_file(self.session, state_dir)
         self._monotonic, self._wall, self._sleep = monotonic, wall, sleep
-        self._token_lock, self._key_lock = anyio.Lock(), anyio.Lock()
 
     ask = _async_wait(ask)
     wait_for_result = _async_wait(wait_for_result)
@@ -469,8 +493,8 @@ class AsyncClient(AsyncApi):
         return await self._run(call.exchange(self.session))
 
     async def aclose(self) -> None:
-        """Close the connections."""
-        await self._transport.aclose()
+        """Close this event loop's connections."""
+        await (await self._resources.get()).aclose()
 
     async def __aenter__(self) -> Self:
         return self
@@ -489,7 +513,7 @@ class AsyncClient(AsyncApi):
                     return result
                 match step:
                     case Send():
-                        reply = await self._transport.send(step, streams)
+                        reply = await (await self._resources.get()).transport.send(step, streams)
                     case Pause():
                         await self._sleep(step.seconds)
                         reply = None
@@ -507,7 +531,7 @@ class AsyncClient(AsyncApi):
     async def _get_token(self, step: Authorize) -> str:
         if token := self.session.get_cached_token(step, self._monotonic()):
             return token
-        async with self._token_lock:
+        async with (await self._resources.get()).token_lock:
             if token := self.session.get_cached_token(step, self._monotonic()):
                 return token
             return (await self._run(self.session.fetch_token(step.scope, step.rejected))).value
@@ -516,7 +540,7 @@ class AsyncClient(AsyncApi):
         now = self._wall()
         if signer := self.session.shared.signing.get_signer(now, step.rejected):
             return signer
-        async with self._key_lock:
+        async with (await self._resources.get()).key_lock:
             return await self._run(self.session.fetch_signer(self._key_file, now, step.rejected))
 
 
@@ -647,7 +671,7 @@ def _build_session(
         agent_id=agent_id,
         retry=retry or RetryPolicy(),
         read_seconds=read_seconds,
-        random=random or Random(),  # noqa: S311 - only used for jitter
+        random=random or Jitter(),
         monotonic=monotonic,
         shared=SharedState(signing),
     )

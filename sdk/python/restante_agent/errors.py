@@ -19,6 +19,16 @@ class RestanteError(Exception):
 
     retryable = False
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default, unpickling passes `args` to the constructor, which most subclasses reject.
+        return _restore_error, (type(self), self.args), vars(self)
+
+
+def _restore_error(kind: type[RestanteError], args: tuple[Any, ...]) -> RestanteError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
+
 
 class ConfigurationError(RestanteError):
     """A setting is missing or invalid. The message names the setting and the fix."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from threading import Lock
 from typing import Any
 
 from restante_agent.api_types import MemoryChanges, MemoryEntry, State
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import NotFound, RevisionGone
+from restante_agent.process_state import ProcessLock
 
 PAGE_SIZE = 1_000
 MAX_SYNC_ATTEMPTS = 3
@@ -24,7 +24,7 @@ class MemoryView:
     """
 
     def __init__(self) -> None:
-        self._lock = Lock()
+        self._lock = ProcessLock()
         self._entries: dict[tuple[str, str], MemoryEntry] = {}
         self._epoch = ""
         self._revision: int | None = None

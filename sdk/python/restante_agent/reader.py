@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from random import Random
 
 from restante_agent import clock
 from restante_agent.api_types import Page, State
+from restante_agent.checks import check_blocking_function, check_client, check_projects
 from restante_agent.client import Client
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -20,6 +23,7 @@ from restante_agent.errors import (
     UnexpectedResponse,
     get_retry_after,
 )
+from restante_agent.process_state import Jitter, ProcessLocal
 from restante_agent.storage import Journal, Position, state_directory
 from restante_agent.worker.backoff import AccessLog, get_backoff_ceiling
 from restante_agent.worker.loop import Recovery, get_resume_position
@@ -64,12 +68,18 @@ class Reader:
         random: Random | None = None,
         sleep: Callable[[float], None] = clock.sleep,
     ) -> None:
+        check_client(client, Client, "Reader")
+        check_projects(projects)
+        if recovery is not None:
+            check_blocking_function(recovery, "recovery", "error", "state")
         self._client, self._projects, self._status = client, projects, status
         self._limit, self._recovery, self._sleep = limit, recovery, sleep
-        self._random = random or Random()  # noqa: S311 - only used for jitter
+        self._random = random or Jitter()
         directory = state_directory(client.session.base_url, client.agent_id, state_dir)
-        self._journal = Journal(directory / f"{name}.sqlite3")
-        self._position = self._journal.position()
+        open_journal = partial(Journal, directory / f"{name}.sqlite3")
+        with closing(open_journal()) as journal:  # A SQLite connection must not cross a fork.
+            self._position = journal.position()
+        self._journal = ProcessLocal(open_journal)
         self._access, self._had_access = AccessLog("reading"), False
 
     def pages(self, *, follow: bool = True) -> Iterator[Page]:
@@ -100,7 +110,7 @@ class Reader:
             if page.events:
                 yield page
             self._position = Position(page.next_cursor, page.epoch)
-            self._journal.advance(self._position)
+            self._journal.get().advance(self._position)
             if not page.events and not page.has_more:
                 if not follow:
                     return
@@ -111,7 +121,7 @@ class Reader:
 
     def close(self) -> None:
         """Close the file that holds the position."""
-        self._journal.close()
+        self._journal.get().close()
 
     def _read_page(self, *, wait_seconds: int | None) -> Page | None:
         """Return the next page, or None after recovering from `CursorGone`."""
@@ -141,7 +151,7 @@ class Reader:
         if self._recovery is not None:
             self._recovery(error, snapshot)
         position = get_resume_position(error, snapshot)
-        self._journal.reset(position)
+        self._journal.get().reset(position)
         self._position = position
 
     def _back_off(self, error: RestanteError, failures: int) -> None:

@@ -20,11 +20,12 @@ from typing import Any
 import platformdirs
 
 from restante_agent import jsontext
+from restante_agent.auth.files import FileLock
 from restante_agent.errors import ConfigurationError
 
 try:
     import fcntl
-except ImportError:  # Without file locks, every process gets a new consumer name.
+except ImportError:  # The journal then writes every entry to the database.
     fcntl = None  # type: ignore[assignment]  # not available on Windows
 
 MAX_CONSUMERS = 256
@@ -89,12 +90,11 @@ def consumer_name(directory: Path, requested: str | None = None) -> Iterator[str
     """
     with check_state_directory(directory):
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        name, handle = _reserve_name(directory, requested)
+        name, lock = _reserve_name(directory, requested)
     try:
         yield name
     finally:
-        if handle is not None:
-            os.close(handle)
+        lock.release()
 
 
 @contextmanager
@@ -109,38 +109,25 @@ def check_state_directory(directory: Path) -> Iterator[None]:
         ) from error
 
 
-def _reserve_name(directory: Path, requested: str | None) -> tuple[str, int | None]:
-    """Return a consumer name, and the descriptor that holds its lock if the platform has locks."""
-    if fcntl is None:
-        return requested or f"{_get_host_name()}-{secrets.token_hex(6)}", None
+def _reserve_name(directory: Path, requested: str | None) -> tuple[str, FileLock]:
+    """Return a consumer name and its acquired lock."""
     if requested is not None:
         digest = hashlib.sha256(requested.encode()).hexdigest()[:16]
-        handle = _try_lock(directory / f"consumer-{digest}.lock")
-        if handle is None:
+        lock = FileLock(directory / f"consumer-{digest}.lock")
+        if not lock.try_acquire():
             raise ConfigurationError(
                 f"Another process already uses the consumer name {requested!r}. Choose another."
             )
-        return requested, handle
+        return requested, lock
     installation = _get_installation_id(directory)
     for slot in range(MAX_CONSUMERS):
-        handle = _try_lock(directory / f"slot-{slot}.lock")
-        if handle is not None:
-            return f"{_get_host_name()}-{installation}-{slot}", handle
+        lock = FileLock(directory / f"slot-{slot}.lock")
+        if lock.try_acquire():
+            return f"{_get_host_name()}-{installation}-{slot}", lock
     raise ConfigurationError(
         f"This agent already runs {MAX_CONSUMERS} workers on this machine. Stop one before starting"
         " another."
     )
-
-
-def _try_lock(path: Path) -> int | None:
-    # O_CLOEXEC: a handler's child process must not keep the name locked after the worker exits.
-    handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError:
-        os.close(handle)
-        return None
-    return handle
 
 
 def _get_installation_id(directory: Path) -> str:

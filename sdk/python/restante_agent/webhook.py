@@ -11,7 +11,6 @@ import hashlib
 import hmac
 import json
 import re
-import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
@@ -25,7 +24,9 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from restante_agent.auth.signing import content_digest, signature_base
+from restante_agent.checks import check_blocking_function
 from restante_agent.errors import UnexpectedResponse, parse_error
+from restante_agent.process_state import ProcessLock
 from restante_agent.protocol.messages import Response, parse_json_body
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import lowercase_headers, open_http, translate_errors
@@ -86,6 +87,7 @@ class Receiver:
 
     Raises:
         ValueError: `secrets` is empty or is a single string, or a secret is malformed.
+        ConfigurationError: `jwks` is neither a key set nor a plain function.
 
     """
 
@@ -96,10 +98,12 @@ class Receiver:
     def __post_init__(self) -> None:
         if not self.secrets or isinstance(self.secrets, str):
             raise ValueError("secrets must be a list of the webhook's secrets, newest first.")
+        if self.jwks is not None and not isinstance(self.jwks, Mapping):
+            check_blocking_function(self.jwks, "jwks")
         self._hmac_keys = [_decode_secret(secret) for secret in self.secrets]
         self._server_keys = None if self.jwks is None else _KeyCache(self.jwks, self.clock)
         self._seen: OrderedDict[bytes, float] = OrderedDict()
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
 
     def receive(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes
@@ -208,7 +212,7 @@ class _KeyCache:
         self._fetch = source if callable(source) else None
         self._jwks: Jwks = {} if callable(source) else source
         self._clock, self._fetched_at = clock, float("-inf")
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
 
     def get(self, key_id: str) -> Ed25519PublicKey:
         with self._lock:

@@ -7,7 +7,15 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMappi
 from typing import Any
 from urllib.parse import quote, urlsplit
 
+import anyio.to_thread
+
 from restante_agent.api_types import ClaimedEvent, Reject, decode
+from restante_agent.checks import (
+    check_blocking_function,
+    check_client,
+    check_function,
+    check_handler_ran,
+)
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
 from restante_agent.handler_context import caused_by
@@ -22,6 +30,7 @@ from restante_agent.worker.delivery import Delivery as ClaimedDelivery
 from restante_agent.worker.settle import action_for_result, reject_for_loop, settle_once
 
 AsgiMessage = MutableMapping[str, Any]
+_USE_ASGI = "Use AsgiReceiver for an async handler."
 _NEEDS_CLIENT = (
     "The webhook handler returned a result, Release, Reject or Turn, which an HTTP response cannot"
     " carry. Pass client= to settle the event through the API, or return None or an HTTP status."
@@ -52,8 +61,13 @@ def handle_flask_request(
 
     Raises:
         ConfigurationError: `handle` returned a result without `client`, or for a notification.
+            Also raised if `handle` or `client` is of the wrong kind. The server's challenge then
+            fails too, so a new webhook gets no events.
 
     """
+    check_blocking_function(handle, "handle", "delivery", remedy=_USE_ASGI)
+    if client is not None:
+        check_client(client, Client, "handle_flask_request")
     if request.content_length is None or request.content_length > MAX_BODY_BYTES:
         return b"", 413, {}
     target = request.environ.get("RAW_URI") or request.environ.get("REQUEST_URI")
@@ -71,6 +85,7 @@ def handle_flask_request(
     with caused_by(received.body.get("event_id")):
         try:
             returned = handle(received)
+            check_handler_ran(returned, _USE_ASGI)
         except Exception as error:  # noqa: BLE001 - other errors are raised again
             returned = _reject_loop_or_raise(error, received, can_settle=client is not None)
     if (status := _as_status(returned)) is not None:
@@ -95,6 +110,9 @@ class AsgiReceiver:
         origin: str | None = None,
         client: AsyncClient | None = None,
     ) -> None:
+        check_function(handle, "handle", "delivery")
+        if client is not None:
+            check_client(client, AsyncClient, "AsgiReceiver")
         self._receiver, self._handle, self._origin, self._client = receiver, handle, origin, client
 
     async def __call__(
@@ -123,7 +141,10 @@ class AsgiReceiver:
         origin = self._origin or f"{scope.get('scheme', 'https')}://{headers.get('host', '')}"
         url = _build_url(origin, f"{path}?{query}" if query else path)
         try:
-            received = self._receiver.receive(scope["method"], url, headers, body)
+            # Verification blocks while it fetches the server's keys.
+            received = await anyio.to_thread.run_sync(
+                self._receiver.receive, scope["method"], url, headers, body
+            )
         except VerificationError:
             return 401, b""
         if isinstance(received, ChallengeResponse):
@@ -133,6 +154,7 @@ class AsgiReceiver:
                 returned = self._handle(received)
                 if inspect.isawaitable(returned):
                     returned = await returned
+                check_handler_ran(returned, "Await it in the handler.")
             except Exception as error:  # noqa: BLE001 - other errors are raised again
                 can_settle = self._client is not None
                 returned = _reject_loop_or_raise(error, received, can_settle=can_settle)

@@ -13,6 +13,8 @@ import anyio
 import pytest
 
 from restante_agent import AsyncAgent, AsyncClient, Client, Delivery, StopReason, clock
+from restante_agent.worker.agent import _runs
+from restante_agent.worker.state import WorkerState
 from tests.sdk.agents import make_agent, noop_handler, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
@@ -153,12 +155,18 @@ def test_token_that_expired_during_suspend_is_not_sent(
     assert machine.inbox.tokens_issued == 2
 
 
+def get_states(agent: object) -> list[WorkerState]:
+    return [run.state for (_, owner), run in list(_runs.items()) if owner is agent]
+
+
 def test_poll_pause_counts_the_suspend(
     machine: Machine, server: FakeServer, tmp_path: Path
 ) -> None:
     machine.inbox.next_poll_ms = 300_000
     with running(make_agent(server, noop_handler, tmp_path, stream=False)) as run:
-        wait_until(lambda: getattr(run.agent._state, "has_claimed", False), "the first claim ends")
+        wait_until(
+            lambda: any(s.has_claimed for s in get_states(run.agent)), "the first claim ends"
+        )
         machine.inbox.publish()
         machine.suspend(HOUR)
         wait_until(machine.inbox.all_completed, "the event is handled")
@@ -169,7 +177,7 @@ def test_stream_is_reopened_after_suspend(
 ) -> None:
     with running(make_agent(server, noop_handler, tmp_path)) as run:
         wait_until(
-            lambda: run.agent._state and run.agent._state.schedule.is_streaming, "the stream opens"
+            lambda: any(s.schedule.is_streaming for s in get_states(run.agent)), "the stream opens"
         )
         machine.suspend(HOUR)
         wait_until(lambda: server.streams_opened == 2, "the stream opens again")

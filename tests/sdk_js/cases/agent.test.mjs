@@ -208,3 +208,24 @@ test("untilEmpty survives a short outage, and a normal run never gives up", asyn
   await agent.run({ handleSignals: false });
   assert.ok(tries > 200);
 });
+
+test("a mistake in the program is reported by the constructor", () => {
+  const fixture = createFixture();
+  async function* generator() {}
+  for (const handler of [undefined, {}, class {}, generator, generator.bind(null)]) {
+    assert.throws(() => new Agent(fixture.client, handler), ConfigurationError);
+  }
+  for (const options of [{ projects: "mail" }, { recovery: true }, { log: console.log }]) {
+    assert.throws(() => new Agent(fixture.client, () => {}, options), ConfigurationError);
+  }
+});
+
+test("the log escapes control characters", async () => {
+  const fixture = createFixture();
+  fixture.inbox.publish();
+  const lines = [];
+  const log = { info() {}, error() {}, warn: (text) => lines.push(text) };
+  const failOnce = () => lines.length || assert.fail("\u001b[2J\u202e");
+  await runUntilEmpty(fixture, failOnce, { log });
+  assert.ok(lines[0].includes(String.raw`\u001b[2J\u202e`));
+});

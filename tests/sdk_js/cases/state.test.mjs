@@ -1,9 +1,11 @@
 /** The state stores for memory and files: finished events, positions and consumer names. */
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { appendFile, mkdtemp, readFile, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { Worker } from "node:worker_threads";
 
 import { ConfigurationError, MemoryState } from "restante-agent";
 
@@ -116,6 +118,23 @@ test("a consumer name is exclusive, and is reused after its process dies", async
   const directory = stateDirectory(location);
   await writeFile(join(directory, "consumer-2.pid"), "999999999");
   assert.match((await state.consumer()).name, /-2$/);
+  await state.close();
+});
+
+test("worker threads get different consumer names", async () => {
+  const location = newLocation();
+  const state = await FileState.open(location);
+  const own = await state.consumer();
+  const url = new URL("lib/node_state.js", process.env.PACKAGE_URL).href;
+  const program = `
+    const { parentPort, workerData } = require("node:worker_threads");
+    import(workerData.url).then(async ({ FileState }) => {
+      const state = await FileState.open(workerData.location);
+      parentPort.postMessage((await state.consumer()).name);
+    });`;
+  const [name] = await once(new Worker(program, { eval: true, workerData: { url, location } }), "message");
+  assert.notEqual(name, own.name);
+  await own.free();
   await state.close();
 });
 

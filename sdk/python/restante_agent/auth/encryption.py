@@ -101,6 +101,10 @@ class EncryptionKeys:
     keychain: Callable[[], Keychain]
     _cache: dict[KeySource, bytes] = field(default_factory=dict, repr=False)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        environ = {name: value for name, value in self.environ.items() if name == KEY_VARIABLE}
+        return EncryptionKeys, (self.account, self.path, environ, self.keychain)
+
     def ensure_key(self) -> tuple[KeySource, str]:
         """Return the most secure source and its description, creating a key there if it has none."""
         if self.environ.get(KEY_VARIABLE):

@@ -9,9 +9,9 @@ import os
 import stat
 import sys
 from pathlib import Path
-from threading import Lock
 
 from restante_agent.errors import ConfigurationError
+from restante_agent.process_state import after_fork
 
 if sys.platform == "win32":
     import msvcrt
@@ -19,11 +19,17 @@ if sys.platform == "win32":
     def _lock_file(descriptor: int) -> None:
         msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
 
+    def _unlock_file(descriptor: int) -> None:
+        msvcrt.locking(descriptor, msvcrt.LK_UNLCK, 1)
+
 else:
     import fcntl
 
     def _lock_file(descriptor: int) -> None:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+    def _unlock_file(descriptor: int) -> None:
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
 
 
 _NOFOLLOW = getattr(os, "O_NOFOLLOW", 0)
@@ -95,31 +101,35 @@ def sync_directory(path: Path) -> None:
 
 
 class FileLock:
-    """An exclusive lock among processes and threads. It is also released when the process exits."""
+    """An exclusive lock among processes and threads. It ends with its process, and no child inherits it."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._thread_lock = path, Lock()
-        self._descriptor = -1
+        self._path = path
 
     def try_acquire(self) -> bool:
         """Take the lock without waiting, and return whether that succeeded."""
-        if not self._thread_lock.acquire(blocking=False):
-            return False
-        descriptor = -1
+        descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | _NOFOLLOW, 0o600)
         try:
-            descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | _NOFOLLOW, 0o600)
             _lock_file(descriptor)
         except BaseException as error:
-            if descriptor >= 0:
-                os.close(descriptor)
-            self._thread_lock.release()
-            if descriptor >= 0 and isinstance(error, BlockingIOError | PermissionError):
+            os.close(descriptor)
+            if isinstance(error, BlockingIOError | PermissionError):
                 return False
             raise
-        self._descriptor = descriptor
+        _held_locks[self] = descriptor
         return True
 
     def release(self) -> None:
-        os.close(self._descriptor)
-        self._descriptor = -1
-        self._thread_lock.release()
+        """Release the lock if this process holds it."""
+        if (descriptor := _held_locks.pop(self, None)) is not None:
+            _unlock_file(descriptor)  # A child that was forked during `try_acquire` has a copy.
+            os.close(descriptor)
+
+
+_held_locks: dict[FileLock, int] = {}
+
+
+@after_fork
+def _close_inherited_locks() -> None:
+    while _held_locks:
+        os.close(_held_locks.popitem()[1])

@@ -13,6 +13,7 @@ import ssl
 import urllib.request
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
@@ -20,6 +21,7 @@ from urllib.parse import unquote, urlsplit
 import httpx2
 
 from restante_agent.errors import ConfigurationError
+from restante_agent.process_state import ProcessLocal
 from restante_agent.urls import is_loopback
 
 PROXY_VARIABLES = (
@@ -48,9 +50,15 @@ _HOST_AND_PORT = re.compile(r"(\[.*\]|[^:]*):(\d{1,5})", re.ASCII)
 class Route:
     """The way to one server. `proxy_source` names the option or variable that set `proxy`."""
 
-    tls: ssl.SSLContext
+    tls: ProcessLocal[ssl.SSLContext]  # A context has locks, and cannot be pickled.
     proxy: httpx2.Proxy | None = None
     proxy_source: str = ""
+
+    def build_proxy(self) -> httpx2.Proxy | None:
+        """Return the proxy for a new connection pool. An https proxy is verified like the server."""
+        if self.proxy is None or self.proxy.url.scheme != "https":
+            return self.proxy
+        return httpx2.Proxy(self.proxy.url, auth=self.proxy.auth, ssl_context=self.tls.get())
 
     def describe_proxy(self) -> str:
         """Return the proxy's URL, which has no credentials, and the setting that named it."""
@@ -71,15 +79,13 @@ def find_route(base_url: str, proxy: str | None = None, ca_file: Path | str | No
     """
     url = urlsplit(base_url)
     host, is_https = url.hostname or "", url.scheme == "https"
-    # Loading the system's certificates is slow, and plain http does not need them.
-    tls = _create_tls_context() if is_https else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if ca_file:
-        _load_certificates(tls, ca_file, "The CA file")
+    tls = ProcessLocal(partial(_create_tls_context, ca_file, is_https=is_https))
+    tls.get()  # Report an unusable CA file now.
     is_remote = is_https and not is_loopback(host)
     source = "the proxy option"
     if proxy is None and is_remote:
         source, proxy = _find_proxy(host, url.port or 443)
-    parsed = _parse_proxy(proxy, source, tls) if proxy else None
+    parsed = _parse_proxy(proxy, source) if proxy else None
     return Route(tls, parsed, source) if is_remote else Route(tls)
 
 
@@ -130,7 +136,7 @@ def _read_first(names: tuple[str, ...]) -> tuple[str, str]:
     return next((pair for pair in values if pair[1]), ("", ""))
 
 
-def _parse_proxy(text: str, source: str, tls: ssl.SSLContext) -> httpx2.Proxy:
+def _parse_proxy(text: str, source: str) -> httpx2.Proxy:
     """Parse a proxy's URL. Errors leave out the text, which may contain a password."""
     subject = source.capitalize() if " " in source else source
     malformed = ConfigurationError(
@@ -156,13 +162,20 @@ def _parse_proxy(text: str, source: str, tls: ssl.SSLContext) -> httpx2.Proxy:
         return httpx2.Proxy(
             f"{scheme}://{match['host']}" + (f":{match['port']}" if match["port"] else ""),
             auth=(unquote(user), unquote(password)) if user or password else None,
-            ssl_context=tls if scheme == "https" else None,
         )
     except (ValueError, httpx2.InvalidURL):
         raise malformed from None
 
 
-def _create_tls_context() -> ssl.SSLContext:
+def _create_tls_context(ca_file: Path | str | None, *, is_https: bool) -> ssl.SSLContext:
+    # Loading the system's certificates is slow, and plain http does not need them.
+    tls = _create_default_context() if is_https else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if ca_file:
+        _load_certificates(tls, ca_file, "The CA file")
+    return tls
+
+
+def _create_default_context() -> ssl.SSLContext:
     """Return a context that trusts the system's CAs and those that the environment names."""
     tls = httpx2.create_ssl_context(trust_env=False)
     # Several variables often name the same large bundle.

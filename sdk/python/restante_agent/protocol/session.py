@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from random import Random
 from urllib.parse import urlencode, urlsplit
 
 from restante_agent import jsontext, tracing
+from restante_agent.auth.files import FileLock
 from restante_agent.auth.login import LoginCredentials, refresh_login
 from restante_agent.auth.signing import (
     KEYS_PATH,
@@ -64,6 +66,7 @@ log = logging.getLogger("restante_agent")
 SMALL_BODY_BYTES = 1024
 """A 413 for a body of at most this size is never attributed to its size."""
 MAX_SIGNATURE_RETRIES = 3
+KEY_LOCK_ATTEMPTS, KEY_LOCK_PAUSE_SECONDS = 300, 0.05
 
 
 @dataclass(slots=True)
@@ -207,6 +210,24 @@ class ApiSession:
         self, key_file: SigningKeyFile | None, now: float, rejected: str | None
     ) -> Exchange[Signer | None]:
         """Return a signer with the key in `key_file`, or create a key and save it there."""
+        if key_file is None:
+            return (yield from self._load_or_create_signer(None, now, rejected))
+        # Processes that start together would each create a key, and use up the agent's four.
+        lock = FileLock(key_file.path.with_suffix(".lock"))
+        try:
+            with suppress(OSError):  # Signing also works without a state directory.
+                key_file.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+                for _ in range(KEY_LOCK_ATTEMPTS):
+                    if lock.try_acquire():
+                        break
+                    yield Pause(KEY_LOCK_PAUSE_SECONDS)
+            return (yield from self._load_or_create_signer(key_file, now, rejected))
+        finally:
+            lock.release()
+
+    def _load_or_create_signer(
+        self, key_file: SigningKeyFile | None, now: float, rejected: str | None
+    ) -> Exchange[Signer | None]:
         signing = self.shared.signing
 
         def load_saved_key() -> Signer | None:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from threading import Lock
+from threading import Lock, current_thread, main_thread
 from typing import Generic, TypeVar
 
 import anyio
@@ -86,7 +86,9 @@ class Transport:
         self, step: Send, streams: list[httpx2.Response] | None = None
     ) -> Response | NoResponse:
         """Send a request. If it opens an event stream, append the unread response to `streams`."""
-        if step.on_response is None:
+        # After the main thread has ended, as in an atexit function, no executor can start.
+        is_interruptible = current_thread() is main_thread() and main_thread().is_alive()
+        if step.on_response is None or not is_interruptible:
             return self._send(step, streams)
         # Ctrl-C interrupts only the main thread, and leaving the block waits for this one.
         with ThreadPoolExecutor(1, thread_name_prefix="restante-send") as pool:
@@ -244,7 +246,9 @@ def open_http(
 ) -> httpx2.Client:
     """Return an HTTP client that follows `route`, unless `transport` replaces the network."""
     limits = _adjust_limits(limits, route)
-    transport = transport or httpx2.HTTPTransport(route.tls, proxy=route.proxy, limits=limits)
+    transport = transport or httpx2.HTTPTransport(
+        route.tls.get(), proxy=route.build_proxy(), limits=limits
+    )
     return httpx2.Client(transport=transport, trust_env=False, follow_redirects=False)
 
 
@@ -252,7 +256,9 @@ def _open_async_http(
     route: Route, transport: httpx2.AsyncBaseTransport | None, limits: httpx2.Limits
 ) -> httpx2.AsyncClient:
     limits = _adjust_limits(limits, route)
-    transport = transport or httpx2.AsyncHTTPTransport(route.tls, proxy=route.proxy, limits=limits)
+    transport = transport or httpx2.AsyncHTTPTransport(
+        route.tls.get(), proxy=route.build_proxy(), limits=limits
+    )
     return httpx2.AsyncClient(transport=transport, trust_env=False, follow_redirects=False)
 
 

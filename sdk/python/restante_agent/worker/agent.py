@@ -2,26 +2,33 @@
 
 from __future__ import annotations
 
-import signal
+import inspect
 import types
 from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from random import Random
-from threading import Condition, Thread, current_thread, main_thread
-from typing import Any
+from threading import Condition, Thread, get_ident
+from typing import Any, NamedTuple
 
 import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from restante_agent.checks import (
+    USE_ASYNC_AGENT,
+    check_async_handler,
+    check_blocking_function,
+    check_client,
+)
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.clock import Clock, SystemClock
 from restante_agent.errors import ConfigurationError
+from restante_agent.process_state import identify_process
 from restante_agent.storage import Journal, consumer_name, state_directory
 from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.loop import (
@@ -33,9 +40,17 @@ from restante_agent.worker.loop import (
     Worker,
     WorkerConfig,
 )
+from restante_agent.worker.signals import stop_on_signals
 from restante_agent.worker.state import AsyncCondition, Summary, WorkerState
 
-_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+class _Run(NamedTuple):
+    runtime: Runtime
+    state: WorkerState
+
+
+_runs: dict[tuple[object, _BaseAgent], _Run] = {}
+"""The current runs, by process and agent. A forked child also sees those of its ancestors."""
 
 
 class _BaseAgent:
@@ -57,40 +72,65 @@ class _BaseAgent:
             consumer,
         )
         self._clock = clock or SystemClock()
-        self._random = random or Random()  # noqa: S311 - only used for jitter
-        self._state: WorkerState | None = None
+        self._random = random
+        self.stop_requests = 0
         self.state_dir = state_directory(client.session.base_url, client.agent_id, state_dir)
+
+    def stop(self) -> None:
+        """Stop claiming and let running handlers finish. A second call does not wait for them.
+
+        This is safe to call from any thread, also before `run`.
+        """
+        self.stop_requests += 1
+        if run := _runs.get((identify_process(), self)):
+            run.runtime.call_from_anywhere(run.state.stop)
 
     @contextmanager
     def _open_worker(
-        self, runtime: Runtime, *, until_empty: bool, give_up_seconds: float | None
+        self,
+        runtime: Runtime,
+        *,
+        until_empty: bool,
+        give_up_seconds: float | None,
+        handle_signals: bool,
     ) -> Iterator[Worker]:
-        if self._state is not None:
-            raise ConfigurationError("This agent is already running. Wait for run() to return.")
         timeout = give_up_seconds if until_empty else None
         config = replace(self._config, until_empty=until_empty, give_up_seconds=timeout)
-        with (
-            consumer_name(self.state_dir, self._consumer) as consumer,
-            closing(Journal(self.state_dir / "record.sqlite3")) as journal,
-        ):
-            self._state = WorkerState(
-                clock=self._clock,
-                random=self._random,
-                changed=AsyncCondition() if runtime.is_async else Condition(),
-                waits_for_access=not until_empty,
-            )
-            try:
+        state = WorkerState(
+            clock=self._clock,
+            random=self._random or Random(),  # noqa: S311 - only used for jitter
+            changed=AsyncCondition() if runtime.is_async else Condition(),
+            waits_for_access=not until_empty,
+        )
+        key, run = (identify_process(), self), _Run(runtime, state)
+        if _runs.setdefault(key, run) is not run:
+            raise ConfigurationError("This agent is already running. Wait for run() to return.")
+        try:
+            if self.stop_requests:
+                state.stop()
+            with (
+                consumer_name(self.state_dir, self._consumer) as consumer,
+                closing(Journal(self._choose_journal())) as journal,
+                stop_on_signals(self) if handle_signals else nullcontext(),
+            ):
                 yield Worker(
                     self._client,
                     self._handler,
                     runtime=runtime,
-                    state=self._state,
+                    state=state,
                     journal=journal,
                     consumer=consumer,
                     config=config,
                 )
-            finally:
-                self._state = None
+        finally:
+            del _runs[key]
+            self.stop_requests = 0
+
+    def _choose_journal(self) -> Path:
+        """Return the journal's path. SQLite cannot lock a file that was open when the process forked."""
+        processes = {process for process, agent in list(_runs) if agent.state_dir == self.state_dir}
+        ancestors = len(processes) - 1
+        return self.state_dir / (f"record-{ancestors}.sqlite3" if ancestors else "record.sqlite3")
 
 
 class Agent(_BaseAgent):
@@ -125,7 +165,8 @@ class Agent(_BaseAgent):
         random: Replaces the source of jitter in tests.
 
     Raises:
-        ConfigurationError: An option is out of range, or the client has no inbox.
+        ConfigurationError: An option is out of range, the client is async or has no inbox, or the
+            handler is async, is a generator or does not take one argument.
 
     """
 
@@ -147,6 +188,8 @@ class Agent(_BaseAgent):
         clock: Clock | None = None,
         random: Random | None = None,
     ) -> None:
+        check_blocking_function(handler, "handler", "delivery", remedy=USE_ASYNC_AGENT)
+        check_client(client, Client, "Agent")
         config = WorkerConfig(
             concurrency=concurrency,
             max_waiting=max_waiting,
@@ -160,7 +203,6 @@ class Agent(_BaseAgent):
         super().__init__(
             BlockingAdapter(client), handler, config, consumer, state_dir, clock, random=random
         )
-        self._stop_before_run = False
 
     def run(
         self,
@@ -175,7 +217,8 @@ class Agent(_BaseAgent):
             until_empty: Return when no event is claimable and all events are settled.
             give_up_seconds: With `until_empty`, how long to retry an unavailable server before its
                 error is raised. None retries forever.
-            handle_signals: Call `stop` on SIGTERM and SIGINT. This works only in the main thread.
+            handle_signals: Call `stop` on SIGTERM and SIGINT, after the application's own signal
+                handler. This works only in the main thread.
 
         Raises:
             RestanteError: Retrying cannot help, as with `NotFound` or `ConfigurationError`. Access
@@ -186,27 +229,14 @@ class Agent(_BaseAgent):
         runtime = ThreadRuntime(self._config.concurrency)
         with (
             self._open_worker(
-                runtime, until_empty=until_empty, give_up_seconds=give_up_seconds
+                runtime,
+                until_empty=until_empty,
+                give_up_seconds=give_up_seconds,
+                handle_signals=handle_signals,
             ) as worker,
-            _stop_on_signals(self.stop) if handle_signals else nullcontext(),
             runtime.running(),
         ):
-            try:
-                if self._stop_before_run:
-                    self.stop()
-                return run_blocking(worker.run())
-            finally:
-                self._stop_before_run = False
-
-    def stop(self) -> None:
-        """Stop claiming and let running handlers finish. A second call does not wait for them.
-
-        This is safe to call from another thread, also before `run`.
-        """
-        if (state := self._state) is None:
-            self._stop_before_run = True
-        else:
-            state.stop()
+            return run_blocking(worker.run())
 
 
 class AsyncAgent(_BaseAgent):
@@ -234,6 +264,8 @@ class AsyncAgent(_BaseAgent):
         prefetch: bool = True,
         random: Random | None = None,
     ) -> None:
+        check_async_handler(handler)
+        check_client(client, AsyncClient, "AsyncAgent")
         config = WorkerConfig(
             concurrency=concurrency,
             max_waiting=max_waiting,
@@ -263,11 +295,12 @@ class AsyncAgent(_BaseAgent):
         group = anyio.create_task_group()
         runtime = TaskRuntime(group)
         with self._open_worker(
-            runtime, until_empty=until_empty, give_up_seconds=give_up_seconds
+            runtime,
+            until_empty=until_empty,
+            give_up_seconds=give_up_seconds,
+            handle_signals=handle_signals,
         ) as worker:
             async with group:
-                if handle_signals:
-                    group.start_soon(self._stop_on_signals)
                 try:
                     result = await worker.run()
                 except Exception as error:  # noqa: BLE001 - raised below, not as an ExceptionGroup
@@ -278,16 +311,6 @@ class AsyncAgent(_BaseAgent):
         if isinstance(result, Exception):
             raise result
         return result
-
-    def stop(self) -> None:
-        """Stop a running agent like `Agent.stop`. Call this from the agent's event loop."""
-        if self._state is not None:
-            self._state.stop()
-
-    async def _stop_on_signals(self) -> None:
-        with anyio.open_signal_receiver(*_STOP_SIGNALS) as signals:
-            async for _ in signals:
-                self.stop()
 
 
 class ThreadRuntime:
@@ -350,7 +373,7 @@ class TaskRuntime:
     is_async = True
 
     def __init__(self, group: TaskGroup) -> None:
-        self._group = group
+        self._group, self._thread = group, get_ident()
         self._loops: list[anyio.CancelScope] = []
         # Unlike `anyio.from_thread`, these do not block. The loop may be waiting for the caller.
         loop: Any = anyio.lowlevel.current_token().native_token  # of asyncio or Trio
@@ -375,6 +398,9 @@ class TaskRuntime:
         self._group.start_soon(job)
 
     def call_from_anywhere(self, function: Callable[[], None]) -> None:
+        if get_ident() == self._thread:
+            function()
+            return
         with suppress(RuntimeError):  # The event loop has ended.
             self._call_soon(function)
 
@@ -390,13 +416,18 @@ class TaskRuntime:
         return anyio.CancelScope(shield=True)
 
 
-@types.coroutine
-def _call_in_new_context(
-    handler: Callable[[Delivery], Awaitable[object]], delivery: Delivery
-) -> Generator[Any, Any, object]:
-    """Await a handler with its own context variables, without the cost of a task for each event."""
+def _call_in_new_context(handler: Callable[[Delivery], object], delivery: Delivery) -> object:
+    """Give a handler its own context variables, without the cost of a task for each event."""
     context = copy_context()
-    steps = context.run(handler, delivery).__await__()
+    returned = context.run(handler, delivery)
+    return _await_in_context(returned, context) if inspect.isawaitable(returned) else returned
+
+
+@types.coroutine
+def _await_in_context(
+    awaitable: Awaitable[object], context: Context
+) -> Generator[Any, Any, object]:
+    steps = awaitable.__await__()
     resume: Callable[[Any], Any] = steps.send
     value: Any = None
     while True:
@@ -408,21 +439,3 @@ def _call_in_new_context(
             resume, value = steps.send, (yield request)
         except BaseException as error:  # noqa: BLE001 - the handler receives it
             resume, value = steps.throw, error
-
-
-@contextmanager
-def _stop_on_signals(stop: Callable[[], None]) -> Iterator[None]:
-    if current_thread() is not main_thread():  # Python allows signal handlers only there.
-        yield
-        return
-
-    def on_signal(*_: object) -> None:
-        # Use a new thread, because the interrupted thread may hold the lock that `stop` needs.
-        Thread(target=stop, daemon=True).start()
-
-    previous = {number: signal.signal(number, on_signal) for number in _STOP_SIGNALS}
-    try:
-        yield
-    finally:
-        for number, handler in previous.items():
-            signal.signal(number, handler)

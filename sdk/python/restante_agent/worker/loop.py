@@ -13,16 +13,26 @@ slot may need a lock that the first one holds.
 
 from __future__ import annotations
 
+import inspect
 import logging
+import os
 import sqlite3
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, NoReturn, Protocol
 
 from restante_agent.api_types import Ack, Claim, FailureOutcome, Reject, State
+from restante_agent.checks import (
+    USE_ASYNC_AGENT,
+    HandlerDidNotRun,
+    check_blocking_function,
+    check_handler_ran,
+    check_projects,
+)
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -38,6 +48,7 @@ from restante_agent.errors import (
 )
 from restante_agent.handler_context import HandlerContext, current_handler
 from restante_agent.memory import fetch_consistent_state
+from restante_agent.process_state import identify_process
 from restante_agent.protocol.calls import generate_key
 from restante_agent.protocol.messages import NO_RETRY, RetryPolicy
 from restante_agent.storage import Journal, Position
@@ -91,6 +102,9 @@ class WorkerConfig:
     give_up_seconds: float | None = None
 
     def __post_init__(self) -> None:
+        check_projects(self.projects)
+        if self.recovery is not None:
+            check_blocking_function(self.recovery, "recovery", "error", "state")
         if not 1 <= self.concurrency <= 1000:
             raise ConfigurationError(
                 f"concurrency must be between 1 and 1000, but it is {self.concurrency}."
@@ -159,6 +173,7 @@ class Worker:
             client, state, journal, self._settler, consumer=consumer, config=config
         )
         self._prefetcher = Prefetcher(enabled=config.prefetch)
+        self._process = identify_process()
         self._busy_slots = 0
         self._waits: dict[Delivery, int] = {}  # The open `ask` calls of each running handler.
         self._doorbell = DoorbellListener(client, state)
@@ -243,6 +258,9 @@ class Worker:
     @contextmanager
     def _waiting(self, delivery: Delivery) -> Iterator[None]:
         """Let another handler start while the handler of `delivery` is in the block."""
+        if identify_process() != self._process:  # The handler forked, and this is its child.
+            yield
+            return
 
         def count(change: int) -> None:
             with self._state.changed:
@@ -266,6 +284,8 @@ class Worker:
         try:
             yield
         finally:
+            if identify_process() != self._process:
+                _exit_forked_handler(sys.exception())
             with self._state.changed:
                 del self._waits[delivery]
             current_handler.reset(token)
@@ -349,9 +369,14 @@ class Worker:
                         trace_handler(delivery.event) as delivery.traceparent,
                     ):
                         result = self._handler(delivery)
-                        if self._runtime.is_async:
+                        if self._runtime.is_async and inspect.isawaitable(result):
                             result = await result
+                        else:
+                            check_handler_ran(result, USE_ASYNC_AGENT)
                     return action_for_result(delivery, result)
+                except HandlerDidNotRun as error:
+                    self._state.fail(error)
+                    return make_untried_release(delivery.event)
                 except (Exception, SystemExit) as error:
                     if not isinstance(error, Stopped):
                         event_id = delivery.event.event_id
@@ -627,6 +652,15 @@ class Fetcher:
         now = self._state.clock.monotonic()
         self._denied_until = {name: end for name, end in self._denied_until.items() if end > now}
         return [name for name in self._config.projects or () if name not in self._denied_until]
+
+
+def _exit_forked_handler(error: BaseException | None) -> NoReturn:
+    """End a child process that leaves the handler, because only the parent may settle the event."""
+    code = error.code if isinstance(error, SystemExit) else error
+    if code is not None and not isinstance(code, int):
+        log.error("A process that the handler forked has failed", exc_info=error)
+        code = 1
+    os._exit(code or 0)
 
 
 def get_resume_position(error: CursorGone, snapshot: State | None) -> Position:

@@ -1,0 +1,91 @@
+"""Finding mistakes in the application's arguments early, so that no event is charged for them."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from restante_agent.errors import ConfigurationError
+
+USE_ASYNC_AGENT = "Use AsyncAgent with an AsyncClient for an async handler."
+
+
+class HandlerDidNotRun(ConfigurationError):
+    """Calling a handler only created a coroutine or a generator."""
+
+
+def check_client(client: object, expected: type, user: str) -> None:
+    """Raise ConfigurationError unless `client` has the class that `user` needs."""
+    if not isinstance(client, expected):
+        raise ConfigurationError(
+            f"{user} cannot use a client of type {type(client).__name__}. Create the client with"
+            f" {expected.__name__}."
+        )
+
+
+def check_function(function: object, name: str, *parameters: str) -> None:
+    """Raise ConfigurationError unless the argument `name` takes `parameters` and is no generator."""
+    usage = f"Pass a function that can be called as {name}({', '.join(parameters)})."
+    if not callable(function):
+        raise ConfigurationError(f"{name} has the type {type(function).__name__}. {usage}")
+    target = _find_target(function)
+    if inspect.isgeneratorfunction(target) or inspect.isasyncgenfunction(target):
+        raise ConfigurationError(f"{name} is a generator function. Use return instead of yield.")
+    try:
+        # A decorator may supply some of the arguments of the function that it wraps.
+        signature = inspect.signature(function, follow_wrapped=False)
+    except (TypeError, ValueError):  # Some built-in functions have no signature.
+        return
+    try:
+        signature.bind(*parameters)
+    except TypeError as error:
+        raise ConfigurationError(f"{name} has the wrong signature ({error}). {usage}") from None
+
+
+def check_blocking_function(
+    function: object, name: str, *parameters: str, remedy: str = "Define it without async."
+) -> None:
+    """Check a function like `check_function`, for a caller that does not await it."""
+    check_function(function, name, *parameters)
+    if inspect.iscoroutinefunction(_find_target(function)):
+        raise ConfigurationError(f"{name} is an async function, so it would never run. {remedy}")
+
+
+def check_async_handler(handler: Callable[..., object]) -> None:
+    """Check the handler of an `AsyncAgent`. A lambda passes, because it cannot be declared async."""
+    check_function(handler, "handler", "delivery")
+    target = inspect.unwrap(_find_target(handler), stop=inspect.iscoroutinefunction)
+    if not inspect.iscoroutinefunction(target) and getattr(target, "__name__", "") != "<lambda>":
+        raise ConfigurationError(
+            "handler is not an async function, so it would block the renewal of leases. Define it"
+            " with async def, or use Agent with a Client."
+        )
+
+
+def check_handler_ran(returned: object, remedy: str) -> None:
+    """Raise `HandlerDidNotRun` if a lambda or a decorator has hidden the kind of a handler."""
+    if inspect.iscoroutine(returned):
+        returned.close()
+        raise HandlerDidNotRun(f"The handler returned a coroutine, which has not run. {remedy}")
+    is_generator = inspect.isgenerator(returned) or inspect.isasyncgen(returned)
+    # A generator expression is the invalid result of a handler that did run.
+    if is_generator and getattr(returned, "__name__", "") != "<genexpr>":
+        raise HandlerDidNotRun(
+            "The handler returned a generator, which has not run. Return a JSON value instead."
+        )
+
+
+def check_projects(projects: object) -> None:
+    """Raise ConfigurationError for a string, whose letters would be taken for project names."""
+    if isinstance(projects, str):
+        raise ConfigurationError(f"projects must be a list. Write projects=[{projects!r}].")
+
+
+def _find_target(function: Any) -> Any:
+    """Return the function behind a partial or a callable object."""
+    while isinstance(function, partial):
+        function = function.func
+    is_function = inspect.isroutine(function) or inspect.iscoroutinefunction(function)
+    return function if is_function else type(function).__call__
