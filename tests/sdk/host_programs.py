@@ -77,7 +77,7 @@ def fork_during_a_token_refresh_blocks_nobody() -> None:
 
     client, done = Client(login.base_url, login=login, sleep=wait_for_lock, sign=True), FORK.Event()
     assert login.try_lock()
-    with ThreadPoolExecutor() as pool:
+    with client, ThreadPoolExecutor() as pool:
         call = pool.submit(client.stats)
         waiting.wait()
         child = fork(call_after_parent)
