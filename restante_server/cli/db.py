@@ -43,7 +43,6 @@ from restante_server.app_root import MIGRATIONS
 from restante_server.cli.base import (
     COMMAND_READ_TIMEOUT_SECONDS,
     command_audit_context,
-    escape_unprintable,
     format_examples,
     handle_errors,
     json_option,
@@ -53,6 +52,7 @@ from restante_server.cli.base import (
 )
 from restante_server.cli.progress import Progress
 from restante_server.config import BackupSettings, Settings, load_settings
+from restante_server.logs import escape_unprintable
 
 
 @click.group()
