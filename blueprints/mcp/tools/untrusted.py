@@ -14,15 +14,18 @@ from typing import Any
 
 import orjson
 
+from restante.cooperation import cooperative
+
 # In JSON text, a line break or a tab can only be white space between two tokens.
 _LAYOUT = re.compile(r"[\t\n\r][\t\n\r ]*")
-_NOT_ASCII = re.compile(r"[^ -~]+")
+_PIECE_LENGTH = 64 * 1024
 _DELIMITERS = "`<>&~@$"  # A harness may attach the file after @, or the skill after $.
 
 
 def escape_markup(text: str) -> str:
     """Replace delimiters, mentions and all but printable ASCII with JSON escapes."""
-    text = _NOT_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], text)
+    # Encode the text as a JSON string, but leave its quotes and backslashes as they were.
+    text = json.dumps(text)[1:-1].replace('\\"', '"').replace("\\\\", "\\")
     for delimiter in _DELIMITERS:
         text = text.replace(delimiter, f"\\u{ord(delimiter):04x}")
     return text
@@ -45,8 +48,12 @@ class Untrusted:
     @classmethod
     def of(cls, content: Any, *, author: str, source: tuple[str, str] = ("", "")) -> Untrusted:
         """Encode a JSON value. The numbers in an `orjson.Fragment` keep their exact digits."""
-        text = _LAYOUT.sub("", orjson.dumps(content).decode())
-        return cls(escape_markup(text), author, source)
+        text = orjson.dumps(content).decode()
+        starts = cooperative(range(0, len(text), _PIECE_LENGTH))
+        pieces = (
+            escape_markup(_LAYOUT.sub("", text[start : start + _PIECE_LENGTH])) for start in starts
+        )
+        return cls("".join(pieces), author, source)
 
     def render(self, end: int) -> str:
         """Return the characters from `offset` to `end` as an untrusted block."""

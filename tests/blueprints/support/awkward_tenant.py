@@ -46,6 +46,7 @@ SHAPES = {
     "combining marks": '{"text":"' + build_marks(SIZE_BYTES // 2) + '"}',
     "escapes": '{"text":"' + _repeat("a\\n") + '"}',
     "invisible characters": '{"text":"' + _repeat("\x7f<") + '"}',
+    "white space": '{"a":[' + _repeat("0\n,\n") + "0]}",
     "nested arrays": '{"a":[' + _repeat("[" * 50 + "]" * 50 + ",") + "0]}",
     "deep numbers": '{"a":' + "[" * 50 + _repeat("0,") + "0" + "]" * 50 + "}",
     "redacted values": '{"a":[' + _repeat('{"iban":0},') + "0]}",
