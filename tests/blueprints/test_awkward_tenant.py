@@ -18,7 +18,8 @@ from tests.blueprints.support.world import World
 MAX_STEPS = 4_000_000
 STEPS_PER_SENT_BYTE = 2
 """A large batch may cost more, in proportion to its own body."""
-MAX_STEPS_WITHOUT_PAUSE = 600_000
+MAX_STEPS_WITHOUT_PAUSE = 800_000
+"""Werkzeug takes 750,000 cheap steps to decode a form with the largest payload."""
 MAX_RESPONSE_BYTES = PAGE_BYTES + 256 * 1024
 
 
