@@ -7,6 +7,8 @@ MAKEFLAGS += --no-builtin-rules
 unexport PYTHONDONTWRITEBYTECODE
 
 BIN := .venv/bin
+# GNU make 3.81, which macOS ships, lacks this option.
+OUTPUT_SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync)
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
 BACKEND ?=
@@ -58,7 +60,7 @@ format: venv ## Format the code and templates, and apply safe lint fixes
 
 .PHONY: ci
 ci: venv ## Run everything that CI runs: lint, test and test-all
-	@$(MAKE) --no-print-directory --jobs 3 --output-sync lint collected test-tools
+	@$(MAKE) --no-print-directory --jobs 3 $(OUTPUT_SYNC) lint collected test-tools
 	@$(MAKE) --no-print-directory test
 	@$(MAKE) --no-print-directory test-all
 

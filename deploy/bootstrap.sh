@@ -16,6 +16,6 @@ if [ -n "${PYTHON:-}" ]; then
 else
     found=$(python3 --version 2>/dev/null || echo "no python3")
     echo "Restante needs Python 3.11 or newer, but found $found on PATH." >&2
-    echo "Install it (Debian, Ubuntu: apt install python3), or pass its path: make PYTHON=/path/to/python3.11 ..." >&2
+    echo "Install it (Debian, Ubuntu: apt install python3; macOS: brew install python), or pass its path: make PYTHON=/path/to/python3.11 ..." >&2
 fi
 exit 1

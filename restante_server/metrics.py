@@ -17,6 +17,7 @@ from collections import Counter as Counts
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+import psutil
 from prometheus_client import (
     CollectorRegistry,
     Counter,
@@ -428,5 +429,5 @@ def delete_stale_files(folder: Path) -> None:
     """Delete the metric files of processes that no longer exist. Call this at startup."""
     for file in folder.glob("*.db"):
         pid = file.stem.rpartition("_")[2]
-        if pid.isdigit() and not Path(f"/proc/{pid}").exists():
+        if pid.isdigit() and not psutil.pid_exists(int(pid)):
             file.unlink(missing_ok=True)

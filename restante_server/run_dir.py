@@ -16,7 +16,7 @@ from pathlib import Path
 from restante.storage.url import parse_database_url
 
 MAX_PATH_BYTES = 80
-"""The maximum length of the folder's path. The path of a socket in it is limited to 107 bytes."""
+"""The maximum length of the folder's path. macOS limits the path of a socket to 103 bytes."""
 
 
 class RunFolderError(Exception):

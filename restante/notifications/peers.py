@@ -25,8 +25,8 @@ log = logging.getLogger("restante.signals")
 
 SOCKET_SUFFIX = ".ring"
 _RECORD = struct.Struct(">16s16sQ")
-MAX_PER_DATAGRAM = 400
-"""The maximum number of notifications in one datagram (16 KB)."""
+MAX_PER_DATAGRAM = 50
+"""The maximum number of notifications in one datagram, which macOS limits to 2,048 bytes."""
 MAX_QUEUED = 10_000
 SCAN_INTERVAL_SECONDS = 1.0
 SEND_ATTEMPTS = 20

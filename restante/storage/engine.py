@@ -125,6 +125,7 @@ def _configure_sqlite(engine: Engine) -> Engine:
         for pragma in (
             "journal_mode=WAL",
             "synchronous=FULL",
+            "fullfsync=ON",  # On macOS, a plain fsync leaves the data in the drive's cache.
             "foreign_keys=ON",
             "secure_delete=ON",
         ):

@@ -253,6 +253,8 @@ def exec_gunicorn(
     for name in ("public_url", "database_slots", "database_job_slots"):
         environment.pop(f"{PREFIX}{name.upper()}{FILE_SUFFIX}", None)
         environment[PREFIX + name.upper()] = str(getattr(settings, name))
+    # Otherwise macOS can abort a forked worker when it first looks up a host name or a proxy.
+    environment["OBJC_DISABLE_INITIALIZE_FORK_SAFETY"] = "YES"
     # -P keeps the current directory, which may hold a config.py or app.py, out of sys.path.
     program = [sys.executable, "-P", "-m", "restante_server.serving.application"]
     sys.stdout.flush()
