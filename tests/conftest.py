@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import logging
 import os
+import resource
 import shutil
 import signal
 from collections.abc import Callable, Generator, Iterator
@@ -43,6 +44,10 @@ _served = pytest.StashKey[list[Served]]()
 
 # Shells ignore SIGINT in background jobs, and test subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+# macOS starts with a limit of 256 open files.
+_soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+resource.setrlimit(resource.RLIMIT_NOFILE, (max(_soft, min(_hard, 10_240)), _hard))
+os.environ["OBJC_DISABLE_INITIALIZE_FORK_SAFETY"] = "YES"  # Tests fork, as `restante serve` does.
 gc.set_threshold(50_000)  # new objects between two collections; Python's own is 700
 
 hypothesis.settings.register_profile("default", max_examples=50, deadline=None)

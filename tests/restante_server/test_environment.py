@@ -135,8 +135,9 @@ def test_damaged_key_file_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 def test_read_only_instance_folder_is_refused() -> None:
-    with pytest.raises(InstanceError, match="RESTANTE_INSTANCE is /proc, but must be a folder"):
-        require_writable(Path("/proc"))
+    folder = Path("/System" if sys.platform == "darwin" else "/proc")  # Even root cannot write.
+    with pytest.raises(InstanceError, match=f"RESTANTE_INSTANCE is {folder}, but must be a folder"):
+        require_writable(folder)
 
 
 def test_only_likely_mistakes_are_reported_as_unknown() -> None:

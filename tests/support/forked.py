@@ -44,7 +44,10 @@ class Forked:
         weakref.finalize(self, os.close, self._told)
         try:
             template = _template("serve" if words[:1] == ["serve"] else "")
-            socket.send_fds(template, [json.dumps(request).encode()], [status_pipe])
+            with tempfile.TemporaryFile("w+") as file:
+                json.dump(request, file)
+                file.seek(0)
+                socket.send_fds(template, [b"."], [file.fileno(), status_pipe])
         finally:
             os.close(status_pipe)
         self.pid = int.from_bytes(os.read(self._told, 4), "little")
@@ -107,7 +110,7 @@ def run(
 @cache
 def _template(kind: str) -> socket.socket:
     """Return a socket to the template process, which exits when the socket closes."""
-    ours, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    ours, its = socket.socketpair()
     with its:
         subprocess.Popen(
             [sys.executable, "-m", "tests.support.template", str(its.fileno()), *kind.split()],

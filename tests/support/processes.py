@@ -8,8 +8,11 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
+
+import psutil
 
 PR_SET_PDEATHSIG = 1  # prctl(2)
 
@@ -34,6 +37,14 @@ def die_with_parent(parent: int | None = None) -> Callable[[], None] | None:
             os._exit(1)
 
     return tie
+
+
+def is_running(pid: int) -> bool:
+    """Return whether a process exists and has not exited."""
+    try:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
 
 
 class Program(Protocol):
@@ -110,7 +121,8 @@ class Process:
     def kill_group(self) -> None:
         """SIGKILL to the process and all of its children (it leads a group of its own)."""
         if self.is_running():
-            os.killpg(self.pid, signal.SIGKILL)
+            with suppress(PermissionError):  # macOS raises this if they have just exited.
+                os.killpg(self.pid, signal.SIGKILL)
         self.popen.wait()
 
     def tail(self, lines: int = 30) -> str:

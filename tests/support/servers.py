@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import psutil
 import pymysql
 
 from tests.support import mariadb, mysql
@@ -162,10 +163,10 @@ def running_pid(folder: Path) -> int | None:
     """
     try:
         pid = int((folder / "pid").read_text())
-        command = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-    except (FileNotFoundError, ProcessLookupError, ValueError):
+        command = psutil.Process(pid).cmdline()
+    except (FileNotFoundError, psutil.Error, ValueError):
         return None
-    return pid if os.fsencode(f"--datadir={folder.absolute()}/data") in command else None
+    return pid if f"--datadir={folder.absolute()}/data" in command else None
 
 
 def stop_folder(folder: Path, number: signal.Signals = signal.SIGTERM) -> bool:

@@ -17,6 +17,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from tests.support import forked
 from tests.support.ports import free_port
 from tests.support.processes import Process
@@ -32,9 +34,9 @@ READY_SECONDS = 60.0
 def scratch() -> Path:
     """Return a temporary directory for subprocesses, deleted on exit.
 
-    The path is short, because Unix socket paths are limited to 107 bytes.
+    The path is short, because macOS limits socket paths to 103 bytes, and its TMPDIR takes half.
     """
-    folder = Path(tempfile.mkdtemp(prefix="restante-"))
+    folder = Path(tempfile.mkdtemp(prefix="restante-", dir="/tmp"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     return folder
 
@@ -174,8 +176,7 @@ class Served:
 
     def worker_pids(self) -> list[int]:
         """Return the PIDs of the web workers."""
-        text = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text()
-        return [int(word) for word in text.split()]
+        return [child.pid for child in psutil.Process(self.process.pid).children()]
 
     def kill_worker(self, pid: int) -> None:
         """SIGKILL one web worker; its master starts another."""

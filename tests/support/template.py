@@ -1,7 +1,7 @@
 """The process that test commands are forked from: `python -m tests.support.template FD [serve]`.
 
-Each message on the socket FD is JSON `{argv, env, cwd, stdout, stderr}` plus a pipe. The PID and
-then the exit code are written to the pipe, four bytes each. The process exits when the socket
+Each byte on the socket FD comes with a JSON file `{argv, env, cwd, stdout, stderr}` and a pipe. The
+PID and then the exit code are written to the pipe, four bytes each. The process exits when the socket
 closes.
 """
 
@@ -36,7 +36,6 @@ from typing import Any
 
 from tests.support.processes import die_with_parent
 
-MOST_BYTES = 1 << 20
 PROGRAM = ("restante_server.cli.main",)
 SERVING = (
     "gunicorn.arbiter",
@@ -64,15 +63,17 @@ def fork_for_each(line: socket) -> None:
     signal(SIGCHLD, SIG_IGN)
     tie = die_with_parent()
     while True:
-        text, received, _, _ = recv_fds(line, MOST_BYTES, 1)
-        if not text:
+        _, received, _, _ = recv_fds(line, 1, 2)
+        if not received:
             return
-        (status_pipe,) = received
+        request_file, status_pipe = received
+        with os.fdopen(request_file) as file:
+            request = json.load(file)
         if fork() == 0:
             line.close()
             if tie:
                 tie()
-            _watch(json.loads(text), status_pipe)
+            _watch(request, status_pipe)
         os.close(status_pipe)
 
 

@@ -1,4 +1,4 @@
-"""Open a connection to each worker of a server, identified by its socket inode."""
+"""Open a connection to each worker of a server."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ import http.client
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
+
+import psutil
 
 from tests.support.serving import Served
 
@@ -64,24 +65,14 @@ def _connect(served: Served, workers: Iterable[int]) -> Connection:
     connection.request("GET", "/health/live")
     connection.getresponse().read()  # accepted, and by whom is known now
     port = connection.sock.getsockname()[1]
-    (pid,) = [pid for pid in workers if f"socket:[{_inode(served.port, port)}]" in _files(pid)]
+    (pid,) = [pid for pid in workers if port in find_client_ports(served, pid)]
     return Connection(connection, pid)
 
 
-def _inode(server_port: int, client_port: int) -> str:
-    """Return the inode of the server's end of a loopback connection."""
-    for line in Path("/proc/net/tcp").read_text().splitlines()[1:]:
-        fields = line.split()
-        if fields[1].endswith(f":{server_port:04X}") and fields[2].endswith(f":{client_port:04X}"):
-            return fields[9]
-    raise LookupError("The connection was not found.")
-
-
-def _files(pid: int) -> set[str]:
-    files = set()
-    for file in Path(f"/proc/{pid}/fd").iterdir():
-        try:
-            files.add(str(file.readlink()))
-        except FileNotFoundError:
-            continue  # closed meanwhile
-    return files
+def find_client_ports(served: Served, pid: int) -> set[int]:
+    """Return the clients' ports of the open connections that a worker has accepted."""
+    return {
+        one.raddr.port
+        for one in psutil.Process(pid).net_connections("tcp4")
+        if one.raddr and one.laddr.port == served.port and one.status == psutil.CONN_ESTABLISHED
+    }

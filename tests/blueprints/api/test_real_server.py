@@ -20,6 +20,7 @@ import pytest
 from tests.support.databases import create_empty
 from tests.support.serving import RestanteCommand, Served
 from tests.support.waiting import wait_until
+from tests.support.workers import find_client_ports
 
 pytestmark = pytest.mark.slow
 
@@ -134,11 +135,4 @@ def test_chunked_bodies_size_limit_and_long_poll_at_sigterm(served: tuple[Served
 def is_listening(server: Served) -> bool:
     """Return whether the worker has accepted a connection."""
     (worker,) = server.worker_pids()
-    sockets = [str(fd.readlink()) for fd in Path(f"/proc/{worker}/fd").iterdir() if fd.is_symlink()]
-    port = f":{server.port:04X}"
-    accepted = {
-        line.split()[9]
-        for line in Path("/proc/net/tcp").read_text().splitlines()[1:]
-        if line.split()[1].endswith(port) and line.split()[3] == "01"
-    }
-    return any(f"socket:[{inode}]" in sockets for inode in accepted)
+    return bool(find_client_ports(server, worker))

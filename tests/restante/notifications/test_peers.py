@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import pytest
 
 from restante.notifications.notify import Notification
 from restante.notifications.peers import MAX_PER_DATAGRAM, LocalPeers, pack, unpack
+from tests.support.serving import scratch
 from tests.support.waiting import wait_until
 
 P = b"p" * 16
@@ -22,13 +24,19 @@ def make_notifications(count: int) -> list[Notification]:
 
 
 @pytest.fixture
-def join(tmp_path: Path) -> Iterator[Callable[[], tuple[LocalPeers, Heard]]]:
+def folder() -> Path:
+    """Return a folder whose path, unlike `tmp_path`, is always short enough for a socket."""
+    return Path(tempfile.mkdtemp(dir=scratch()))
+
+
+@pytest.fixture
+def join(folder: Path) -> Iterator[Callable[[], tuple[LocalPeers, Heard]]]:
     """Return a function that starts a peer and returns it with the list of what it receives."""
     started: list[LocalPeers] = []
 
     def start() -> tuple[LocalPeers, Heard]:
         heard: Heard = []
-        peer = LocalPeers(tmp_path, heard.extend)
+        peer = LocalPeers(folder, heard.extend)
         peer.start()
         started.append(peer)
         return peer, heard
@@ -59,8 +67,12 @@ def test_large_batch_is_split_across_datagrams(
     assert set(heard) == set(many)
 
 
+def test_largest_datagram_fits_the_limit_of_macos() -> None:
+    assert len(pack(make_notifications(MAX_PER_DATAGRAM))) <= 2_048
+
+
 def test_dead_peers_socket_is_removed(
-    join: Callable[[], tuple[LocalPeers, Heard]], tmp_path: Path
+    join: Callable[[], tuple[LocalPeers, Heard]], folder: Path
 ) -> None:
     (first, _), (dead, _) = join(), join()
     socket_file = Path(str(dead._path))
@@ -87,10 +99,10 @@ def test_new_peer_is_discovered(join: Callable[[], tuple[LocalPeers, Heard]]) ->
 
 
 def test_sockets_are_private_to_the_user(
-    join: Callable[[], tuple[LocalPeers, Heard]], tmp_path: Path
+    join: Callable[[], tuple[LocalPeers, Heard]], folder: Path
 ) -> None:
     join()
-    (file,) = tmp_path.glob("*.ring")
+    (file,) = folder.glob("*.ring")
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert file.name.startswith(f"{os.getpid()}-")
 

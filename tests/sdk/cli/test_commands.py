@@ -15,7 +15,7 @@ import pytest
 from restante_agent.cli.listen import remove_secrets
 from tests.sdk.fake_responses import AGENT, SECRET, problem
 from tests.sdk.fake_server import FakeServer
-from tests.support.processes import Process
+from tests.support.processes import Process, is_running
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -283,6 +283,7 @@ def test_second_signal_stops_the_command_and_releases_the_event(cli: Cli, tmp_pa
     assert (row.status, row.event["attempts"], row.last_error) == ("pending", 0, None)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="Only Linux ends the orphaned command.")
 def test_next_listener_takes_over_after_sigkill(cli: Cli, tmp_path: Path) -> None:
     inbox = cli.server.inbox
     event_id = inbox.publish()
@@ -299,14 +300,6 @@ def test_next_listener_takes_over_after_sigkill(cli: Cli, tmp_path: Path) -> Non
     row = inbox.rows[event_id]
     assert (row.status, row.generation) == ("completed", 2)
     assert row.last_error["code"] == "consumer_lost"
-
-
-def is_running(pid: int) -> bool:
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except FileNotFoundError:
-        return False
-    return stat.rpartition(")")[2].split()[0] != "Z"
 
 
 def test_tail_follow_prints_new_events(cli: Cli, tmp_path: Path) -> None:

@@ -125,7 +125,7 @@ def test_loopback_is_not_reached_through_the_proxy(
 def test_login_uses_the_proxy_for_a_remote_server_only(
     proxy: ConnectProxy, env: dict[str, str]
 ) -> None:
-    for url in ("http://127.0.0.2:1", "https://inbox.localhost:1", f"https://{REMOTE}"):
+    for url in ("http://127.0.0.1:1", "https://inbox.localhost:1", f"https://{REMOTE}"):
         done = run([*COMMAND, "login", "--url", url], env)
         assert done.returncode == 6, done.stderr
     assert [target for _, target, _ in proxy.requests] == [f"{REMOTE}:443"]

@@ -11,6 +11,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 from tests.sdk.cli.test_login import Machine, Operator, scopes
@@ -196,19 +197,13 @@ def test_missing_login_is_explained_on_stderr(tmp_path: Path) -> None:
 def find_watchdog(state: Path) -> int:
     """Return the pid of the only process whose output goes to this directory's watchdog log."""
     (log,) = state.rglob("watchdog.log")
-    for link in Path("/proc").glob("[0-9]*/fd/2"):
-        with suppress(OSError):
-            if link.readlink() == log:
-                return int(link.parts[2])
+    for process in psutil.process_iter():
+        with suppress(psutil.Error):
+            if any((file.fd, file.path) == (2, str(log)) for file in process.open_files()):
+                return process.pid
     return 0
 
 
-needs_proc = pytest.mark.skipif(
-    not Path("/proc/self").exists(), reason="This test needs the Linux /proc file system."
-)
-
-
-@needs_proc
 def test_late_watchdog_cannot_release_the_leases_of_a_restarted_server(
     agent: Account, start: Start, tmp_path: Path
 ) -> None:
@@ -230,7 +225,6 @@ def test_late_watchdog_cannot_release_the_leases_of_a_restarted_server(
     assert second.call("ack", lease=lease["lease"])["status"] == "completed"
 
 
-@needs_proc
 @pytest.mark.parametrize("tool", ["wait", "held", "claim"])
 def test_restarted_server_recovers_leases_when_the_watchdog_was_killed_too(
     agent: Account, start: Start, tmp_path: Path, tool: str
