@@ -43,12 +43,14 @@ venv: ## Create the development environment in .venv
 venv-runtime:
 	@sh deploy/bootstrap.sh runtime
 
+# macOS has fewer system calls than Linux, so one mypy run covers both.
 .PHONY: lint
 lint: venv ## Run ruff, djlint, mypy, deptry and import-linter
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/djlint templates --check --lint
-	$(BIN)/mypy
+	$(BIN)/mypy --platform darwin
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 sdk/python/restante_agent
 	$(BIN)/deptry .
 	$(BIN)/lint-imports --no-logo
 

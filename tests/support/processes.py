@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import ctypes
 import os
+import platform
 import signal
 import subprocess
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -24,7 +24,7 @@ def die_with_parent(parent: int | None = None) -> Callable[[], None] | None:
     parent thread, so start long-lived processes from a long-lived thread. Returns None without
     prctl.
     """
-    if not sys.platform.startswith("linux"):
+    if platform.system() != "Linux":
         return None
     libc = ctypes.CDLL(
         None, use_errno=True

@@ -205,5 +205,6 @@ class Alone(Served):
     def _start(self) -> Process:
         where = ["--host", "127.0.0.1", "--port", str(self.port)]
         argv: list[str | Path] = [RESTANTE, "serve", *where, "--workers", str(self.workers)]
+        argv += ["--demo"] if self.demo else []
         env = environment(self.database_url, self.settings)
         return Process(argv, log=self.log, env=env, cwd=ROOT)

@@ -8,7 +8,7 @@ looks the same as a suspend, so deadlines can come early but never late.
 from __future__ import annotations
 
 import time
-from threading import Condition
+from threading import Condition, current_thread, main_thread
 from typing import NamedTuple, Protocol
 
 import anyio
@@ -71,7 +71,7 @@ class Clock(Protocol):
         """Return seconds since an arbitrary start."""
 
     def wait(self, condition: Condition, seconds: float | None) -> None:
-        """Wait on a held condition until it is notified or `seconds` have passed."""
+        """Wait on a held condition for a notification, for at most `seconds`. It may end early."""
 
 
 class SystemClock:
@@ -81,4 +81,7 @@ class SystemClock:
         return elapsed_seconds()
 
     def wait(self, condition: Condition, seconds: float | None) -> None:
+        if current_thread() is main_thread():
+            # Signal handlers run only in this thread, and on Windows they do not interrupt a wait.
+            seconds = SLICE_SECONDS if seconds is None else min(seconds, SLICE_SECONDS)
         condition.wait(seconds)

@@ -65,12 +65,13 @@ def _tell_listener() -> Iterator[None]:
     """Stay connected to `listen` during the block. See `restante_agent.cli.wait_socket`."""
     with ExitStack() as stack:
         connection = None
-        if path := os.environ.get(WAIT_SOCKET_VARIABLE):
+        port, _, secret = os.environ.get(WAIT_SOCKET_VARIABLE, "").partition(":")
+        if port.isdecimal():
             with suppress(OSError):  # The listener has exited, or a sandbox hides its socket.
-                connection = stack.enter_context(socket.socket(socket.AF_UNIX))
-                connection.settimeout(1.0)
-                connection.connect(path)
-                connection.sendall(f"{os.environ.get(EVENT_ID_VARIABLE)}\n".encode())
+                connection = stack.enter_context(
+                    socket.create_connection(("127.0.0.1", int(port)), 1.0)
+                )
+                connection.sendall(f"{secret} {os.environ.get(EVENT_ID_VARIABLE)}\n".encode())
         try:
             yield
         except AskFailed as error:

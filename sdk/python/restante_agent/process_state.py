@@ -8,7 +8,6 @@ loop. A connection or a lock survives none of these, so objects keep them in a `
 from __future__ import annotations
 
 import os
-import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -24,7 +23,7 @@ _fork_depth = 0
 
 def after_fork(function: Callable[[], None]) -> Callable[[], None]:
     """Decorate a function so that every forked child calls it first. It must not take a lock."""
-    if sys.platform != "win32":
+    if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=function)
     return function
 

@@ -17,16 +17,12 @@ from pathlib import Path
 from threading import Lock
 from typing import Any
 
+import filelock
 import platformdirs
 
 from restante_agent import jsontext
 from restante_agent.auth.files import FileLock
 from restante_agent.errors import ConfigurationError
-
-try:
-    import fcntl
-except ImportError:  # The journal then writes every entry to the database.
-    fcntl = None  # type: ignore[assignment]  # not available on Windows
 
 MAX_CONSUMERS = 256
 LARGE_BYTES = 8 * 1024
@@ -110,7 +106,7 @@ def check_state_directory(directory: Path) -> Iterator[None]:
 
 
 def _reserve_name(directory: Path, requested: str | None) -> tuple[str, FileLock]:
-    """Return a consumer name and its acquired lock."""
+    """Return a consumer name and the lock that reserves it."""
     if requested is not None:
         digest = hashlib.sha256(requested.encode()).hexdigest()[:16]
         lock = FileLock(directory / f"consumer-{digest}.lock")
@@ -171,7 +167,8 @@ class Journal:
     processes may share the file.
 
     A SQLite commit for each event would be a fast worker's largest cost. So `add` only appends to
-    a second file, whose entries move into the database before every read and every `sync`.
+    a second file, whose entries move into the database before every read and every `sync`. On
+    Windows, `add` writes to the database.
     """
 
     def __init__(
@@ -274,18 +271,18 @@ class Journal:
 
     def _append_recent(self, entry: bytes) -> bool:
         """Append an entry to the file of recent entries. Return False if that is not possible."""
-        if fcntl is None:
+        if not filelock.has_fcntl:
             return False
         with self._lock:
             file = self._lock_recent()
             try:
                 return file.write(entry) == len(entry)
             finally:
-                fcntl.flock(file, fcntl.LOCK_UN)
+                filelock.unlock_descriptor(file.fileno())
 
     def _move_recent(self) -> None:
         """Move the recent entries of all processes, including killed ones, into the database."""
-        if fcntl is None:
+        if not filelock.has_fcntl:
             return
         with self._lock:
             file = self._lock_recent()
@@ -298,12 +295,12 @@ class Journal:
                         self._db.executemany(_INSERT, rows)
                     file.truncate(0)
             finally:
-                fcntl.flock(file, fcntl.LOCK_UN)
+                filelock.unlock_descriptor(file.fileno())
 
     def _lock_recent(self) -> FileIO:
         if self._recent is None:
             self._recent = FileIO(self._recent_path, "a+")
-        fcntl.flock(self._recent, fcntl.LOCK_EX)
+        filelock.lock_descriptor(self._recent.fileno(), poll_interval=0.001)
         return self._recent
 
     def _write(self, statement: str, parameters: tuple[object, ...]) -> None:

@@ -7,42 +7,31 @@ from __future__ import annotations
 
 import os
 import stat
-import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import TypeVar
+
+import filelock
 
 from restante_agent.errors import ConfigurationError
-from restante_agent.process_state import after_fork
 
-if sys.platform == "win32":
-    import msvcrt
-
-    def _lock_file(descriptor: int) -> None:
-        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-
-    def _unlock_file(descriptor: int) -> None:
-        msvcrt.locking(descriptor, msvcrt.LK_UNLCK, 1)
-
-else:
-    import fcntl
-
-    def _lock_file(descriptor: int) -> None:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-
-    def _unlock_file(descriptor: int) -> None:
-        fcntl.flock(descriptor, fcntl.LOCK_UN)
-
+T = TypeVar("T")
 
 _NOFOLLOW = getattr(os, "O_NOFOLLOW", 0)
 _NONBLOCK = getattr(os, "O_NONBLOCK", 0)  # Opening a FIFO must not block.
 _BINARY = getattr(os, "O_BINARY", 0)
 _POSIX = os.name == "posix"
+_SHARING_RETRIES = 0 if _POSIX else 100
 
 
 def make_private_directory(path: Path) -> None:
     """Create a directory with mode 0700. Raise ConfigurationError if other users can write to it."""
     path.mkdir(parents=True, exist_ok=True, mode=0o700)
     info = path.stat()
-    if _POSIX and (info.st_uid != os.geteuid() or info.st_mode & 0o022):
+    if _POSIX and (_belongs_to_another_user(info) or info.st_mode & 0o022):
         raise ConfigurationError(
             f"The login cannot be saved in {path} because other users can write to it. Make sure "
             f"that you own the directory and run `chmod 700 {path}`, or choose another directory "
@@ -54,15 +43,16 @@ def read_private(path: Path) -> bytes | None:
     """Return a file's content, or None if it is missing. Raise ConfigurationError if it is unsafe."""
     if path.is_symlink():
         raise ConfigurationError(f"{path} is a symbolic link. Delete it and log in again.")
+    flags = os.O_RDONLY | _NOFOLLOW | _NONBLOCK | _BINARY
     try:
-        descriptor = os.open(path, os.O_RDONLY | _NOFOLLOW | _NONBLOCK | _BINARY)
+        descriptor = _retry_while_open(partial(os.open, path, flags))
     except FileNotFoundError:
         return None
     with os.fdopen(descriptor, "rb") as file:
         info = os.fstat(descriptor)
         if not stat.S_ISREG(info.st_mode):
             raise ConfigurationError(f"{path} is not a regular file. Delete it and log in again.")
-        if _POSIX and info.st_uid != os.geteuid():
+        if _belongs_to_another_user(info):
             raise ConfigurationError(f"{path} belongs to another user. Delete it and log in again.")
         if _POSIX and info.st_mode & 0o077:
             raise ConfigurationError(
@@ -83,7 +73,7 @@ def write_private(path: Path, content: bytes) -> None:
             file.write(content)
             file.flush()
             os.fsync(descriptor)
-        temporary.replace(path)
+        _retry_while_open(partial(temporary.replace, path))
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
@@ -100,36 +90,40 @@ def sync_directory(path: Path) -> None:
             os.close(descriptor)
 
 
+def _belongs_to_another_user(info: os.stat_result) -> bool:
+    return hasattr(os, "geteuid") and info.st_uid != os.geteuid()
+
+
+def _retry_while_open(operation: Callable[[], T]) -> T:
+    """Retry on Windows, which denies access while one process reads a file that another replaces."""
+    for _ in range(_SHARING_RETRIES):
+        with suppress(PermissionError):
+            return operation()
+        time.sleep(0.02)
+    return operation()
+
+
 class FileLock:
-    """An exclusive lock among processes and threads. It ends with its process, and no child inherits it."""
+    """An exclusive lock among processes, threads and tasks. Child processes do not inherit it."""
+
+    _held: filelock.BaseFileLock
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return FileLock, (self._path,)
+
     def try_acquire(self) -> bool:
         """Take the lock without waiting, and return whether that succeeded."""
-        descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | _NOFOLLOW, 0o600)
+        # Each attempt needs a new object, because one that holds the lock can acquire it again.
+        lock = filelock.FileLock(self._path, mode=0o600, thread_local=False)
         try:
-            _lock_file(descriptor)
-        except BaseException as error:
-            os.close(descriptor)
-            if isinstance(error, BlockingIOError | PermissionError):
-                return False
-            raise
-        _held_locks[self] = descriptor
+            lock.acquire(blocking=False)
+        except filelock.Timeout:
+            return False
+        self._held = lock
         return True
 
     def release(self) -> None:
-        """Release the lock if this process holds it."""
-        if (descriptor := _held_locks.pop(self, None)) is not None:
-            _unlock_file(descriptor)  # A child that was forked during `try_acquire` has a copy.
-            os.close(descriptor)
-
-
-_held_locks: dict[FileLock, int] = {}
-
-
-@after_fork
-def _close_inherited_locks() -> None:
-    while _held_locks:
-        os.close(_held_locks.popitem()[1])
+        self._held.release()

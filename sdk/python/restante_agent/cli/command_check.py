@@ -5,14 +5,20 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Sequence
 from itertools import dropwhile
 from pathlib import Path
 
+from restante_agent.cli.processes import SHELL
 from restante_agent.errors import ConfigurationError
 
 _INTERPRETER = re.compile(r"(sh|bash|zsh|node|perl|ruby|python[\d.]*)(\.exe)?")
 _SCRIPT = re.compile(r"(?!-)[\w ./\\:-]+\.(sh|[cm]?[jt]s|pl|rb|py)")
+_CMD_BUILTIN = re.compile(
+    r"call|cd|chdir|cls|copy|date|del|dir|echo\.?|erase|exit|for|if|md|mkdir|mklink|move|path|pushd"
+    r"|rd|rem|ren|rename|rmdir|set|setlocal|start|time|title|type|ver"
+)
 _LITERAL = re.compile(r"[\w./-]+")
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|\$\([^)]*\)|[^"])*+\"""", re.DOTALL)
 _ASSIGNMENT = re.compile(r"(?!PATH=)\w+=")
@@ -25,6 +31,10 @@ def check_command(argv: Sequence[str]) -> None:
         raise ConfigurationError(
             f"Cannot find the program {program!r}. Check its name, its permissions and PATH."
         )
+    if sys.platform == "win32" and argv[:-1] == SHELL:
+        first = re.match(r"\s*([\w.-]+)(?=[\s|&<>])(?!.*\|\|)", argv[-1])
+        if first and not _CMD_BUILTIN.fullmatch(first[1].lower()):
+            check_command([first[1]])
     if not arguments or not _INTERPRETER.fullmatch(Path(program).name):
         return
     if program == "/bin/sh" and arguments[:-1] == ["-c"]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -14,7 +13,7 @@ from restante_agent.auth.store import SavedLogin, choose_login, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection, projects_option
 from restante_agent.cli.output import print_json, print_text
 from restante_agent.errors import ConfigurationError
-from restante_agent.harness.configurations import HARNESSES, AgentCommands
+from restante_agent.harness.configurations import HARNESSES, AgentCommands, join_command
 from restante_agent.protocol.network import CA_FILE_VARIABLE, find_route
 from restante_agent.storage import state_root
 from restante_agent.urls import validate_base_url
@@ -116,7 +115,7 @@ def _print_changes(files: Sequence[Mapping[str, object]], login: SavedLogin | No
 
 def _print_login_advice(account: Sequence[str]) -> None:
     url = [] if "--url" in account else ["--url", "URL"]
-    command = shlex.join(["restante-agent", "login", *url, *account])
+    command = join_command(["restante-agent", "login", *url, *account])
     print_text(f"This machine has no login for the agent yet. Run `{command}`.", stderr=True)
     if "--agent" not in account:
         print_text(

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
-import shlex
 import signal
 import subprocess
 import sys
@@ -13,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import asdict, dataclass
+from functools import partial
 from threading import Thread, Timer
 from typing import IO, Any
 
@@ -29,10 +28,15 @@ from restante_agent.cli.options import (
     pass_connection,
     projects_option,
 )
-from restante_agent.cli.orphans import prevent_orphans
 from restante_agent.cli.output import print_text
+from restante_agent.cli.processes import (
+    NEW_PROCESS_GROUP,
+    parse_command,
+    prevent_orphans,
+    start_command,
+    stop_process_group,
+)
 from restante_agent.cli.wait_socket import WaitSocket
-from restante_agent.errors import ConfigurationError
 from restante_agent.handler_context import EVENT_ID_VARIABLE, WAIT_SOCKET_VARIABLE
 from restante_agent.jsontext import parse_result
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
@@ -53,8 +57,6 @@ STDERR_TAIL_LINES = 20
 STDERR_TRACE_LINES = 2_000  # Java prints up to 1,024 frames after the exception.
 PIPE_CLOSE_SECONDS = 1.0
 """How long to wait for a pipe that a background process of the command keeps open."""
-_SHELL_SYNTAX = re.compile(r"[|&;<>()$`\n*?\[~#]")
-_SINGLE_QUOTED = re.compile(r"'[^']*'")
 
 
 @click.command()
@@ -206,19 +208,6 @@ def remove_secrets(environ: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in environ.items() if name not in secrets}
 
 
-def parse_command(command: str) -> list[str]:
-    """Return the argv for a command. A shell is used only if the command has shell syntax."""
-    if _SHELL_SYNTAX.search(_SINGLE_QUOTED.sub("", command)):
-        return ["/bin/sh", "-c", command]
-    try:
-        argv = shlex.split(command)
-    except ValueError as error:
-        raise ConfigurationError(f"The --exec command cannot be parsed: {error}.") from error
-    if not argv:
-        raise ConfigurationError("The --exec command is empty.")
-    return argv
-
-
 @dataclass(frozen=True, slots=True, repr=False)
 class CommandHandler:
     """An event handler that runs `argv` and settles the event according to its exit code."""
@@ -244,7 +233,7 @@ class CommandHandler:
             if self.fenced
             else escape_markup(jsontext.dumps_printable(event.raw))
         )
-        environ = {**self.environ, **_event_variables(delivery, self.wait_socket.path)}
+        environ = {**self.environ, **_event_variables(delivery, self.wait_socket.address)}
         try:
             child = ChildProcess(self.argv, environ, stdin=f"{text}\n".encode())
         except OSError as error:  # The event is not at fault, so the attempt does not count.
@@ -269,14 +258,15 @@ class ChildProcess:
 
     def __init__(self, argv: Sequence[str], environ: Mapping[str, str], *, stdin: bytes) -> None:
         with ExitStack() as stack:
-            self._process = process = subprocess.Popen(  # noqa: S603 - the user's own command
+            self._process = process = start_command(
                 argv,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
-                env=environ,
-                start_new_session=True,  # Ctrl-C reaches only the listener, which then drains.
-                preexec_fn=stack.enter_context(prevent_orphans()),  # noqa: PLW1509 - takes no locks
+                # On Windows, Python would use a legacy code page for the pipes.
+                env={"PYTHONIOENCODING": "utf-8", **environ},
+                preexec_fn=stack.enter_context(prevent_orphans()),
+                **NEW_PROCESS_GROUP,  # Ctrl-C reaches only the listener, which then drains.
             )
             self._orphan_guard = stack.pop_all()
         self._stdout = bytearray()
@@ -313,8 +303,9 @@ class ChildProcess:
 
     def terminate(self) -> None:
         """Send SIGTERM to the process group, and SIGKILL after `KILL_AFTER_SECONDS`."""
-        self._signal(signal.SIGTERM)
-        self._kill_timer = Timer(KILL_AFTER_SECONDS, self._signal, (signal.SIGKILL,))
+        stop = partial(stop_process_group, self._process)
+        stop(force=False)
+        self._kill_timer = Timer(KILL_AFTER_SECONDS, partial(stop, force=True))
         self._kill_timer.daemon = True
         self._kill_timer.start()
 
@@ -340,11 +331,6 @@ class ChildProcess:
             newline = "\r\n" if text.endswith("\r\n") else "\n"
             return Ack(text.removesuffix(newline) if text.strip() else None)
 
-    def _signal(self, number: signal.Signals) -> None:
-        if self._process.poll() is None:
-            with suppress(ProcessLookupError, PermissionError):
-                os.killpg(self._process.pid, number)
-
     def _read_stdout(self, pipe: IO[bytes]) -> None:
         while chunk := os.read(pipe.fileno(), 65_536):
             if len(self._stdout) <= MAX_STDOUT_BYTES:
@@ -365,7 +351,7 @@ def _start_thread(target: Callable[..., None], *arguments: object) -> Thread:
 
 
 def _write_and_close(pipe: IO[bytes], content: bytes) -> None:
-    with suppress(BrokenPipeError), pipe:
+    with suppress(OSError), pipe:  # The command need not read its input.
         pipe.write(content)
 
 

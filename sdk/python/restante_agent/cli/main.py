@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import sys
+from io import TextIOWrapper
+from typing import Any
+
 import click
 
 from restante_agent.cli.ask import agents, ask, receipt
@@ -23,7 +27,13 @@ from restante_agent.version import __version__
 
 
 class _Group(WakeSafeParsing, click.Group):
-    pass
+    def main(self, *args: Any, **options: Any) -> Any:
+        # On Windows, Python would write to pipes in a legacy code page, and Click would expand
+        # wildcards and environment variables inside arguments such as payloads.
+        for stream in (sys.stdout, sys.stderr):
+            if isinstance(stream, TextIOWrapper) and not stream.isatty():
+                stream.reconfigure(encoding="utf-8", errors=stream.errors)
+        return super().main(*args, **options, windows_expand_args=False)
 
 
 @click.group(cls=_Group, epilog=EXIT_CODES_HELP)

@@ -139,7 +139,9 @@ class Connection:
                 "The client ID is missing. Set RESTANTE_CLIENT_ID or pass --client-id."
             )
         try:
-            secret = self.secret_file.read_text().strip() if self.secret_file else self.secret
+            secret = (
+                self.secret_file.read_text("utf-8-sig").strip() if self.secret_file else self.secret
+            )
         except (OSError, UnicodeDecodeError) as error:
             raise ConfigurationError(f"The --client-secret-file cannot be read: {error}") from error
         client_id = self.client_id

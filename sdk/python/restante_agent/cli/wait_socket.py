@@ -1,19 +1,18 @@
-"""The Unix socket through which a command of `listen --exec` says that it waits for an agent.
+"""The loopback socket through which a command of `listen --exec` says that it waits for an agent.
 
-A process connects, sends its event's ID and a newline, and stays connected while it waits. The
-kernel closes the connection if the process dies, so a wait cannot outlast it. If the loop limit
-stops its question, the process sends the reason before it disconnects.
+A process connects, sends one line with the socket's secret and its event's ID, and stays connected
+while it waits. The kernel closes the connection if the process dies, so a wait cannot outlast it. If
+the loop limit stops its question, the process sends the reason before it disconnects.
 """
 
 from __future__ import annotations
 
 import logging
+import secrets
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from threading import Thread
 
 from restante_agent.handler_context import HandlerContext, get_handler_context
@@ -22,6 +21,7 @@ from restante_agent.worker.settle import MAX_REASON_LENGTH
 log = logging.getLogger("restante_agent")
 
 MAX_LINE_BYTES = 100
+GREETING_SECONDS = 5.0
 
 
 @dataclass(slots=True)
@@ -33,29 +33,30 @@ class WatchedCommand:
 
 
 class WaitSocket:
-    """Passes the waits of child processes on to the worker. `path` is None unless it listens."""
+    """Passes the waits of child processes on to the worker.
+
+    `address` is ``PORT:SECRET`` while it listens. The secret keeps out the machine's other users.
+    """
 
     def __init__(self) -> None:
-        self.path: str | None = None
+        self.address: str | None = None
+        self._secret = secrets.token_hex(16)
         self._handlers: dict[str, WatchedCommand] = {}  # by event ID
 
     @contextmanager
     def listening(self) -> Iterator[None]:
-        """Accept connections during the block, in a folder that only this user can open."""
+        """Accept connections during the block."""
         with ExitStack() as stack:
             try:
-                folder = stack.enter_context(TemporaryDirectory(prefix="restante-"))
-                server = stack.enter_context(socket.socket(socket.AF_UNIX))
-                server.bind(path := str(Path(folder, "wait")))
-                server.listen()
+                server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
             except OSError as error:
                 log.warning(
-                    "Cannot create a socket in the temporary folder (%s), so a command that waits"
-                    " in `ask` counts towards --concurrency. Set TMPDIR to a short, writable path.",
+                    "Cannot listen on 127.0.0.1 (%s), so a command that waits in `ask` counts"
+                    " towards --concurrency. Allow this process to use the loopback interface.",
                     error,
                 )
             else:
-                self.path = path
+                self.address = f"{server.getsockname()[1]}:{self._secret}"
                 Thread(target=self._accept, args=(server,), daemon=True).start()
             yield
 
@@ -72,12 +73,28 @@ class WaitSocket:
     def _accept(self, server: socket.socket) -> None:
         with suppress(OSError):  # The socket was closed.
             while True:
-                Thread(target=self._follow, args=(server.accept()[0],), daemon=True).start()
+                with suppress(ConnectionError, TimeoutError), server.accept()[0] as connection:
+                    if command := self._identify(connection):
+                        Thread(
+                            target=_follow, args=(connection.dup(), command), daemon=True
+                        ).start()
 
-    def _follow(self, connection: socket.socket) -> None:
-        with suppress(OSError), connection, connection.makefile("rb") as stream:
-            event_id = stream.readline(MAX_LINE_BYTES).decode(errors="replace").strip()
-            if command := self._handlers.get(event_id):
-                with command.context.waiting():
-                    if reason := stream.read(MAX_REASON_LENGTH):
-                        command.loop_reason = reason.decode(errors="ignore")
+    def _identify(self, connection: socket.socket) -> WatchedCommand | None:
+        connection.settimeout(GREETING_SECONDS)
+        with connection.makefile("rb", buffering=0) as stream:
+            secret, _, event_id = stream.readline(MAX_LINE_BYTES).strip().partition(b" ")
+        connection.settimeout(None)
+        if not secrets.compare_digest(secret, self._secret.encode()):
+            return None
+        return self._handlers.get(event_id.decode(errors="replace"))
+
+
+def _follow(connection: socket.socket, command: WatchedCommand) -> None:
+    with (
+        suppress(OSError),
+        connection,
+        connection.makefile("rb") as stream,
+        command.context.waiting(),
+    ):
+        if reason := stream.read(MAX_REASON_LENGTH):
+            command.loop_reason = reason.decode(errors="ignore")

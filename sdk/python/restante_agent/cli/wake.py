@@ -11,12 +11,14 @@ import logging
 import math
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import anyio
@@ -24,7 +26,7 @@ import click
 
 from restante_agent import clock
 from restante_agent.cli.command_check import check_command
-from restante_agent.cli.listen import parse_command, remove_secrets
+from restante_agent.cli.listen import remove_secrets
 from restante_agent.cli.options import (
     Connection,
     option_with_default,
@@ -32,6 +34,7 @@ from restante_agent.cli.options import (
     projects_option,
 )
 from restante_agent.cli.output import print_text
+from restante_agent.cli.processes import parse_command, start_command
 from restante_agent.errors import (
     ACCESS_ERRORS,
     ConfigurationError,
@@ -148,7 +151,7 @@ def _run(
     renew_seconds: float | None,
 ) -> bool | None:
     """Return True after a wake, False if the command was stopped, or None if it has no work."""
-    caller = Caller(is_parent=command is None)
+    caller = Caller(sys.stderr, is_parent=command is None)
     environ = os.environ if pass_credentials else remove_secrets(os.environ)
     action = None
     if hook is not None and command is not None:
@@ -160,7 +163,7 @@ def _run(
             return None
         # Messages would pile up during a long turn, and each would start another. The hook runs
         # again after the turn, so this process repeats the wake only in case the turn fails.
-        queue = ["codex", "queue", "--thread", str(thread), "--message"]
+        queue = [_find_codex(), "queue", "--thread", str(thread), "--message"]
         action = _Command(lambda message: [*queue, message], environ, MAX_PAUSE_SECONDS)
     elif command is not None:
         argv = parse_command(command)
@@ -168,6 +171,16 @@ def _run(
     if action is not None:
         check_command(action.build_argv(""))
     return anyio.run(_watch, connection, projects, action, caller, renew_seconds or math.inf)
+
+
+def _find_codex() -> str:
+    """Return the Codex program. Windows looks in the current folder first, which may be untrusted."""
+    program = shutil.which("codex")
+    if program and not Path(program).is_absolute():
+        raise ConfigurationError(
+            "The current folder has a program named codex, which the hook will not run. Rename it."
+        )
+    return program or "codex"
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -180,7 +193,7 @@ class _Command:
 
     async def run(self, message: str) -> None:
         """Run the program to its end. Cancelling leaves it running, because it may be a turn."""
-        process = subprocess.Popen(  # noqa: S603, ASYNC220 - the user's own command
+        process = start_command(
             self.build_argv(message),
             stdin=subprocess.DEVNULL,
             env={**self.environ, "RESTANTE_WAKE_MESSAGE": message},

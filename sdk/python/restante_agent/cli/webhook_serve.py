@@ -176,6 +176,7 @@ class WebhookServer(ThreadingHTTPServer):
         try:
             family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
             self.address_family = family
+            self.allow_reuse_address = os.name == "posix"  # Windows would share a port in use.
             super().__init__(cast("tuple[str, int]", address[:2]), _RequestHandler)
         except OSError as error:
             raise ConfigurationError(
@@ -268,7 +269,7 @@ def _read_or_create_secrets(path: Path) -> list[str]:
             print_text(
                 f"Created {path}. Register the webhook with the secret in this file.", stderr=True
             )
-        lines = [line for line in path.read_text().splitlines() if line]
+        lines = [line for line in path.read_text("utf-8-sig").splitlines() if line]
     except (OSError, UnicodeDecodeError) as error:
         raise ConfigurationError(f"The --secret-file cannot be used: {error}") from error
     if not lines:

@@ -38,7 +38,7 @@ def webhook() -> None:
 @click.option(
     "--signing-secret-file",
     required=True,
-    type=click.File(errors="replace"),
+    type=click.File(encoding="utf-8-sig", errors="replace"),
     help="File whose first line is the secret with which the endpoint verifies deliveries.",
 )
 @option_with_default(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -45,7 +46,15 @@ class AgentCommands:
     def build_hook(self, *options: str) -> dict[str, Any]:
         """Return a hook that runs `wake` with these options."""
         argv = [*self.program, "wake", *options, "--renew-after", str(RENEW_SECONDS), *self.options]
-        return {"type": "command", "command": shlex.join(argv), "timeout": HOOK_TIMEOUT_SECONDS}
+        return {"type": "command", "command": join_command(argv), "timeout": HOOK_TIMEOUT_SECONDS}
+
+
+def join_command(argv: Sequence[str]) -> str:
+    """Return a command line for a shell. On Windows, both cmd.exe and Git Bash can read it."""
+    if sys.platform != "win32":
+        return shlex.join(argv)
+    words = (word.replace("\\", "/") for word in argv)
+    return " ".join(word if shlex.quote(word) == word else f'"{word}"' for word in words)
 
 
 def configure_claude(commands: AgentCommands) -> list[SettingsEdit]:

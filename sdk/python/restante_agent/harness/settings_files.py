@@ -128,7 +128,7 @@ def _replace_file(path: Path, content: bytes) -> None:
         with os.fdopen(descriptor, "wb") as file:
             if path.exists():
                 old, new = path.stat(), temporary.stat()
-                if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
+                if hasattr(os, "chown") and (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
                     os.chown(temporary, old.st_uid, old.st_gid)
                 temporary.chmod(stat.S_IMODE(old.st_mode))
             file.write(content)

@@ -14,7 +14,7 @@ import anyio
 
 from restante_agent import clock
 from restante_agent.api_types import Stats
-from restante_agent.auth.files import FileLock, write_private
+from restante_agent.auth.files import FileLock, read_private, write_private
 from restante_agent.client import AsyncApi
 from restante_agent.errors import TRANSIENT_ERRORS, get_retry_after
 from restante_agent.harness.pauses import FIRST_PAUSE_SECONDS, WakePauses
@@ -77,7 +77,7 @@ class WakeWatcher:
 
     def is_replaced(self) -> bool:
         """Return whether a newer watcher has taken over. `wait` then never returns."""
-        return self._owner_file.read_bytes() != self._id
+        return read_private(self._owner_file) != self._id
 
     async def listen(self) -> None:
         """Keep the doorbell stream open until cancelled. Without it, `wait` polls."""

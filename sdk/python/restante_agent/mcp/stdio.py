@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import select
 import signal
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -17,6 +16,7 @@ from typing import NoReturn
 import anyio
 
 from restante_agent.cli.options import Connection
+from restante_agent.harness.sessions import Caller
 from restante_agent.mcp.leases import LeaseKeeper
 from restante_agent.mcp.offline import SavedCatalog
 from restante_agent.mcp.proxy import TOOL_RETRY, Proxy
@@ -89,7 +89,7 @@ async def serve_stdio(connection: Connection, options: ProxyOptions) -> NoReturn
     The client is gone when stdin ends, stdout has no reader, the parent process has exited, or
     SIGINT, SIGTERM or SIGHUP arrives. Further signals do not interrupt the cleanup.
     """
-    parent_pid, one_writer = os.getppid(), anyio.CapacityLimiter(1)
+    caller, one_writer = Caller(sys.stdout, is_parent=True), anyio.CapacityLimiter(1)
     lines: asyncio.Queue[bytes | None] = asyncio.Queue()  # None means that the client is gone.
     loop = asyncio.get_running_loop()
 
@@ -112,7 +112,7 @@ async def serve_stdio(connection: Connection, options: ProxyOptions) -> NoReturn
 
     async with open_proxy(connection, options, write) as proxy:
         Thread(target=read, name="restante-stdin", daemon=True).start()
-        while os.getppid() == parent_pid and not _has_no_reader():
+        while not caller.is_gone():
             with anyio.move_on_after(CHECK_SECONDS):
                 if (line := await lines.get()) is None:
                     break
@@ -125,11 +125,3 @@ def _print(message: bytes) -> None:
     with suppress(OSError):  # The main loop notices that the client is gone.
         sys.stdout.buffer.write(message + b"\n")
         sys.stdout.buffer.flush()
-
-
-def _has_no_reader() -> bool:
-    if sys.platform == "win32":
-        return False
-    poll = select.poll()
-    poll.register(sys.stdout, select.POLLHUP)
-    return any(events & (select.POLLHUP | select.POLLERR) for _, events in poll.poll(0))

@@ -23,8 +23,10 @@ from io import FileIO
 from pathlib import Path
 
 import anyio
+import filelock
 
 from restante_agent.cli.options import Connection
+from restante_agent.cli.processes import NEW_PROCESS_GROUP
 from restante_agent.clock import elapsed_seconds, sleep
 from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, RestanteError, TimedOut
 from restante_agent.protocol.messages import NO_RETRY
@@ -70,9 +72,8 @@ class Watchdog:
             return
         digest = hashlib.sha256(consumer.encode()).hexdigest()[:16]
         try:
-            with (self._directory / f"watchdog-{digest}.lock").open("wb") as lock:
-                await _acquire(lock.fileno())
-                self._start(consumer, lock.fileno())
+            with await _acquire(self._directory / f"watchdog-{digest}.lock") as lock:
+                self._start(consumer, lock)
         except OSError as error:
             raise ConfigurationError(f"The lease watchdog cannot be started: {error}") from error
 
@@ -80,7 +81,7 @@ class Watchdog:
         """Tell the watchdog that no lease is left to release."""
         self._send(DISMISSED)
 
-    def _start(self, consumer: str, lock: int) -> None:
+    def _start(self, consumer: str, lock: FileIO) -> None:
         read_end, write_end = os.pipe()
         with FileIO(read_end) as stdin, (self._directory / "watchdog.log").open("ab") as output:
             self._pipe = FileIO(write_end, "w")
@@ -88,16 +89,15 @@ class Watchdog:
             self._launcher = subprocess.Popen(  # noqa: S603 - a fixed command
                 [sys.executable, "-P", "-c", _PROGRAM],
                 stdin=stdin,
-                stdout=output,
+                stdout=lock,  # The watchdog inherits the lock, and prints nothing.
                 stderr=output,
                 env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-                pass_fds=() if sys.platform == "win32" else (lock,),
-                start_new_session=True,
+                **NEW_PROCESS_GROUP,
             )
             # Sent through the pipe, because other users can read a command line.
             job = [asdict(self._connection), consumer, self._scope, self._lease_seconds]
             self._send(json.dumps(job, default=str).encode() + b"\n")
-        if sys.platform != "win32":
+        if hasattr(os, "fork"):
             self._launcher.wait()
 
     def _send(self, message: bytes) -> bool:
@@ -111,16 +111,26 @@ class Watchdog:
         return False
 
 
-async def _acquire(lock: int) -> None:
-    if sys.platform == "win32":  # Default consumer names are never reused there.
-        return
-    import fcntl  # noqa: PLC0415 - not available on Windows
+def _try_lock(path: Path) -> FileIO | None:
+    """Return a file that stays locked while any process has it open, or None if it is locked."""
+    if not filelock.has_fcntl:
+        try:
+            path.unlink(missing_ok=True)
+        except PermissionError:  # Windows cannot pass a lock on, but it protects an open file.
+            return None
+        return FileIO(path, "w")
+    file = FileIO(path, "w")
+    if filelock.lock_descriptor(file.fileno(), blocking=False):
+        return file
+    file.close()
+    return None
 
+
+async def _acquire(path: Path) -> FileIO:
     with anyio.move_on_after(LOCK_SECONDS):
         while True:
-            with suppress(BlockingIOError):
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                return
+            if lock := _try_lock(path):
+                return lock
             await anyio.sleep(0.05)
     raise TimedOut(
         "The leases of the previous MCP proxy are still being released.", may_have_happened=False

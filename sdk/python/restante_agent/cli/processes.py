@@ -1,0 +1,106 @@
+"""Parsing, starting and stopping an --exec command on Unix and on Windows."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from importlib import import_module
+from typing import Any
+
+from restante_agent.errors import ConfigurationError
+
+try:
+    fcntl: Any = import_module("fcntl")
+except ImportError:
+    fcntl = None
+
+if sys.platform == "win32":
+    SHELL = [os.environ.get("COMSPEC", "cmd.exe"), "/d", "/s", "/c"]
+    _SHELL_SYNTAX = re.compile(r"[|&<>^%]")
+    _ESCAPE = ""  # A backslash separates folders.
+    NEW_PROCESS_GROUP: dict[str, Any] = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
+else:
+    SHELL = ["/bin/sh", "-c"]
+    _SHELL_SYNTAX = re.compile(r"[|&;<>()$`\n*?\[~#]")
+    _ESCAPE = "\\"
+    NEW_PROCESS_GROUP: dict[str, Any] = {"start_new_session": True}
+_SINGLE_QUOTED = re.compile(r"'[^']*'")
+
+
+def parse_command(command: str) -> list[str]:
+    """Return the argv for a command. A shell is used only if the command has shell syntax."""
+    if _SHELL_SYNTAX.search(_SINGLE_QUOTED.sub("", command)):
+        return [*SHELL, command]
+    words = shlex.shlex(command, posix=True)
+    words.whitespace_split, words.commenters, words.escape = True, "", _ESCAPE
+    try:
+        argv = list(words)
+    except ValueError as error:
+        raise ConfigurationError(f"The --exec command cannot be parsed: {error}.") from error
+    if not argv:
+        raise ConfigurationError("The --exec command is empty.")
+    return argv
+
+
+def start_command(argv: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
+    """Start a command with the options of `subprocess.Popen`."""
+    if sys.platform == "win32":
+        if argv[:-1] == SHELL:  # cmd.exe does not understand how Popen quotes arguments.
+            argv = f'{subprocess.list2cmdline(SHELL)} "{argv[-1]}"'
+        else:  # Popen finds only .exe files, but npm installs its programs as .cmd files.
+            argv = [shutil.which(argv[0]) or argv[0], *argv[1:]]
+    return subprocess.Popen(argv, **options)  # noqa: S603 - the user's own command
+
+
+def stop_process_group(process: subprocess.Popen[bytes], *, force: bool) -> None:
+    """Send SIGTERM, or SIGKILL with `force`, to a command and its children. On Windows, kill them."""
+    if process.poll() is not None:
+        return
+    if hasattr(os, "killpg") and hasattr(signal, "SIGKILL"):
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(process.pid, signal.SIGKILL if force else signal.SIGTERM)
+        return
+    import psutil  # noqa: PLC0415 - installed only on Windows
+
+    with suppress(psutil.Error):
+        leader = psutil.Process(process.pid)
+        for member in (leader, *leader.children(recursive=True)):
+            with suppress(psutil.Error):
+                member.terminate()
+
+
+@contextmanager
+def prevent_orphans() -> Iterator[Callable[[], None] | None]:
+    """Yield a `preexec_fn` for a command that leads a new process group, or None except on Linux.
+
+    An orphan would keep working while its event is delivered again.
+
+    If this process dies inside the block, the kernel sends SIGTERM to the whole group. It does so
+    because closing one end of a pipe signals the owner of the other end (see O_ASYNC in fcntl(2)).
+    Either end may close first, so the group owns both. PR_SET_PDEATHSIG reaches only one process.
+    """
+    if not hasattr(fcntl, "F_SETSIG"):
+        yield None
+        return
+    ends = os.pipe()
+
+    def signal_group_on_close() -> None:
+        for end in ends:
+            fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
+            fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGTERM)
+            fcntl.fcntl(end, fcntl.F_SETFL, fcntl.FASYNC)
+
+    try:
+        yield signal_group_on_close
+    finally:
+        for end in ends:
+            fcntl.fcntl(end, fcntl.F_SETFL, 0)
+        for end in ends:
+            os.close(end)
