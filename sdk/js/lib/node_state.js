@@ -156,7 +156,7 @@ export class FileState {
   consumer(name) {
     return this.#withLock(CONSUMER_LOCK, async () => {
       for (const slot of consumerSlots(name)) {
-        const path = this.#path(`consumer-${encodeURIComponent(slot)}.pid`);
+        const path = this.#path(`consumer-${encodeURIComponent(slot).replaceAll("*", "%2A")}.pid`);
         if (ownPidFiles.has(path) || (await isHeldElsewhere(path))) continue;
         const descriptor = openSync(path, "w", 0o600);
         appendFileSync(descriptor, `${process.pid} ${descriptor}`);
@@ -229,7 +229,7 @@ export class FileState {
   async #openRecord() {
     await this.#record?.close();
     this.#record = await open(this.#recordPath, "a+", 0o600);
-    this.#recordInode = fstatSync(this.#record.fd).ino;
+    this.#recordInode = fstatSync(this.#record.fd, { bigint: true }).ino; // It has 64 bits on Windows.
     this.#finished = new FinishedEvents(this.#limit);
     this.#bytesRead = this.#linesRead = 0;
   }
@@ -242,7 +242,7 @@ export class FileState {
 
   /** Load the lines that any process has appended since the last call. */
   async #readNewLines() {
-    let file = statSync(this.#recordPath, { throwIfNoEntry: false });
+    let file = statSync(this.#recordPath, { bigint: true, throwIfNoEntry: false });
     if (file?.ino !== this.#recordInode) {
       await this.#openRecord(); // The file was replaced.
       file = fstatSync(this.#record.fd);
@@ -250,7 +250,7 @@ export class FileState {
     // Read in chunks, because the whole file can exceed the longest possible string.
     let partialLine = Buffer.alloc(0);
     for (let position = this.#bytesRead; position < file.size;) {
-      const chunk = Buffer.allocUnsafe(Math.min(file.size - position, READ_CHUNK_BYTES));
+      const chunk = Buffer.allocUnsafe(Math.min(Number(file.size) - position, READ_CHUNK_BYTES));
       const bytesRead = readSync(this.#record.fd, chunk, 0, chunk.length, position);
       if (!bytesRead) return;
       position += bytesRead;
@@ -293,7 +293,23 @@ export class FileState {
     } finally {
       await file.close();
     }
-    await rename(temporary, this.#path(name));
+    await replaceFile(temporary, this.#path(name));
+  }
+}
+
+async function replaceFile(source, target) {
+  try {
+    await rename(source, target);
+  } catch (error) {
+    if (process.platform !== "win32" || error.code !== "EPERM") throw error;
+    // Windows cannot overwrite a file that is open, but it can move it away.
+    const old = `${source}.old`;
+    await rename(target, old);
+    await rename(source, target).catch(async (cause) => {
+      await rename(old, target);
+      throw cause;
+    });
+    await unlink(old);
   }
 }
 

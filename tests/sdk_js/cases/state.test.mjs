@@ -101,8 +101,10 @@ test("the record is private to its owner, and is compacted only if no other cons
   assert.ok((await lines()) < 11, "The record was compacted.");
   assert.ok(await other.find("evt_21"), "A process with the old file open reads the new first.");
   await other.close();
-  assert.equal((await stat(path)).mode & 0o777, 0o600);
-  assert.equal((await stat(directory)).mode & 0o777, 0o700);
+  if (process.platform !== "win32") {
+    assert.equal((await stat(path)).mode & 0o777, 0o600);
+    assert.equal((await stat(directory)).mode & 0o777, 0o700);
+  }
   await state.close();
 });
 
@@ -112,12 +114,15 @@ test("a consumer name is exclusive, and is reused after its process dies", async
   const [first, second] = [await state.consumer(), await state.consumer()];
   assert.notEqual(first.name, second.name);
   await first.free();
-  assert.equal((await state.consumer()).name, first.name);
-  await state.consumer("mine");
-  await assert.rejects(state.consumer("mine"), ConfigurationError);
+  const again = await state.consumer();
+  assert.equal(again.name, first.name);
+  const named = await state.consumer("mine*");
+  await assert.rejects(state.consumer("mine*"), ConfigurationError);
   const directory = stateDirectory(location);
   await writeFile(join(directory, "consumer-2.pid"), "999999999");
-  assert.match((await state.consumer()).name, /-2$/);
+  const successor = await state.consumer();
+  assert.match(successor.name, /-2$/);
+  for (const consumer of [second, again, named, successor]) await consumer.free();
   await state.close();
 });
 
