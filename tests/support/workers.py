@@ -74,5 +74,5 @@ def find_client_ports(served: Served, pid: int) -> set[int]:
     return {
         one.raddr.port
         for one in psutil.Process(pid).net_connections("tcp4")
-        if one.raddr and one.laddr.port == served.port and one.status == psutil.CONN_ESTABLISHED
+        if one.status == psutil.CONN_ESTABLISHED and one.laddr.port == served.port
     }

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import filelock
 
@@ -24,6 +24,7 @@ _NOFOLLOW = getattr(os, "O_NOFOLLOW", 0)
 _NONBLOCK = getattr(os, "O_NONBLOCK", 0)  # Opening a FIFO must not block.
 _BINARY = getattr(os, "O_BINARY", 0)
 _POSIX = os.name == "posix"
+_LOCK_MODE: dict[str, Any] = {"mode": 0o600} if hasattr(os, "fchmod") else {}
 _SHARING_RETRIES = 0 if _POSIX else 100
 
 
@@ -106,10 +107,9 @@ def _retry_while_open(operation: Callable[[], T]) -> T:
 class FileLock:
     """An exclusive lock among processes, threads and tasks. Child processes do not inherit it."""
 
-    _held: filelock.BaseFileLock
-
     def __init__(self, path: Path) -> None:
         self._path = path
+        self._held: filelock.BaseFileLock | None = None
 
     def __reduce__(self) -> tuple[object, ...]:
         return FileLock, (self._path,)
@@ -117,7 +117,7 @@ class FileLock:
     def try_acquire(self) -> bool:
         """Take the lock without waiting, and return whether that succeeded."""
         # Each attempt needs a new object, because one that holds the lock can acquire it again.
-        lock = filelock.FileLock(self._path, mode=0o600, thread_local=False)
+        lock = filelock.FileLock(self._path, thread_local=False, **_LOCK_MODE)
         try:
             lock.acquire(blocking=False)
         except filelock.Timeout:
@@ -126,4 +126,6 @@ class FileLock:
         return True
 
     def release(self) -> None:
-        self._held.release()
+        """Release the lock if this process holds it."""
+        if self._held is not None:
+            self._held.release()

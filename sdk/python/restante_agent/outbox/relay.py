@@ -24,6 +24,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 
 from restante_agent.client import Client
+from restante_agent.clock import SLICE_SECONDS
 from restante_agent.errors import ConfigurationError, RestanteError, get_retry_after
 from restante_agent.jsontext import escape_controls
 from restante_agent.outbox.batch import Batch
@@ -206,5 +207,8 @@ class Relay:
         self._sleep(seconds)
 
     def _sleep(self, seconds: float) -> None:
-        with suppress(Empty):
-            self._wakeups.get(timeout=seconds)
+        while seconds > 0:  # On Windows, Ctrl-C does not interrupt a wait.
+            with suppress(Empty):
+                self._wakeups.get(timeout=min(seconds, SLICE_SECONDS))
+                return
+            seconds -= SLICE_SECONDS
