@@ -44,3 +44,58 @@ jobs:
 
       - name: Lint and test
         run: make ci
+
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+
+      - name: Install MariaDB
+        run: brew install mariadb
+
+      - name: Run the fast tests
+        run: make test
+
+      - name: Test the commands against a real server
+        run: .venv/bin/python -m pytest --backends sqlite tests/sdk/cli tests/sdk/mcp/test_exit.py
+
+  # The server does not run on Windows, so the SDKs are tested against fake servers.
+  windows:
+    runs-on: windows-latest
+    timeout-minutes: 15
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+
+      - name: Test the Python SDK
+        run: |
+          python -m pip install --require-hashes -r requirements-dev.lock
+          python -m pip install --no-deps --no-build-isolation ./sdk/python
+          python -m pytest --noconftest tests/portability/test_sdk.py
+
+      - name: Test the JavaScript SDK
+        working-directory: tests/sdk_js/cases
+        run: |
+          mkdir node_modules
+          cp -r ../../../sdk/js node_modules/restante-agent
+          PACKAGE_URL="file:///$(pwd -W)/node_modules/restante-agent/" \
+            node --test {agent,ask,auth,client,doorbell,leases,settle,state,sync}.test.mjs
