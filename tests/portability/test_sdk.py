@@ -149,6 +149,7 @@ def test_hook_that_connect_writes_runs_in_the_shell(
     monkeypatch.delenv("CLAUDE_CODE_ENTRYPOINT", raising=False)
     run_command("connect", "claude", "--write", "--state-dir", str(tmp_path / "my state"))
     (hook,) = json.loads((tmp_path / "settings.json").read_bytes())["hooks"]["Stop"][0]["hooks"]
+    inbox.publish()
     program = "import subprocess, sys; print(subprocess.getoutput(sys.argv[1]))"
     output = run_python("-c", program, hook["command"])  # It ends at the fake server's first 404.
     assert list(tmp_path.glob("my state/*/wake.owner")), output
