@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
@@ -168,6 +169,22 @@ def test_async_handler_outcomes_reach_the_server(server: FakeServer, tmp_path: P
     inbox.rows[fine].status = "pending"  # Simulate a lost ack.
     assert run(server, handle, tmp_path).known == 1
     assert worked.count(fine) == 1
+
+
+def test_awaiting_a_cancelled_task_fails_only_that_attempt(
+    server: FakeServer, tmp_path: Path
+) -> None:
+    for number in range(3):
+        server.inbox.publish({"n": number}, max_attempts=1)
+
+    async def handle(delivery: Delivery) -> None:
+        if delivery.event.payload["n"] == 0:
+            task = asyncio.create_task(asyncio.Event().wait())
+            task.cancel()
+            await task
+
+    summary = run(server, handle, tmp_path)
+    assert (summary.claimed, summary.acked) == (3, 2)
 
 
 def test_errors_are_raised_without_an_exception_group(server: FakeServer, tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import types
 from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
@@ -435,6 +436,11 @@ def _await_in_context(
             request = context.run(resume, value)
         except StopIteration as stop:
             return stop.value
+        except asyncio.CancelledError as error:
+            if (task := asyncio.current_task()) and task.cancelling():
+                raise
+            # Nobody cancelled the handler itself, so this must not end the worker.
+            raise RuntimeError("The handler awaited a task that was cancelled.") from error
         try:
             resume, value = steps.send, (yield request)
         except BaseException as error:  # noqa: BLE001 - the handler receives it
