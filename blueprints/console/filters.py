@@ -68,6 +68,16 @@ def untrusted_block(text: str) -> Markup:
     return escape(escape_invisible(text.replace("\r\n", "\n"), keep="\n\t"))
 
 
+def fold_blank_lines(text: str) -> str:
+    """Replace each long gap with a note, so that a sender cannot push text out of sight."""
+
+    def fold(gap: re.Match[str]) -> str:
+        is_long = gap[0].count("\n") > 4 or len(gap[0]) > 200
+        return f"\n[{len(gap[0]):,} blank characters]\n" if is_long else gap[0]
+
+    return re.sub(r"\s{5,}", fold, text)
+
+
 def error_trace(message: str | None) -> Markup:
     """Escape an error message for a `<pre>` element, and mark the line that names the exception."""
     lines = untrusted_block(clean_error(message or "")).split("\n")

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from blueprints.console.filters import age, full_stop, plural
+from blueprints.console.filters import age, fold_blank_lines, full_stop, plural
 
 
 @pytest.mark.parametrize(
@@ -25,3 +25,11 @@ def test_plural_matches_the_count() -> None:
 
 def test_full_stop_is_not_doubled() -> None:
     assert full_stop("Enter a name") == full_stop("Enter a name.") == "Enter a name."
+
+
+def test_blank_lines_cannot_push_text_out_of_sight() -> None:
+    assert (
+        fold_blank_lines("Restart?" + " \r\n" * 300 + "Drop")
+        == "Restart?\n[900 blank characters]\nDrop"
+    )
+    assert fold_blank_lines("a\n\n\n    b") == "a\n\n\n    b"
