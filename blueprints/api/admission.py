@@ -26,11 +26,11 @@ from restante_server.fairness.semaphore import ANONYMOUS, Owner
 
 T = TypeVar("T")
 
-SETTLE_ENDPOINTS = frozenset(
-    f"agents.{name}"
+LANES = {"webhooks.receive_webhook": LaneKind.SOURCE} | {
+    f"agents.{name}": LaneKind.SETTLE
     for name in ("ack_event", "release_event", "reject_event", "renew_event", "settle_events")
-)
-"""The endpoints that have a lane of their own, because a lease may expire while they wait."""
+}
+"""The endpoints with a lane of their own, because a lease or a sender may time out while they wait."""
 REJECTION_REST_SECONDS = 0.02
 """The extra rest of a paced lane after it rejects an anonymous request, such as a wrong secret."""
 _CHUNK_BYTES = 256 * 1024
@@ -157,7 +157,7 @@ def _make_ticket(http_request: Request, owner: Owner | None) -> Ticket:
         kind = LaneKind.CONSOLE
     else:
         scheduler.mark_active(owner.tenant)
-        kind = LaneKind.SETTLE if endpoint in SETTLE_ENDPOINTS else LaneKind.NORMAL
+        kind = LANES.get(endpoint, LaneKind.NORMAL)
     return Ticket(scheduler, owner, endpoint, kind)
 
 

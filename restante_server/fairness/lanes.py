@@ -29,7 +29,7 @@ class LaneRules(NamedTuple):
         max_running: How many requests may run at once.
         max_running_paced: The same, while the tenant is paced.
         max_rest_seconds: The longest time for which a paced lane starts no request.
-        max_queued: The length of the queue from which an owner can have only one request in it.
+        shares_rest: Whether `max_rest_seconds` is divided among the waiting requests.
     """
 
     label: str
@@ -37,7 +37,7 @@ class LaneRules(NamedTuple):
     max_running: float
     max_running_paced: int
     max_rest_seconds: float
-    max_queued: float = inf
+    shares_rest: bool = False
 
 
 class LaneKind(Enum):
@@ -46,11 +46,13 @@ class LaneKind(Enum):
     SETTLE = LaneRules("settle", 1, inf, 4, 0.5)
     NORMAL = LaneRules("normal", 1, inf, 4, 1.0)
     BULK = LaneRules("bulk", 16, 4, 1, 30.0)
+    SOURCE = LaneRules("source", 4, 8, 1, 0.5, shares_rest=True)
+    """Inbound webhooks. A burst must get through in time, because providers may not retry."""
     CONSOLE = LaneRules("console", 4, 6, 1, 2.0)
     """The pages of signed-in members, who need them most when their tenant's other lanes are full."""
-    ANONYMOUS = LaneRules("anonymous", 8, inf, 2, 1.0, 300)
+    ANONYMOUS = LaneRules("anonymous", 8, inf, 2, 1.0)
     """Requests without valid credentials, which are paced even on a single busy connection."""
-    HEALTH = LaneRules("health", 8, inf, 2, 1.0, 100)
+    HEALTH = LaneRules("health", 8, inf, 2, 1.0)
     """Health checks and metrics, which must not wait behind other anonymous requests."""
     TOKEN = LaneRules("token", 0, 6, 6, 0.0)
     """The check of a new token or a webhook's signature, which finds the tenant. It is never paced."""
@@ -79,6 +81,8 @@ class Lane:
         self._front = FairSemaphore(1)  # Its holder is the next to start.
         self._finished = threading.Event()
         self.queued = self.running = 0
+        self.max_queued = inf
+        """The length of the queue from which an owner can have only one request in it."""
         self.rests_until = 0.0
         self._reported_at = self._charged_until = clock()
 
@@ -93,7 +97,7 @@ class Lane:
 
     def wait_to_start(self, owner: Owner, timeout: float) -> bool:
         """Start a request when its turn comes. Return False after `timeout` seconds, or if full."""
-        if self.queued >= self._rules.max_queued and self._front.is_waiting(owner):
+        if self.queued >= self.max_queued and self._front.is_waiting(owner):
             return False
         deadline = self._clock() + timeout
         self._count_queued(1)
@@ -117,7 +121,9 @@ class Lane:
             if self.is_paced():
                 rest = max(ran_seconds, cpu_seconds) * (1 / self._share - 1) + extra_rest_seconds
                 longest = self._rules.max_rest_seconds
-                if self.queued <= SHORT_QUEUE:
+                if self._rules.shares_rest:
+                    longest /= max(1, self.queued)
+                elif self.queued <= SHORT_QUEUE:
                     longest = min(longest, SHORT_QUEUE_REST_SECONDS)
                 self.rests_until = min(max(self.rests_until, now) + rest, now + longest)
         if self.queued:

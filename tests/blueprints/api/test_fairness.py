@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from blueprints.agents import claim
-from blueprints.api.admission import SETTLE_ENDPOINTS
+from blueprints.api.admission import LANES
 from restante.inbox import json_text
 from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
 from restante.storage.ids import Prefix, decode_id
@@ -70,8 +70,8 @@ def test_requests_return_their_turns_and_memory(world: World, noisy: Caller) -> 
     assert shared.memory._used == shared.connections._used == 0
 
 
-def test_settle_endpoints_exist(world: World) -> None:
-    assert world.app.view_functions.keys() >= SETTLE_ENDPOINTS
+def test_endpoints_with_their_own_lane_exist(world: World) -> None:
+    assert world.app.view_functions.keys() >= LANES.keys()
 
 
 def test_one_event_does_not_make_every_held_poll_query(

@@ -156,6 +156,18 @@ def test_lane_with_a_short_queue_rests_for_at_most_a_second(paced: Process) -> N
     assert ticket.lane.rests_until == paced.now + 1
 
 
+def test_burst_of_paced_deliveries_rests_for_less_than_half_the_wait_limit(paced: Process) -> None:
+    started_at = paced.now
+    for queued in reversed(range(100)):
+        paced.set_load(NOISY, 1_000)
+        paced.set_load(QUIET, 0)
+        ticket = paced.ticket(LaneKind.SOURCE)
+        ticket.read_body(lambda: bytes(200_000), 200_000)
+        close_with_queue(ticket, queued)
+        paced.now = ticket.lane.rests_until
+    assert 1 < paced.now - started_at < 5
+
+
 def test_stall_costs_more_and_delays_only_its_own_lane(paced: Process) -> None:
     ticket = paced.start(LaneKind.BULK)
     paced.usage = CpuUsage(0.05, 0.05)
