@@ -186,7 +186,9 @@ def test_jo_082_operator_of_another_tenant_cannot_approve(bob: Attacker, boss: O
         )
         assert foreign.status == nobody.status == 404
         pages = [
-            re.sub(rb"<code>[^<]*</code>", b"", page.body).replace(code.encode(), b"")
+            re.sub(rb"<code>[^<]*</code>|Signed in [^<]* ago", b"", page.body).replace(
+                code.encode(), b""
+            )
             for page, code in ((foreign, begun["user_code"]), (nobody, "ZZZZZ-XXXXX"))
         ]
         assert pages[0] == pages[1]
