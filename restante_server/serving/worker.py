@@ -14,6 +14,7 @@ from gunicorn.http.errors import InvalidHeader
 from gunicorn.workers.ggevent import GeventWorker
 
 from restante.notifications.streams import EndReason
+from restante_server.fairness.cpu import CpuMeter
 from restante_server.jobs.runtime import Runtime
 from restante_server.serving.connections import ClientConnection, OpenConnections
 from restante_server.serving.sockets import BufferedSocket, DeadlineBody, ErrorPageSocket
@@ -64,6 +65,7 @@ class RestanteWorker(GeventWorker):
 
     runtime: Runtime
     connections: OpenConnections
+    cpu: CpuMeter
     wsgi: Any  # gunicorn does not declare a type for the application.
     _is_draining = False
 
@@ -73,6 +75,7 @@ class RestanteWorker(GeventWorker):
         # A failure here stops the server. After this point, gunicorn would restart workers forever.
         self.runtime = self.app.make_runtime()
         self.connections = self.app.make_connections()
+        self.cpu = self.app.state.scheduler.cpu
         self.runtime.start()
 
     def run(self) -> None:
@@ -99,7 +102,7 @@ class RestanteWorker(GeventWorker):
         self, listener_name: Any, req: Any, sock: ClientConnection, addr: Any
     ) -> None:
         # A client whose next request has always arrived would otherwise keep the event loop.
-        if self.app.state.scheduler.cpu.has_run_for(MAX_RUN_SECONDS):
+        if self.cpu.has_run_for(MAX_RUN_SECONDS):
             gevent.sleep(0.001)
         sock.start_request()
         # HTTP/1.1 requires a Host header (RFC 9112, section 3.2), but gunicorn does not check.

@@ -6,9 +6,11 @@ A step is a call of a Python or built-in function. The `awkward` benchmark measu
 from __future__ import annotations
 
 import sys
-from types import FrameType
+from itertools import pairwise
+from typing import NamedTuple
 
 import pytest
+from sqlalchemy import Engine, event
 
 from restante.context import PAGE_BYTES
 from restante.cooperation import set_checkpoint_handler
@@ -23,40 +25,48 @@ MAX_STEPS_WITHOUT_PAUSE = 800_000
 MAX_RESPONSE_BYTES = PAGE_BYTES + 256 * 1024
 
 
-class StepCounter:
-    """The steps of one request. Other requests can run at a checkpoint and during a query."""
+class Work(NamedTuple):
+    status: int
+    sent: int
+    size: int
+    steps: int
+    longest: int
 
-    def __init__(self, request: Request) -> None:
-        self.steps = self.longest = self._paused_at = 0
-        set_checkpoint_handler(self._pause)
-        sys.setprofile(self._count)
-        try:
-            self.status, self.sent, self.size = read_response(request)
-        finally:
-            sys.setprofile(None)
-            set_checkpoint_handler(None)
-        self._pause()
 
-    def _count(self, frame: FrameType, event: str, _: object) -> None:
-        if event in {"call", "c_call"}:
-            self.steps += 1
-            if frame.f_code.co_name == "do_execute":
-                self._pause()
+def measure(request: Request, engine: Engine) -> Work:
+    """Send a request and count its steps. Others can run at a checkpoint and during a query."""
+    steps, pauses = 0, [0]
 
-    def _pause(self) -> None:
-        self.longest, self._paused_at = max(self.longest, self.steps - self._paused_at), self.steps
+    def count(_frame: object, kind: str, _argument: object) -> None:
+        nonlocal steps
+        steps += kind in {"call", "c_call"}
+
+    def pause(*_: object) -> None:
+        pauses.append(steps)
+
+    set_checkpoint_handler(pause)
+    event.listen(engine, "before_cursor_execute", pause)
+    sys.setprofile(count)
+    try:
+        response = read_response(request)
+    finally:
+        sys.setprofile(None)
+        event.remove(engine, "before_cursor_execute", pause)
+        set_checkpoint_handler(None)
+    return Work(*response, steps, max(end - start for start, end in pairwise([*pauses, steps])))
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_work_of_every_route_is_bounded(world: World) -> None:
     over_budget = []
     for name, request in AwkwardTenant(world, list(SHAPES.values())).iter_requests():
-        work = StepCounter(request)
+        work = measure(request, world.state.database.engine)
         assert work.status < 500, name
         if (
             work.steps > MAX_STEPS + STEPS_PER_SENT_BYTE * work.sent
             or work.longest > MAX_STEPS_WITHOUT_PAUSE
             or work.size > MAX_RESPONSE_BYTES
         ):
-            over_budget.append(f"{name}: {vars(work)}")
+            over_budget.append(f"{name}: {work}")
     assert not over_budget, "\n".join(over_budget)

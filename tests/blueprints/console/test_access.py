@@ -54,6 +54,7 @@ def test_wu_037_every_route_enforces_role_permissions(world: World) -> None:
         for role, browser in browsers.items():
             address = f"192.0.2.{20 + tried % 200}"  # wrong codes are counted per address too
             browser.address = address
+            world.state.audit_repeats.end_window(world.state.database)
             response = browser.ask(method, placeholder_url(rule), data={"csrf": browser.token()})
             if access.permission is not None and not role_allows(role, access.permission):
                 assert response.status_code == 403, (rule.rule, role)

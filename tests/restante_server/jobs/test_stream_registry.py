@@ -62,7 +62,9 @@ def test_a_ninth_stream_closes_the_oldest_of_another_process(
     registrar.run_once()
     elsewhere = OpenStreams(Hub(), limit=10, heartbeat_seconds=30, clock=clock)
     other = StreamRegistryJob(database, elsewhere)
-    ninth = elsewhere.open(mail.id, mine[0].project_ids, subscriber=mine[0].subscriber)
+    ninth = elsewhere.open(
+        mail.id, mine[0].project_ids, tenant_id=mine[0].tenant_id, subscriber=mine[0].subscriber
+    )
     other.run_once()
     assert mine[0].ending is None
     for _ in range(LIVENESS_UPDATE_PASSES):
