@@ -187,6 +187,19 @@ def test_awaiting_a_cancelled_task_fails_only_that_attempt(
     assert (summary.claimed, summary.acked) == (3, 2)
 
 
+def test_handler_that_cancels_its_own_task_raises_an_error(
+    server: FakeServer, tmp_path: Path
+) -> None:
+    server.inbox.publish({})
+
+    async def handle(delivery: Delivery) -> None:
+        asyncio.current_task().cancel()
+        await asyncio.Event().wait()
+
+    with pytest.raises(RuntimeError, match="was cancelled"):
+        run(server, handle, tmp_path)
+
+
 def test_errors_are_raised_without_an_exception_group(server: FakeServer, tmp_path: Path) -> None:
     with pytest.raises(InvalidClient):
         run(server, noop_handler, tmp_path, secret="wrong")

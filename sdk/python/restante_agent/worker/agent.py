@@ -292,7 +292,10 @@ class AsyncAgent(_BaseAgent):
         Pass ``handle_signals=True`` in a standalone worker, so that SIGTERM and SIGINT let running
         handlers finish. An application that handles signals itself calls `stop` instead.
         """
-        result: Summary | Exception = Summary()
+        result: Summary | Exception = RuntimeError(
+            "The agent stopped because a handler's task was cancelled. For a time limit, use "
+            "asyncio.timeout(). To stop the agent, call stop()."
+        )
         group = anyio.create_task_group()
         runtime = TaskRuntime(group)
         with self._open_worker(
