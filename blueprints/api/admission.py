@@ -33,6 +33,8 @@ LANES = {"webhooks.receive_webhook": LaneKind.SOURCE} | {
 """The endpoints with a lane of their own, because a lease or a sender may time out while they wait."""
 REJECTION_REST_SECONDS = 0.02
 """The extra rest of a paced lane after it rejects an anonymous request, such as a wrong secret."""
+REFUSAL_DELAY_SECONDS = 5.0
+"""The delay of the response to an anonymous request that got no turn, so that retries stay cheap."""
 _CHUNK_BYTES = 256 * 1024
 _TENANT_KEY = "restante.admitted_tenant"
 _CREDENTIAL_KEY = "restante.credential_hash"
@@ -175,6 +177,9 @@ def _meter_response(response: Response) -> Response:
     if not ticket.has_had_turn:  # A request that is rejected early must not be free to repeat.
         with suppress(Overloaded):
             ticket.take_turn()
+    is_refused = ticket.owner.tenant == ANONYMOUS and not ticket.has_had_turn
+    if is_refused and (pause := getattr(request.environ.get("gunicorn.socket"), "pause", None)):
+        pause(REFUSAL_DELAY_SECONDS)
     if ticket.kind is LaneKind.ANONYMOUS and 400 <= response.status_code < 500:
         ticket.end_turn(REJECTION_REST_SECONDS)
     parts = response.response

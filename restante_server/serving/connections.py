@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from gevent.event import Event
 from gunicorn.http.errors import LimitRequestHeaders
 
 from restante_server.fairness.semaphore import ANONYMOUS
@@ -92,11 +93,19 @@ class ClientConnection:
         has_response: Whether the request's response has been sent. Its body may still arrive.
     """
 
-    __slots__ = ("_connections", "_size", "_socket", "has_request", "has_response", "tenant")
+    __slots__ = (
+        "_connections",
+        "_hung_up",
+        "_size",
+        "_socket",
+        "has_request",
+        "has_response",
+        "tenant",
+    )
 
     def __init__(self, client: socket.socket, connections: OpenConnections) -> None:
         self._socket, self._connections = client, connections
-        self.tenant, self._size = ANONYMOUS, 0
+        self.tenant, self._size, self._hung_up = ANONYMOUS, 0, Event()
         self.has_request = self.has_response = False
 
     def start_request(self) -> None:
@@ -114,8 +123,13 @@ class ClientConnection:
         self._size = 0
         self._connections.refund(self)
 
+    def pause(self, seconds: float) -> None:
+        """Wait as if for the client, so that the connection can be closed to make room."""
+        self._wait_for_client(self._hung_up.wait, seconds)
+
     def hang_up(self, how: int) -> None:
         """Shut the socket down, even if another greenlet is waiting for it."""
+        self._hung_up.set()
         with suppress(OSError):
             # gevent's shutdown() would raise in the waiting greenlet. The raw socket gives it EOF.
             getattr(self._socket, "_sock", self._socket).shutdown(how)

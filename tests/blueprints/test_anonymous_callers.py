@@ -10,11 +10,15 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from itertools import product
+from math import inf
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from restante_server.fairness.lanes import LaneKind
+from restante_server.fairness.semaphore import ANONYMOUS
 from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.support.resources import seed_resources
@@ -90,6 +94,19 @@ def test_no_route_holds_a_shared_resource_while_it_waits_for_a_stranger(
         assert not any(held), str(route)
         assert not take_charged_tenants(world), str(route)
     assert len(held) > len(routes)
+
+
+def test_anonymous_request_without_a_turn_is_not_refused_at_once(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante_server.fairness.scheduler.MAX_WAIT_SECONDS", 0)
+    lane = world.state.scheduler.get_lane(ANONYMOUS, LaneKind.ANONYMOUS)
+    lane.rests_until, lane.is_paced = inf, lambda: True
+    pauses: list[float] = []
+    environ = {"gunicorn.socket": SimpleNamespace(pause=pauses.append)}
+    assert world.client.get("/docs", environ_overrides=environ).status_code == 503
+    assert world.client.get("/health/live", environ_overrides=environ).status_code == 200
+    assert len(pauses) == 1
 
 
 def test_signed_delivery_is_charged_to_its_tenant(world: World, alice: Caller) -> None:
