@@ -29,7 +29,7 @@ class LaneRules(NamedTuple):
         max_running: How many requests may run at once.
         max_running_paced: The same, while the tenant is paced.
         max_rest_seconds: The longest time for which a paced lane starts no request.
-        shares_rest: Whether `max_rest_seconds` is divided among the waiting requests.
+        max_delay_seconds: The wait after which a request starts even though its lane rests.
     """
 
     label: str
@@ -37,7 +37,7 @@ class LaneRules(NamedTuple):
     max_running: float
     max_running_paced: int
     max_rest_seconds: float
-    shares_rest: bool = False
+    max_delay_seconds: float = inf
 
 
 class LaneKind(Enum):
@@ -46,7 +46,7 @@ class LaneKind(Enum):
     SETTLE = LaneRules("settle", 1, inf, 4, 0.5)
     NORMAL = LaneRules("normal", 1, inf, 4, 1.0)
     BULK = LaneRules("bulk", 16, 4, 1, 30.0)
-    SOURCE = LaneRules("source", 4, 8, 1, 0.5, shares_rest=True)
+    SOURCE = LaneRules("source", 4, 8, 1, 2.5, max_delay_seconds=2.5)
     """Inbound webhooks. A burst must get through in time, because providers may not retry."""
     CONSOLE = LaneRules("console", 4, 6, 1, 2.0)
     """The pages of signed-in members, who need them most when their tenant's other lanes are full."""
@@ -99,13 +99,13 @@ class Lane:
         """Start a request when its turn comes. Return False after `timeout` seconds, or if full."""
         if self.queued >= self.max_queued and self._front.is_waiting(owner):
             return False
-        deadline = self._clock() + timeout
+        queued_at = self._clock()
         self._count_queued(1)
         try:
             if not self._front.acquire(owner, timeout=timeout):
                 return False
             try:
-                return self._wait_at_front(deadline)
+                return self._wait_at_front(queued_at, queued_at + timeout)
             finally:
                 self._front.release(owner)
         finally:
@@ -121,18 +121,18 @@ class Lane:
             if self.is_paced():
                 rest = max(ran_seconds, cpu_seconds) * (1 / self._share - 1) + extra_rest_seconds
                 longest = self._rules.max_rest_seconds
-                if self._rules.shares_rest:
-                    longest /= max(1, self.queued)
-                elif self.queued <= SHORT_QUEUE:
+                if self.queued <= SHORT_QUEUE:
                     longest = min(longest, SHORT_QUEUE_REST_SECONDS)
                 self.rests_until = min(max(self.rests_until, now) + rest, now + longest)
         if self.queued:
             self._finished.set()
 
-    def _wait_at_front(self, deadline: float) -> bool:
+    def _wait_at_front(self, queued_at: float, deadline: float) -> bool:
         while True:
             self._finished.clear()
             with self._mutex:
+                if self._clock() - queued_at >= self._rules.max_delay_seconds:
+                    self.rests_until = 0.0
                 if self._start_if_allowed():
                     return True
             now = self._clock()

@@ -156,16 +156,15 @@ def test_lane_with_a_short_queue_rests_for_at_most_a_second(paced: Process) -> N
     assert ticket.lane.rests_until == paced.now + 1
 
 
-def test_burst_of_paced_deliveries_rests_for_less_than_half_the_wait_limit(paced: Process) -> None:
-    started_at = paced.now
-    for queued in reversed(range(100)):
-        paced.set_load(NOISY, 1_000)
-        paced.set_load(QUIET, 0)
-        ticket = paced.ticket(LaneKind.SOURCE)
-        ticket.read_body(lambda: bytes(200_000), 200_000)
-        close_with_queue(ticket, queued)
-        paced.now = ticket.lane.rests_until
-    assert 1 < paced.now - started_at < 5
+@pytest.mark.parametrize(("kind", "starts"), [(LaneKind.SOURCE, True), (LaneKind.BULK, False)])
+def test_only_a_delivery_ends_a_long_rest(paced: Process, kind: LaneKind, *, starts: bool) -> None:
+    def pass_a_second(_: float) -> None:
+        paced.now += 1
+
+    lane = paced.scheduler.get_lane(NOISY, kind)
+    lane.rests_until, lane.is_paced = paced.now + 30, lambda: True
+    lane._finished.wait = pass_a_second
+    assert lane.wait_to_start(Owner(NOISY, "source"), timeout=10) is starts
 
 
 def test_stall_costs_more_and_delays_only_its_own_lane(paced: Process) -> None:
