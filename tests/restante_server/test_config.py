@@ -220,6 +220,7 @@ def test_a_second_serve_waits_for_the_workers_of_one_that_was_killed(tmp_path: P
     held = lock_for_serving(file)
     with subprocess.Popen(["true"]) as ended:
         ended.wait()
+    os.ftruncate(held, 0)
     os.pwrite(held, f"{ended.pid}\n".encode(), 0)
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(lock_for_serving, file)
