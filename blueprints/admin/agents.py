@@ -48,10 +48,10 @@ from restante.accounts.names import MAX_NAME_LENGTH
 from restante.accounts.operators import MAX_EMAIL_LENGTH
 from restante.accounts.tenants import MAX_PENDING
 from restante.errors import PageTokenInvalid
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import MAX_ANSWERERS, change_agent_and_answerers, list_answerers
+from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 
 TAG = "Agents"

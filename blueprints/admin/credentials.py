@@ -28,9 +28,9 @@ from restante.errors import (
     TooManyKeys,
     ValidationFailed,
 )
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 
 TAG = "Credentials"

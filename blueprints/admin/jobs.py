@@ -16,10 +16,10 @@ from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import EmptyRequest, ResponseModel
 from blueprints.api.schemas import TimestampText
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.amend import PatchPreview
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 

@@ -38,9 +38,9 @@ from restante.errors import (
     PageTokenInvalid,
     RecipientRefused,
 )
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import DEFAULT_MAX_HOPS
 from restante.permissions.roles import Permission
+from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 
 TAG = "Projects"

@@ -48,7 +48,6 @@ from restante.errors import (
     PayloadTooLarge,
     ValidationFailed,
 )
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import find_duplicate_key
@@ -56,6 +55,7 @@ from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
 from restante.quarantine.selection import FailureFilter
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state

@@ -26,9 +26,9 @@ from restante.accounts.clients import Client, ClientStatus, read_client, set_sta
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service
 from restante.errors import PageTokenInvalid
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 
 TAG = "Services"

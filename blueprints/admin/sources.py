@@ -27,13 +27,13 @@ from restante.errors import (
     PageTokenInvalid,
     RecipientRefused,
 )
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.sources import manage
 from restante.sources.counts import Outcome
 from restante.sources.schemes import Scheme
 from restante.sources.secrets import MAX_SECRET_LENGTH
+from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 

@@ -43,8 +43,8 @@ from restante.errors import (
     PageTokenInvalid,
     ValidationFailed,
 )
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.scopes import ScopeAction
+from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 from restante.webhooks import registration
 from restante.webhooks.attempts import list_own_attempts

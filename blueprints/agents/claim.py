@@ -42,13 +42,13 @@ from blueprints.api.fields import (
 from blueprints.api.parsing import traceparent
 from blueprints.api.schemas import ClaimedEvent, TimestampText
 from restante.errors import CursorGone, PageTokenInvalid, ValidationFailed
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.leasing.claim import ClaimRequest as EngineClaimRequest
 from restante.inbox.leasing.claim import ClaimResult
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.summary import COUNT_CAP
 from restante.permissions.scopes import ScopeAction
+from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 

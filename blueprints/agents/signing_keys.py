@@ -17,8 +17,8 @@ from blueprints.api.schemas import TimestampText
 from restante.accounts.enrollment import require_fresh_token
 from restante.auth.signatures.signing_keys import list_live_keys, revoke_key
 from restante.errors import NotFound, TokenTooOld, TooManyKeys
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.scopes import ScopeAction
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state

@@ -13,7 +13,7 @@ from blueprints.api.endpoint import Endpoint
 from blueprints.api.fields import ListQuery, NextPageToken, ResponseModel
 from blueprints.api.schemas import TimestampText
 from restante.errors import PageTokenInvalid
-from restante.inbox.envelope import format_timestamp
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.webhooks.attempts import DeliveryAttempt
 from restante.webhooks.callbacks import Callback

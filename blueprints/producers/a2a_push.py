@@ -37,12 +37,12 @@ from restante.errors import (
     Unauthenticated,
     ValidationFailed,
 )
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.provenance import check_type
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients, report_addresses_as_given
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state

@@ -41,9 +41,9 @@ from restante.errors import (
     PayloadTooLarge,
     RecipientRefused,
 )
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state

@@ -34,12 +34,12 @@ from restante.errors import (
     RecipientRefused,
     ValidationFailed,
 )
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.schedules import manage
 from restante.schedules.cron import MAX_EXPRESSION_CHARACTERS
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state

@@ -32,8 +32,8 @@ from restante.inbox import failures
 from restante.inbox.cancel import withdraw
 from restante.inbox.task_events import TaskEvent
 from restante.lifecycle import State
-from restante.storage.mysql.statements import not_null
 from restante.storage.tables.a2a import a2a_message
+from restante.storage.types import not_null
 
 SERVER_ACTOR = "restante"
 

@@ -13,12 +13,11 @@ from restante.a2a.agents import Channel
 from restante.a2a.models import TaskState
 from restante.a2a.tasks import EntryKind, Task, find_open_events, find_task
 from restante.inbox.answers import build_answered_by
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.rows import select_by_event_id
 from restante.inbox.task_events import update_tasks
 from restante.inbox.timers import run_due
 from restante.inbox.waiting import LOCKED_TIMER_SECONDS
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.tables.a2a import a2a_entry, a2a_message
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.questions import answer

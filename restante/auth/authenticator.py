@@ -61,9 +61,10 @@ from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.quotas.limits import Quota, QuotaLimits, decode_limits
 from restante.quotas.volume import build_claim_error
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.mysql.statements import CompiledStatement, not_null
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import project
 from restante.storage.transaction import Database
+from restante.storage.types import not_null
 
 MAX_CACHED = 20_000
 """The maximum number of tokens, of signing keys and of tenants that a process remembers."""

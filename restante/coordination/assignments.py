@@ -43,10 +43,10 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.quotas.volume import load_quotas
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.mysql.statements import not_null
 from restante.storage.tables.coordination import assignment, assignment_event, assignment_routing
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
+from restante.storage.types import not_null
 
 
 class AssignmentRow(Protocol):

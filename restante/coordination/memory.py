@@ -30,7 +30,6 @@ from restante.errors import (
     ValidationFailed,
     VersionConflict,
 )
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish
@@ -39,7 +38,7 @@ from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.quarantine.amend import apply_merge_patch
 from restante.quotas.volume import load_quotas
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.tables.coordination import agent_memory, memory_entry
 from restante.storage.transaction import RetryTransaction
 

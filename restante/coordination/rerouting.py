@@ -36,7 +36,6 @@ from restante.coordination.routing import (
 from restante.errors import EventFinal
 from restante.inbox import failures
 from restante.inbox.cancel import withdraw
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.hops import LOOP_REASON
 from restante.inbox.publishing.publication import NewEvent
@@ -44,7 +43,7 @@ from restante.inbox.reports import append_before_commit
 from restante.inbox.transitions import FinishedEvent
 from restante.lifecycle import State
 from restante.notifications.notify import notify_outcome
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import project
 from restante.storage.tables.coordination import assignment, assignment_event

@@ -18,13 +18,12 @@ from sqlalchemy import delete, func, insert, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.capacity import count_pending, get_inbox_limit
 from restante.inbox.publishing.reachability import get_reachabilities
 from restante.inbox.reports import count_follow_ups
 from restante.permissions.scopes import ScopeAction
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.coordination import assignment_routing, assignment_sticky

@@ -8,8 +8,8 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import ValidationFailed
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.publication import Publication
+from restante.storage.clock import format_timestamp
 
 
 def delay_error(session: Session, seconds: float | None, pointer: str) -> ValidationFailed | None:

@@ -17,6 +17,7 @@ import orjson
 from sqlalchemy import ColumnElement, func
 
 from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_BY_STATE, State
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix
 
 
@@ -46,13 +47,6 @@ class SerializableEventRow(EventFieldsRow, Protocol):
 
     @property
     def not_before(self) -> datetime | None: ...
-
-
-# The events in one response share most of their timestamps.
-@lru_cache(maxsize=256)
-def format_timestamp(moment: datetime | None) -> str | None:
-    """Format a naive UTC time as an RFC 3339 timestamp with microseconds."""
-    return None if moment is None else moment.isoformat(timespec="microseconds") + "Z"
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,13 +22,12 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.projects import EscalationPolicy, can_receive
 from restante.context import context
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.read_marks import BUFFERED_FOR, may_have_buffered_marks, read_times
 from restante.inbox.reports import server_envelope
 from restante.lifecycle import PENDING_STATES
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_ids
 from restante.storage.tables.inbox import (
     agent_inbox,

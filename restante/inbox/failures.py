@@ -18,12 +18,12 @@ import orjson
 from sqlalchemy import bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.error_text import clean_error, parse_error, shorten_error
 from restante.inbox.leasing.claim_order import ClaimRow
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.rows import LockedEvent, load_envelope
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.quarantine import event_failure, event_history

@@ -18,13 +18,13 @@ from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
 from restante.inbox import failures, rows
 from restante.inbox.answers import load_answered_by
-from restante.inbox.envelope import SerializableEventRow, format_timestamp, serialize_event
+from restante.inbox.envelope import SerializableEventRow, serialize_event
 from restante.inbox.read_marks import Mark
 from restante.inbox.summary import check_cursor, refresh_summary
 from restante.lifecycle import FINAL_STATES, State, effective_state
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 from restante.storage.transaction import RetryTransaction
 

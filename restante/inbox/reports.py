@@ -22,12 +22,13 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox.answers import AnsweredBy
-from restante.inbox.envelope import EventOptions, format_timestamp
+from restante.inbox.envelope import EventOptions
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.rows import EndingEvent, lock_contents
 from restante.lifecycle import STATUS_BY_STATE, State, Status
 from restante.notifications.notify import notify_outcome
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.transaction import TransactionLocal, before_commit

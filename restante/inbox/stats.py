@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 from sqlalchemy import bindparam, case, func, literal, select, union_all
 from sqlalchemy.orm import Session
 
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.summary import STREAM_TIMEOUT, refresh_summary
 from restante.lifecycle import PENDING_STATES, ClaimEnd, State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
+from restante.storage.clock import format_timestamp
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.numbering import load_numbering
 from restante.storage.tables.inbox import (

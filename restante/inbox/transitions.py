@@ -40,10 +40,10 @@ from restante.inbox.task_events import emit_task_event
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import ClaimEnd, State, backoff_ceiling
 from restante.notifications.notify import notify
-from restante.storage.mysql.statements import not_null
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.transaction import TransactionLocal, before_commit
+from restante.storage.types import not_null
 
 _FINISHED: TransactionLocal[list[FinishedEvent]] = TransactionLocal()
 

@@ -12,8 +12,8 @@ import orjson
 from sqlalchemy import Column, LargeBinary, RowMapping, Table, select
 from sqlalchemy.orm import Session
 
-from restante.inbox.envelope import format_timestamp
 from restante.lifecycle import State
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event

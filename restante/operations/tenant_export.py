@@ -20,7 +20,6 @@ from restante import __version__
 from restante.accounts.suspension import record_tenant_action
 from restante.accounts.tenants import Tenant, find_tenant
 from restante.audit.entries import Action, AuditContext, AuditOutcome
-from restante.inbox.envelope import format_timestamp
 from restante.operations.export_file import (
     CHECKPOINT,
     FOOTER,
@@ -38,7 +37,7 @@ from restante.operations.export_records import (
     record_type,
 )
 from restante.operations.tenant_rows import Cursor, Position, list_paths, walk
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.audit import audit_entry

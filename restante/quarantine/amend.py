@@ -29,14 +29,14 @@ from restante.context import context
 from restante.cooperation import cooperative
 from restante.errors import RestanteError
 from restante.inbox import failures, rows
-from restante.inbox.envelope import EventOptions, format_timestamp
+from restante.inbox.envelope import EventOptions
 from restante.inbox.json_text import count_values, parse_exactly
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent, hash_key
 from restante.permissions.roles import Permission, PermissionDenied, permission_error
 from restante.quarantine import redrive
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, event_content, event_correlation

@@ -14,13 +14,14 @@ from restante.accounts.operators import Administrator
 from restante.context import PAGE_BYTES
 from restante.errors import NotFound
 from restante.inbox import failures
-from restante.inbox.envelope import format_timestamp, serialize_event
+from restante.inbox.envelope import serialize_event
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.rows import LocatedEvent, find_event
 from restante.lifecycle import State
 from restante.permissions.roles import Permission
 from restante.quarantine.selection import FailureFilter
 from restante.storage import pagination
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.transaction import TransactionLocal

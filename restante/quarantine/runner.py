@@ -39,10 +39,10 @@ from restante.quarantine.amend import (
 from restante.quarantine.jobs import JobState, TriageAction, job_from_row
 from restante.quarantine.remaining import close_resolved_jobs
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import not_null
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 from restante.storage.tenant_status import not_suspended
+from restante.storage.types import not_null
 
 CANARY_TIMEOUT = timedelta(minutes=10)
 """How long an agent may hold its claim on the canary before the job stops."""

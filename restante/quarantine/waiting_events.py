@@ -15,12 +15,13 @@ from restante.accounts.names import derive_unknown_id, resolve_agent_id
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox import indexes
-from restante.inbox.envelope import format_timestamp, has_field
+from restante.inbox.envelope import has_field
 from restante.inbox.reports import SERVER_PRODUCER
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import PENDING_STATES, Status
 from restante.permissions.principal import PrincipalKind
 from restante.quarantine.selection import MAX_JOB_EVENTS, TriageSelection
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import (

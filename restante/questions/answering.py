@@ -43,8 +43,8 @@ from restante.questions.answerers import build_consumer, is_answerer
 from restante.questions.payload import QuestionContent, decode_string, parse_question
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.mysql.statements import not_null
 from restante.storage.tables.questions import answer
+from restante.storage.types import not_null
 
 _LEASE = timedelta(minutes=5)
 """The lease of an answer's claim. It never outlives the transaction."""

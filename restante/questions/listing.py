@@ -23,11 +23,11 @@ from restante.questions.payload import parse_question
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import not_null
 from restante.storage.tables.accounts import principal, project
 from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.inbox import agent_inbox, queue_entry
 from restante.storage.tables.questions import answer, answerer
+from restante.storage.types import not_null
 
 COUNT_CAP = 99
 """Open questions are counted up to this number."""

@@ -7,6 +7,7 @@ after a lock was acquired, read it in a later statement, or in a locking stateme
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from sqlalchemy import select
@@ -86,6 +87,13 @@ def database_now(session: Session) -> datetime:
     (row,) = _NOW.rows(session, {})
     now: datetime = row.now
     return now + clock_offset(session)
+
+
+# The events in one response share most of their timestamps.
+@lru_cache(maxsize=256)
+def format_timestamp(moment: datetime | None) -> str | None:
+    """Format a naive UTC time as an RFC 3339 timestamp with microseconds."""
+    return None if moment is None else moment.isoformat(timespec="microseconds") + "Z"
 
 
 _NOW = CompiledStatement(select(utc_now().label("now")), ClockRow)

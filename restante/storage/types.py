@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypeVar
 
 from sqlalchemy import (
     BigInteger,
@@ -14,6 +14,8 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects import mysql
 from sqlalchemy.types import BINARY, TypeEngine
+
+T = TypeVar("T")
 
 TABLE_PREFIX = "restante_"
 """Starts every table name, so that Restante can share a database with another application."""
@@ -58,3 +60,15 @@ def ascii_text(length: int) -> TypeEngine[str]:
     return String(length).with_variant(
         mysql.VARCHAR(length, charset="ascii", collation="ascii_bin"), "mysql", "mariadb"
     )
+
+
+def not_null(value: T | None) -> T:
+    """Return the value of a nullable column that the query or a constraint guarantees to be set.
+
+    Raises:
+        ValueError: The value is NULL.
+
+    """
+    if value is None:
+        raise ValueError("A column that must have a value is NULL.")
+    return value

@@ -19,8 +19,7 @@ from sqlalchemy.orm import Session
 
 from restante.egress.client import EgressResponse
 from restante.errors import RateLimited
-from restante.inbox.envelope import format_timestamp
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.webhooks import callback_challenge, callback_host
 from restante.storage.transaction import RetryTransaction

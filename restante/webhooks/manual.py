@@ -20,10 +20,9 @@ from restante.audit.entries import Action, AuditEntry
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, RateLimited
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.timers import end_retry_delays
 from restante.permissions.roles import Permission
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database

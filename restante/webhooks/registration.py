@@ -24,12 +24,11 @@ from restante.egress.errors import EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target, parse_url
 from restante.errors import CallbackConflict, CallbackRefused
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.reports import SERVER_PRODUCER, append_before_commit
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.webhooks import callback, callback_attempt

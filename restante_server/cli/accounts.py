@@ -17,10 +17,10 @@ from restante.accounts.projects import OnQuarantine, ProjectSettings, change_pro
 from restante.accounts.tenants import TenantSummary, find_tenant, load_tenant_page
 from restante.auth.login.members import Member, list_members, list_platform_admins
 from restante.errors import NotFound
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante_server.cli.base import (
     command_audit_context,

@@ -24,8 +24,8 @@ from restante.accounts.operators import (
 from restante.accounts.tenants import find_tenant
 from restante.audit.chain import lock_platform_chain
 from restante.auth.login.links import LinkPurpose, create_link
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.roles import Role
+from restante.storage.clock import format_timestamp
 from restante_server.cli.accounts import list_operators
 from restante_server.cli.base import (
     command_audit_context,

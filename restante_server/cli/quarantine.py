@@ -20,7 +20,6 @@ from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import MARK
 from restante.errors import NotFound, ValidationFailed
-from restante.inbox.envelope import format_timestamp
 from restante.lifecycle import Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
@@ -29,7 +28,7 @@ from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRe
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import EventContent, inspect_event, read_content
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Database
 from restante_server.cli.accounts import Page, get_administrator, pagination_options, print_page

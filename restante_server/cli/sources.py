@@ -17,7 +17,6 @@ from sqlalchemy.orm import Session
 from restante.accounts.names import check_name, display_names
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
-from restante.inbox.envelope import format_timestamp
 from restante.sources.counts import Outcome
 from restante.sources.manage import (
     SourceDetails,
@@ -36,6 +35,7 @@ from restante.sources.secrets import (
     SourceSecrets,
     generate_secret,
 )
+from restante.storage.clock import format_timestamp
 from restante_server.cli.accounts import Page, get_administrator, pagination_options, print_page
 from restante_server.cli.base import (
     format_examples,

@@ -16,10 +16,10 @@ from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agents
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
-from restante.inbox.envelope import format_timestamp
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, load_granted_projects
+from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("agent_list_actions", __name__)

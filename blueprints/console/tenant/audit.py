@@ -29,9 +29,9 @@ from restante.audit.entries import Action, AuditEntry
 from restante.audit.listing import EntryPage, StoredEntry, list_entries, read_entry
 from restante.audit.verify import VerificationProgress, begin_chain, verify_batch
 from restante.auth.login.sessions import resume_session
-from restante.inbox.envelope import format_timestamp
 from restante.permissions.roles import Permission, role_allows
 from restante.storage import pagination
+from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 

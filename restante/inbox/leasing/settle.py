@@ -21,7 +21,7 @@ from restante.errors import PayloadTooLarge, RestanteError, StaleClaim
 from restante.inbox import failures, indexes, reports, transitions
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.delays import delay_error
-from restante.inbox.envelope import EventOptions, format_timestamp
+from restante.inbox.envelope import EventOptions
 from restante.inbox.failures import Failure, FailureOutcome, TimelineKind
 from restante.inbox.kept_payloads import keep_payloads
 from restante.inbox.leasing.claim_id import claimed_by
@@ -44,9 +44,11 @@ from restante.lifecycle import STATUS_BY_STATE, ClaimEnd, State
 from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import CompiledStatement, as_range, not_null
+from restante.storage.mysql.statements import CompiledStatement, as_range
 from restante.storage.tables.inbox import agent_inbox, event_content, lease_entry
+from restante.storage.types import not_null
 
 SettleResult = dict[str, Any]
 """The result of one settlement, as it appears in the JSON response."""

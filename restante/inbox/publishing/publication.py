@@ -11,9 +11,10 @@ from typing import Any
 import orjson
 
 from restante.errors import ValidationFailed
-from restante.inbox.envelope import EventOptions, format_timestamp
+from restante.inbox.envelope import EventOptions
 from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_BY_STATE, State
 from restante.permissions.principal import Principal
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
 
 

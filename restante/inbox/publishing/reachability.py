@@ -15,11 +15,10 @@ from sqlalchemy import ColumnElement, bindparam, exists, func, select
 from sqlalchemy.orm import Session
 
 from restante.cache import LRUCache
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.indexes import select_in_states
 from restante.inbox.summary import MAX_POLL_MS, STREAM_TIMEOUT
 from restante.lifecycle import PENDING_STATES
-from restante.storage.clock import clock_offset, utc_now
+from restante.storage.clock import clock_offset, format_timestamp, utc_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import inbox, presence

@@ -21,7 +21,6 @@ from restante.errors import NotFound
 from restante.inbox import failures, rows, waiting
 from restante.inbox.answers import load_answered_by
 from restante.inbox.cancel import check_producer, check_visible
-from restante.inbox.envelope import format_timestamp
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.read import effective_row_state, expiry_reason
@@ -31,7 +30,7 @@ from restante.lifecycle import STATUS_BY_STATE, State
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage import pagination
-from restante.storage.clock import clock_offset, database_now, utc_now
+from restante.storage.clock import clock_offset, database_now, format_timestamp, utc_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import (

@@ -57,7 +57,6 @@ _PLAIN_TEXT = re.compile(r"[A-Za-z0-9_:*.-]*")
 Values = Mapping[str, Any]
 
 
-T = TypeVar("T")
 RowT_co = TypeVar("RowT_co", bound=tuple[Any, ...], covariant=True)
 
 
@@ -237,18 +236,6 @@ def retry_on_duplicate() -> Iterator[None]:
         yield
     except IntegrityError as error:
         raise RetryTransaction from error
-
-
-def not_null(value: T | None) -> T:
-    """Return the value of a nullable column that the query or a constraint guarantees to be set.
-
-    Raises:
-        ValueError: The value is NULL.
-
-    """
-    if value is None:
-        raise ValueError("A column that must have a value is NULL.")
-    return value
 
 
 def as_range(numbers: Sequence[int]) -> Sequence[int]:

@@ -7,8 +7,9 @@ from typing import NamedTuple
 import pytest
 from sqlalchemy import select
 
-from restante.storage.mysql.statements import CompiledStatement, not_null
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import inbox
+from restante.storage.types import not_null
 
 
 class HeadRow(NamedTuple):
