@@ -52,6 +52,7 @@ from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
+_MAX_EVENTS = 1_000
 _QUOTA_POLL_MS = 1_000
 _SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
 _RESULTS_KEY = "restante.settle_results"
@@ -62,6 +63,16 @@ class ClaimRequest(SettleRequest):
     """A request to claim up to `limit` events, optionally after settling earlier ones."""
 
     limit: Limit = 10
+    prefetch: int = Field(
+        default=0,
+        ge=0,
+        le=_MAX_EVENTS,
+        description="How many events the server may add to the `limit` events that the worker "
+        "starts at once, up to 1,000 in total. It stops before the first event that is being "
+        "retried, is on its last attempt, is an assignment or belongs to an A2A task. It adds none "
+        "if the agent has `max_claims_per_hour`, or if one of the first `limit` events is being "
+        "retried or is on its last attempt.",
+    )
     lease_seconds: LeaseSeconds | None = Field(
         default=None,
         description="The length of the lease, in seconds. The default is 60, unless the server "
@@ -221,6 +232,7 @@ def claim_events(call: ApiRequest) -> ApiResponse:
     request = EngineClaimRequest(
         projects=resolve_projects(call.principal, ScopeAction.CLAIM, body.projects),
         limit=body.limit,
+        prefetch=min(body.prefetch, _MAX_EVENTS - body.limit),
         lease_seconds=body.lease_seconds or app_state().settings.lease_seconds,
         consumer=body.consumer,
         claim_id=body.claim_id,

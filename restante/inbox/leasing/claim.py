@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from itertools import takewhile
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, func, select
@@ -72,6 +73,8 @@ class ClaimRequest:
 
     Attributes:
         projects: The requested projects, already checked against the agent's scopes.
+        limit: The number of events that the worker starts at once.
+        prefetch: How many more events may be added, to wait in the worker behind those.
         claim_id: Makes the claim idempotent. A retry returns the events that it still holds.
         after_cursor: Only validated, together with `epoch`. Neither filters the events.
         traceparent: The trace of the claim. It is recorded in each event's timeline.
@@ -80,6 +83,7 @@ class ClaimRequest:
 
     projects: tuple[Project, ...]
     limit: int = 10
+    prefetch: int = 0
     lease_seconds: int = 60
     consumer: str | None = None
     claim_id: str | None = None
@@ -136,6 +140,10 @@ class _Inbox:
     claims: list[_Claim]
     room: int
     new: list[_Claim] = field(default_factory=list)
+
+    def count_wanted(self, request: ClaimRequest) -> int:
+        """Return the most events that a claim takes. Prefetching would waste an hourly limit."""
+        return request.limit + (request.prefetch if self.summary.throttle.limit is None else 0)
 
 
 def claim(session: Session, agent: Principal, request: ClaimRequest) -> ClaimResult:
@@ -208,7 +216,7 @@ def _serve(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> None:
 def _load_inboxes(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> list[_Inbox]:
     """Run due timers, summarise the inboxes and work out how many events each may give."""
     estimator = context(session).in_flight
-    wanted = {r: sum([item.request.limit for item in by_inbox[r]]) for r in by_inbox}
+    wanted = {r: sum([c.request.limit + c.request.prefetch for c in by_inbox[r]]) for r in by_inbox}
     assumed_limits = [estimator.try_reserve(r, wanted[r]) if estimator else None for r in wanted]
     queries = [
         SummaryQuery(
@@ -294,7 +302,7 @@ def _take_events(session: Session, inboxes: Sequence[_Inbox]) -> None:
         ClaimQuery(
             inbox.agent_id,
             inbox.summary.claimable_projects,
-            min(inbox.room, sum([item.request.limit for item in inbox.new])),
+            min(inbox.room, sum([inbox.count_wanted(item.request) for item in inbox.new])),
         )
         for inbox in active
     ]
@@ -307,7 +315,7 @@ def _take_events(session: Session, inboxes: Sequence[_Inbox]) -> None:
                 item.result.reason = "in_flight"
             elif rows := locked.get(item.agent.id):
                 item.now = max([row.now for row in rows]) + clock_offset(session)
-                item.rows = _fit_page(session, item.agent.id, rows[: item.request.limit], item.now)
+                item.rows = _fit_page(session, item, rows[: inbox.count_wanted(item.request)])
                 numbers = {row.sequence_number for row in item.rows}
                 locked[item.agent.id] = [r for r in rows if r.sequence_number not in numbers]
                 inbox.room -= len(item.rows)
@@ -319,17 +327,37 @@ def _take_events(session: Session, inboxes: Sequence[_Inbox]) -> None:
             delete_claim_id(session, item.key)
 
 
-def _fit_page(
-    session: Session, recipient_id: bytes, rows: Sequence[ClaimRow], now: datetime
-) -> list[ClaimRow]:
-    """Return the first locked events that fit into one response."""
+def _trim_prefetched(rows: Sequence[ClaimRow], limit: int) -> Sequence[ClaimRow]:
+    """Return the first `limit` events, and the following ones up to the first that must not wait."""
+    started, following = rows[:limit], rows[limit:]
+    if not following or any(map(_is_at_risk, started)):
+        return started
+    return [*started, *takewhile(_can_wait, following)]
+
+
+def _is_at_risk(row: ClaimRow) -> bool:
+    """Return whether the claim is a retry or the last attempt.
+
+    A crash costs an attempt for every event that a worker holds, even if it has not started or is
+    only waiting for its ack to be sent. That must happen at most once, and never quarantine it.
+    """
+    return row.attempts > 0 or row.max_attempts == 1
+
+
+def _can_wait(row: ClaimRow) -> bool:
+    # Assignments and tasks take a claim to mean that the work has started.
+    return not (_is_at_risk(row) or row.claim_only or row.has_task)
+
+
+def _fit_page(session: Session, item: _Claim, rows: Sequence[ClaimRow]) -> list[ClaimRow]:
+    """Return the first locked events that the claim may take and that fit into one response."""
     # An event that has just expired is left to its timer.
-    live = (row for row in rows if row.expires_at is None or row.expires_at > now)
-    page = fit_page(live, lambda row: row.payload_bytes)
+    live = [row for row in rows if row.expires_at is None or row.expires_at > item.now]
+    page = fit_page(_trim_prefetched(live, item.request.limit), lambda row: row.payload_bytes)
     # Only an event that was claimed before can have progress.
     if reclaimed := [row.sequence_number for row in page if row.first_claimed_at]:
         sizes = dict(
-            _PROGRESS_SIZES.rows(session, {"recipient": recipient_id, "numbers": reclaimed})
+            _PROGRESS_SIZES.rows(session, {"recipient": item.agent.id, "numbers": reclaimed})
         )
         page = fit_page(page, lambda row: row.payload_bytes + sizes.get(row.sequence_number, 0))
     return page

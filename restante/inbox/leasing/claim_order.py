@@ -59,6 +59,7 @@ class ClaimRow(NamedTuple):
     expires_at: datetime | None
     due_at: datetime | None
     redriven: bool
+    claim_only: bool
     has_task: bool
     now: datetime
 
@@ -199,6 +200,7 @@ _COLUMNS = (
     agent_inbox.c.expires_at,
     agent_inbox.c.due_at,
     agent_inbox.c.redriven,
+    agent_inbox.c.claim_only,
     agent_inbox.c.has_task,
     # The statement never waits for a lock, so its clock is current.
     utc_now().label("now"),
