@@ -131,8 +131,8 @@ class EngineContext:
         pending_counts: The latest counts of unsettled events, with the time of each.
         audit_repeats: Without it, every audit entry is written.
         on_notify: Called after a commit with the notifications that it wrote.
-        on_finished: Called before a commit with the assignment events that finished in it.
-        on_task_events: Called before a commit with the events of A2A tasks that moved in it.
+        followers: Called with the `inbox.transitions.Change`s of the events of assignments and
+            A2A tasks, in the transaction that makes them.
         on_metrics: Called after a commit with the measurements that it recorded.
         clock_offset: Added to the database's clock, so that tests can advance time.
 
@@ -148,8 +148,7 @@ class EngineContext:
     pending_counts: PendingCounts | None = None
     audit_repeats: AuditRepeats | None = None
     on_notify: Callable[[Sequence[Any]], None] | None = None
-    on_finished: Callable[[Session, Sequence[Any]], None] | None = None
-    on_task_events: Callable[[Session, Sequence[Any]], None] | None = None
+    followers: Sequence[Callable[[Session, Sequence[Any]], None]] = ()
     on_metrics: Callable[[Sequence[Any]], None] | None = None
     clock_offset: timedelta = timedelta(0)
 

@@ -1,14 +1,13 @@
 """The state machine of an event: its states, its transitions and the fence that guards settling.
 
-This module does no I/O. Tests compare it with `docs/reference/event-statuses.md`, the schema's CHECK
-constraints and the inbox operations.
+This module does no I/O. `next_state` chooses an event's state, and `inbox.transitions` writes it.
 """
 
 from __future__ import annotations
 
 from datetime import datetime, timedelta
 from enum import IntEnum, StrEnum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 
 class Status(StrEnum):
@@ -55,48 +54,208 @@ STATUS_BY_STATE = {
 
 PENDING_STATES = (State.CLAIMABLE, State.WAITING, State.DELAYED)
 FINAL_STATES = (State.COMPLETED, State.CANCELLED, State.EXPIRED)
+ENDED_STATES = (State.QUARANTINED, *FINAL_STATES)
+"""The states in which an event has an outcome for its producer."""
 FINAL_STATUSES = frozenset(STATUS_BY_STATE[state] for state in FINAL_STATES)
 
 
 class Trigger(StrEnum):
-    """The cause of a transition."""
+    """The cause of a transition. docs/reference/event-statuses.md describes each."""
 
     DUE = "due"
+    RETRY = "retry"
     CLAIM = "claim"
     ACK = "ack"
     COMMIT = "commit"
     RELEASE = "release"
+    FAIL = "fail"
     LEASE_END = "lease_end"
+    REVOKE = "revoke"
     REJECT = "reject"
     CANCEL = "cancel"
+    SUPERSEDE = "supersede"
+    REMOVE = "remove"
+    ERASE = "erase"
     EXPIRE = "expire"
     RETENTION = "retention"
     REDRIVE = "redrive"
     DISCARD = "discard"
 
 
-TRANSITIONS: dict[tuple[Status, Trigger], frozenset[Status]] = {
-    (Status.SCHEDULED, Trigger.DUE): frozenset({Status.PENDING}),
-    (Status.SCHEDULED, Trigger.CANCEL): frozenset({Status.CANCELLED}),
-    (Status.PENDING, Trigger.CLAIM): frozenset({Status.CLAIMED}),
-    (Status.PENDING, Trigger.COMMIT): frozenset({Status.COMPLETED}),
-    (Status.PENDING, Trigger.CANCEL): frozenset({Status.CANCELLED}),
-    (Status.PENDING, Trigger.EXPIRE): frozenset({Status.EXPIRED}),
-    (Status.PENDING, Trigger.RETENTION): frozenset({Status.EXPIRED}),
-    (Status.CLAIMED, Trigger.ACK): frozenset({Status.COMPLETED}),
-    (Status.CLAIMED, Trigger.RELEASE): frozenset(
-        {Status.PENDING, Status.QUARANTINED, Status.CANCELLED, Status.EXPIRED}
-    ),
-    (Status.CLAIMED, Trigger.LEASE_END): frozenset(
-        {Status.PENDING, Status.QUARANTINED, Status.CANCELLED, Status.EXPIRED}
-    ),
-    (Status.CLAIMED, Trigger.REJECT): frozenset({Status.QUARANTINED, Status.CANCELLED}),
-    # Only after the lease has expired, or when the event is erased.
-    (Status.CLAIMED, Trigger.CANCEL): frozenset({Status.CANCELLED}),
-    (Status.QUARANTINED, Trigger.REDRIVE): frozenset({Status.PENDING}),
-    (Status.QUARANTINED, Trigger.CANCEL): frozenset({Status.CANCELLED}),
-    (Status.QUARANTINED, Trigger.DISCARD): frozenset({Status.CANCELLED}),
+class Transition(NamedTuple):
+    """The states to which a trigger applies, and those to which it can lead."""
+
+    sources: tuple[State, ...]
+    targets: tuple[State, ...]
+
+
+_UNSETTLED = (State.SCHEDULED, *PENDING_STATES, State.CLAIMED)
+_AFTER_CLAIM = (State.CLAIMABLE, State.DELAYED, State.QUARANTINED, State.CANCELLED, State.EXPIRED)
+
+TRANSITIONS = {
+    Trigger.DUE: Transition((State.SCHEDULED,), (State.CLAIMABLE, State.WAITING)),
+    Trigger.RETRY: Transition((State.DELAYED,), (State.CLAIMABLE,)),
+    Trigger.CLAIM: Transition((State.CLAIMABLE,), (State.CLAIMED,)),
+    Trigger.ACK: Transition((State.CLAIMED,), (State.COMPLETED,)),
+    Trigger.COMMIT: Transition((State.CLAIMABLE, State.WAITING), (State.COMPLETED,)),
+    Trigger.RELEASE: Transition((State.CLAIMED,), _AFTER_CLAIM),
+    Trigger.FAIL: Transition((State.CLAIMED,), _AFTER_CLAIM),
+    Trigger.LEASE_END: Transition((State.CLAIMED,), _AFTER_CLAIM),
+    Trigger.REVOKE: Transition((State.CLAIMED,), (State.CLAIMABLE, State.CANCELLED, State.EXPIRED)),
+    Trigger.REJECT: Transition((State.CLAIMED,), (State.QUARANTINED, State.CANCELLED)),
+    Trigger.CANCEL: Transition((*_UNSETTLED, State.QUARANTINED), (State.CANCELLED,)),
+    Trigger.SUPERSEDE: Transition(_UNSETTLED, (State.CANCELLED,)),
+    Trigger.REMOVE: Transition(_UNSETTLED, (State.CANCELLED,)),
+    Trigger.ERASE: Transition((*_UNSETTLED, State.QUARANTINED), (State.CANCELLED,)),
+    Trigger.EXPIRE: Transition(PENDING_STATES, (State.EXPIRED,)),
+    Trigger.RETENTION: Transition(PENDING_STATES, (State.EXPIRED,)),
+    Trigger.REDRIVE: Transition((State.QUARANTINED,), (State.CLAIMABLE, State.WAITING)),
+    Trigger.DISCARD: Transition((State.QUARANTINED,), (State.CANCELLED,)),
 }
+ENDS_CLAIM_WITHOUT_ACK = frozenset(
+    {Trigger.RELEASE, Trigger.FAIL, Trigger.LEASE_END, Trigger.REVOKE, Trigger.REJECT}
+)
+
+CANCEL_REQUESTED = "cancel_requested"
+RELEASE_LOOP = "release_loop"
+SUPERSEDED = "superseded"
+RECIPIENT_REMOVED = "recipient_removed"
+
+
+class LockedEvent(NamedTuple):
+    """An event as it was when it was locked. `storage.tables.inbox` describes the columns.
+
+    `read_at` is the database's time at the start of the statement, before any wait for the lock.
+    A scheduled event has the sequence number 0, and has not joined its ordering key yet.
+    """
+
+    recipient_id: bytes
+    sequence_number: int
+    event_id: bytes
+    project_id: bytes
+    state: int
+    claim_generation: int
+    fence_base: int | None
+    available_at: datetime
+    first_claimed_at: datetime | None
+    expires_at: datetime | None
+    due_at: datetime | None
+    claim_only: bool
+    has_task: bool
+    read_at: datetime
+    rank: int
+    payload_bytes: int
+    attempts: int
+    max_attempts: int
+    releases: int
+    claimed_at: datetime | None
+    claim_ended_by: int
+    consumer: str | None
+    key_hash: bytes | None
+    ordering_sequence: int | None
+    finished_at: datetime | None
+    cancel_requested: bool
+    superseded: bool
+    redriven: bool
+    envelope: bytes
+    options: bytes | None
+
+
+class Step(NamedTuple):
+    """An event's next state. `reason` is set if the server, and not the caller, ends the event."""
+
+    trigger: Trigger
+    state: State
+    reason: str | None = None
+
+
+def next_state(
+    event: LockedEvent,
+    trigger: Trigger,
+    now: datetime,
+    *,
+    not_before: datetime | None = None,
+    max_releases: int | None = None,
+) -> Step | None:
+    """Choose the state to which a trigger moves an event, or return None if it has no effect.
+
+    The choice starts from `effective_state`, so it never contradicts what a reader has seen.
+
+    Args:
+        event: The event. A settlement must have passed `check_fence`.
+        trigger: What happened.
+        now: The database's time, read after the event was locked.
+        not_before: When the event may be claimed again, if its claim ends.
+        max_releases: The number of undelayed releases in a row that an event survives.
+    """
+    seen = effective_state(event, now)
+    if seen is State.EXPIRED:
+        # A scheduled event is left to its timer, which first gives it a sequence number.
+        is_pending = event.state in PENDING_STATES
+        return Step(Trigger.EXPIRE, State.EXPIRED, "expires_at") if is_pending else None
+    if event.state not in TRANSITIONS[trigger].sources or _is_exempt(event, trigger, seen):
+        return None
+    if trigger in ENDS_CLAIM_WITHOUT_ACK:
+        is_delayed = not_before is not None and not_before > now
+        ending = _find_ending(event, trigger, now, None if is_delayed else max_releases)
+        return ending or Step(trigger, State.DELAYED if is_delayed else State.CLAIMABLE)
+    if trigger is Trigger.REDRIVE and event.key_hash is not None:
+        return Step(trigger, State.WAITING)  # Its ordering key promotes it, perhaps at once.
+    return Step(trigger, TRANSITIONS[trigger].targets[0])
+
+
+def _is_exempt(event: LockedEvent, trigger: Trigger, seen: State) -> bool:
+    if trigger in (Trigger.CANCEL, Trigger.SUPERSEDE):
+        return seen is State.CLAIMED  # The holder of a live lease may finish.
+    if trigger is Trigger.COMMIT:
+        return event.first_claimed_at is not None or event.claim_only
+    if trigger is Trigger.RETENTION:
+        return event.redriven
+    return trigger is Trigger.EXPIRE  # Its time has not come.
+
+
+def _find_ending(
+    event: LockedEvent, trigger: Trigger, now: datetime, max_releases: int | None
+) -> Step | None:
+    """Return how an event ends after a claim without an ack, or None if it gets another claim."""
+    if event.cancel_requested:
+        return Step(trigger, State.CANCELLED, CANCEL_REQUESTED)
+    if trigger is Trigger.REJECT:
+        return Step(trigger, State.QUARANTINED, "rejected")
+    if trigger in (Trigger.FAIL, Trigger.LEASE_END) and event.attempts >= event.max_attempts:
+        return Step(trigger, State.QUARANTINED, "attempts_exhausted")
+    if has_passed(event.expires_at, now):
+        return Step(trigger, State.EXPIRED, "expires_at")
+    if max_releases is not None and event.releases >= max_releases:
+        return Step(trigger, State.QUARANTINED, RELEASE_LOOP)
+    return Step(trigger, State.CANCELLED, SUPERSEDED) if event.superseded else None
+
+
+def check_transition(before: int, trigger: Trigger, after: State) -> None:
+    """Raise ValueError unless `TRANSITIONS` allows a change of state."""
+    if before not in TRANSITIONS[trigger].sources or after not in TRANSITIONS[trigger].targets:
+        raise ValueError(f"`{trigger}` cannot change {State(before).name} to {after.name}.")
+
+
+def effective_state(event: Any, now: datetime) -> State:
+    """Return the state that a reader sees at `now`, even if a due timer has not run yet.
+
+    `event` is a row of any event table with `state`, and with `due_at` and `expires_at` unless the
+    event has ended.
+    """
+    state = _STATES[event.state]
+    if state in ENDED_STATES:
+        return state
+    if state is State.CLAIMED:
+        return state if event.due_at and event.due_at > now else State.CLAIMABLE
+    if state in (State.DELAYED, State.SCHEDULED) and has_passed(event.due_at, now):
+        state = State.CLAIMABLE
+    return State.EXPIRED if state in PENDING_STATES and has_passed(event.expires_at, now) else state
+
+
+def has_passed(moment: datetime | None, now: datetime) -> bool:
+    """Return whether a deadline is set and has been reached."""
+    return moment is not None and moment <= now
 
 
 class StaleReason(StrEnum):
@@ -120,7 +279,9 @@ class ClaimEnd(IntEnum):
     LEASE_EXPIRED = 2
 
 
-_STALE_REASONS = {
+# A dict lookup is five times as fast as calling the enum.
+_STATES = {state.value: state for state in State}
+STALE_REASONS = {
     State.COMPLETED: StaleReason.COMPLETED,
     State.CANCELLED: StaleReason.CANCELLED,
     State.QUARANTINED: StaleReason.QUARANTINED,
@@ -128,54 +289,22 @@ _STALE_REASONS = {
 }
 
 
-class Lease(NamedTuple):
-    """The columns of an event that `check_fence` needs."""
-
-    state: State
-    claim_generation: int
-    claim_expires_at: datetime | None
-    claim_ended_by: ClaimEnd
-
-
-def check_fence(lease: Lease, generation: int, now: datetime) -> StaleReason | None:
+def check_fence(event: LockedEvent, generation: int, now: datetime) -> StaleReason | None:
     """Return why a claim generation may not settle an event, or None if it holds the live lease.
 
     Every settlement must pass this check. Lock the row first, and read `now` after that.
     """
-    if lease.state in _STALE_REASONS:
-        return _STALE_REASONS[lease.state]
-    if generation > lease.claim_generation or generation < 1:
+    state = effective_state(event, now)
+    if state in STALE_REASONS:
+        return STALE_REASONS[state]
+    if generation > event.claim_generation or generation < 1:
         return StaleReason.NEVER_CLAIMED
-    if generation < lease.claim_generation:
+    if generation < event.claim_generation:
         return StaleReason.RECLAIMED
-    if lease.state is not State.CLAIMED:
-        return (
-            StaleReason.RELEASED
-            if lease.claim_ended_by is ClaimEnd.RELEASED
-            else StaleReason.LEASE_EXPIRED
-        )
-    if lease.claim_expires_at is None or lease.claim_expires_at <= now:
-        return StaleReason.LEASE_EXPIRED
-    return None
-
-
-def effective_state(
-    state: State,
-    now: datetime,
-    *,
-    claim_expires_at: datetime | None = None,
-    expires_at: datetime | None = None,
-    due_at: datetime | None = None,
-) -> State:
-    """Return the state that a reader sees at `now`, even if a due timer has not run yet."""
     if state is State.CLAIMED:
-        lease_expired = claim_expires_at is not None and claim_expires_at <= now
-        return State.CLAIMABLE if lease_expired else state
-    if state in (State.DELAYED, State.SCHEDULED) and due_at is not None and due_at <= now:
-        state = State.CLAIMABLE
-    if state in PENDING_STATES and expires_at is not None and expires_at <= now:
-        return State.EXPIRED
-    return state
+        return None
+    was_released = event.claim_ended_by == ClaimEnd.RELEASED
+    return StaleReason.RELEASED if was_released else StaleReason.LEASE_EXPIRED
 
 
 DEFAULT_BACKOFF_BASE = timedelta(seconds=5)

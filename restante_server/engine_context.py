@@ -10,15 +10,18 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any
 
-from restante.a2a.progress import handle_task_events
+from restante.a2a.progress import update_tasks
 from restante.auth.oauth.device_approval import UserCodes
 from restante.cache import LRUCache
 from restante.context import EngineContext, KeySchedule, Limits
-from restante.coordination.rerouting import handle_finished_events
+from restante.coordination.rerouting import update_assignments
 from restante.crypto import derive_key
 from restante.inbox.leasing.in_flight import InFlightEstimator
 from restante.inbox.publishing.capacity import MAX_CACHED_COUNTS
 from restante_server.config import Settings
+
+FOLLOWERS = (update_assignments, update_tasks)
+"""The features that follow the state of their events."""
 
 
 def build_engine_context(
@@ -45,8 +48,7 @@ def build_engine_context(
         in_flight=InFlightEstimator(),
         pending_counts=LRUCache(MAX_CACHED_COUNTS),
         on_notify=on_notify,
-        on_finished=handle_finished_events,
-        on_task_events=handle_task_events,
+        followers=FOLLOWERS,
         on_metrics=on_metrics,
     )
 

@@ -14,6 +14,9 @@ import orjson
 from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.clients import ClientStatus, set_status
+from restante.accounts.operators import Administrator
+from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.inbox import cancel, retention, timers
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.claim import ClaimRequest, ClaimResult, claim
@@ -78,6 +81,12 @@ class Tenant:
     id: bytes
     projects: dict[str, Project]
     service: Principal
+
+    @property
+    def admin(self) -> Administrator:
+        """The tenant's service, with every administrative scope."""
+        by = AuditContext(Actor(ActorKind.SERVICE, self.service.public_id))
+        return Administrator(self.id, by, scopes=frozenset(TenantScope))
 
     def principal(self, kind: PrincipalKind, scopes: Iterable[Scope]) -> Principal:
         """Create an agent or service with the given scopes."""
@@ -187,6 +196,11 @@ class Mailbox:
         """Update the agent's row: `paused`, `max_in_flight`, `max_pending` or `status`."""
         statement = update(principal).where(principal.c.principal_id == self.id).values(columns)
         self.run(lambda session: session.connection().execute(statement))
+
+    def removing(self) -> Callable[[Session], object]:
+        """Return the work that removes the agent. A triage job then cancels its events."""
+        admin, removed = self.tenant.admin, ClientStatus.REMOVED
+        return lambda s: set_status(s, admin, PrincipalKind.AGENT, self.agent.public_id, removed)
 
     def publication(self, **fields: Any) -> Publication:
         defaults = {"recipients": (self.id,), "project": "p", "type": "t", "payload": PAYLOAD}

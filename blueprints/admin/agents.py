@@ -448,8 +448,9 @@ def enable_agent(session: Session, call: ApiRequest) -> ApiResponse:
 @_agent_state_endpoint(
     "Remove an agent",
     "Permanently removes an agent and revokes its credentials and grants. Publishing to it then "
-    "fails with `recipient-refused`. Its events remain until the retention period ends, and its "
-    "name cannot be reused.",
+    "fails with `recipient-refused`. A job cancels its scheduled, pending and claimed events with "
+    "the reason `recipient_removed`, and its assignments move to their next candidates. "
+    "Quarantined events stay. The agent's name cannot be reused.",
     status="removed",
     grants=[],
 ).route(admin, "/agents/<agent_id>/remove", changes=Affects.AGENTS)

@@ -252,10 +252,10 @@ def claim_events(call: ApiRequest) -> ApiResponse:
     settled_at, results = environ.setdefault(_RESULTS_KEY, (started_at, results))
     if body.renew and settled_at < started_at:
         results = _subtract_wait(results, monotonic() - settled_at)
-    if isinstance(result, CursorGone):
+    if result is not None and result.error is not None:
         if items:
-            result.members["results"] = results
-        raise result
+            result.error.members["results"] = results
+        raise result.error
     if result is None:
         unclaimed = {"events": [], "claim_id": body.claim_id or uuid4().hex, "claimable": 0}
         return ApiResponse(

@@ -42,7 +42,6 @@ from blueprints.api.raw_json import RawJson
 from blueprints.api.schemas import Problem, Status, TimestampText
 from restante.context import PROGRESS_BYTES
 from restante.errors import (
-    CursorGone,
     NotFound,
     PayloadTooLarge,
     RestanteError,
@@ -58,6 +57,7 @@ from restante.inbox.leasing.settle import (
     Release,
     Renew,
     Settlement,
+    SettleOutcome,
 )
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
@@ -341,7 +341,7 @@ def _settle_event(call: ApiRequest) -> ApiResponse:
 
 def settle_then_claim(
     call: ApiRequest, items: Sequence[BatchItem], claim: ClaimRequest | None = None
-) -> tuple[list[dict[str, Any]], ClaimResult | CursorGone | None]:
+) -> tuple[list[dict[str, Any]], ClaimResult | None]:
     """Apply a batch of settlements and then a claim, in one transaction.
 
     Returns:
@@ -518,9 +518,7 @@ def settle_events(call: ApiRequest) -> ApiResponse:
     return ApiResponse({"results": results})
 
 
-def _serialize_outcome(
-    index: int, event_id: str, outcome: dict[str, Any] | RestanteError
-) -> dict[str, Any]:
+def _serialize_outcome(index: int, event_id: str, outcome: SettleOutcome) -> dict[str, Any]:
     """Return one entry of a batch response. `index` is its position in the results."""
     if isinstance(outcome, PayloadTooLarge):
         # Only acks carry a result, and they come first, so `index` is also the index in `ack`.

@@ -68,7 +68,7 @@ from restante.errors import (
     RecipientRefused,
     ValidationFailed,
 )
-from restante.inbox.cancel import CANCEL_REQUESTED, cancel
+from restante.inbox.cancel import cancel
 from restante.inbox.publishing import requests
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.reachability import MAX_RECIPIENTS_WITH_REACHABILITY
@@ -76,6 +76,7 @@ from restante.inbox.publishing.receipts import ReceiptQuery, watch_receipt
 from restante.inbox.publishing.receipts import get_receipt as load_receipt
 from restante.inbox.publishing.receipts import list_receipts as load_receipts
 from restante.inbox.waiting import NoOutcome
+from restante.lifecycle import CANCEL_REQUESTED
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id

@@ -410,6 +410,7 @@ def create_inbox_tables() -> None:
         sa.Column("changed_at", INSTANT),
         sa.Column("fence_floor", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("erasures", sa.BigInteger, nullable=False, server_default="0"),
+        sa.Column("closed", sa.Boolean, nullable=False, server_default="0"),
         sa.CheckConstraint("oldest_cursor <= head", name="oldest_cursor_in_range"),
         sa.Index(None, "tenant_id"),
         sa.Index(None, "tenant_id", "changed_at"),
@@ -431,7 +432,8 @@ def create_inbox_tables() -> None:
         sa.Column("recipient_id", ID, primary_key=True),
         sa.Column("project_id", ID, primary_key=True),
         sa.Column("key_hash", HASH, primary_key=True),
-        sa.Column("sequence_number", sa.BigInteger, primary_key=True),
+        sa.Column("ordering_sequence", sa.BigInteger, primary_key=True),
+        sa.Column("sequence_number", sa.BigInteger, nullable=False),
     )
     create_table(
         "restante_presence",
@@ -468,6 +470,7 @@ def create_inbox_tables() -> None:
         sa.Column("due_at", INSTANT),
         sa.Column("finished_at", INSTANT),
         sa.Column("cancel_requested", sa.Boolean, nullable=False, server_default="0"),
+        sa.Column("superseded", sa.Boolean, nullable=False, server_default="0"),
         sa.Column("redriven", sa.Boolean, nullable=False, server_default="0"),
         sa.Column("claim_only", sa.Boolean, nullable=False, server_default="0"),
         sa.Column("has_task", sa.Boolean, nullable=False, server_default="0"),

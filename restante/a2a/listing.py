@@ -13,10 +13,10 @@ from restante.a2a.agents import Channel
 from restante.a2a.errors import InvalidParams
 from restante.a2a.models import TaskState
 from restante.a2a.tasks import Task
-from restante.a2a.views import run_timers
 from restante.errors import PageTokenInvalid
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.publication import hash_key
+from restante.inbox.timers import run_due
 from restante.storage import pagination
 from restante.storage.tables.a2a import a2a_task
 
@@ -60,7 +60,7 @@ def list_tasks(
             "The pageToken is invalid. Send the nextPageToken of the previous page, with the same "
             "filters."
         ) from None
-    run_timers(session, channel)
+    run_due(session, channel.agent_id, nowait=True)
     conditions, connection = _build_conditions(channel, task_filter), session.connection()
     status_at, task_id = a2a_task.c.status_at, a2a_task.c.task_id
     query = select(a2a_task).where(*conditions).order_by(status_at.desc(), task_id.desc())

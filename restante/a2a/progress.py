@@ -28,39 +28,40 @@ from restante.a2a.tasks import (
     lock_task,
 )
 from restante.errors import EventFinal
-from restante.inbox import failures
+from restante.inbox import failures, timeline
 from restante.inbox.cancel import withdraw
-from restante.inbox.task_events import TaskEvent
-from restante.lifecycle import State
+from restante.inbox.transitions import Change
+from restante.lifecycle import ENDED_STATES, State
 from restante.storage.tables.a2a import a2a_message
 from restante.storage.types import not_null
 
 SERVER_ACTOR = "restante"
 
 
-def handle_task_events(session: Session, events: Sequence[TaskEvent]) -> None:
-    """Apply the new states of locked events to their tasks (`EngineContext.on_task_events`)."""
+def update_tasks(session: Session, changes: Sequence[Change]) -> None:
+    """Apply the new states of events to their tasks. This is one of `EngineContext.followers`."""
+    if not (event_ids := {change.row.event_id for change in changes if change.row.has_task}):
+        return
     rows = session.connection().execute(
         select(a2a_message.c.event_id, a2a_message.c.task_id).where(
-            a2a_message.c.event_id.in_(sorted({event.event_id for event in events})),
-            a2a_message.c.is_open,
+            a2a_message.c.event_id.in_(sorted(event_ids)), a2a_message.c.is_open
         )
     )
     task_ids = {row.event_id: row.task_id for row in rows}
-    by_task: dict[bytes, list[TaskEvent]] = {}
-    for event in events:
-        if event.event_id in task_ids:
-            by_task.setdefault(task_ids[event.event_id], []).append(event)
+    by_task: dict[bytes, list[Change]] = {}
+    for change in changes:
+        if change.row.event_id in task_ids:
+            by_task.setdefault(task_ids[change.row.event_id], []).append(change)
     # The end of one event can cancel the task's other events, which must be locked before the task.
-    ending = {t for t, moved in by_task.items() if any(e.state >= State.QUARANTINED for e in moved)}
+    ending = {t for t, moved in by_task.items() if any(c.state in ENDED_STATES for c in moved)}
     open_events = find_open_events(session, ending) if ending else {}
     lock_events(session, open_events.keys() - task_ids.keys())
     for task_id, moved in sorted(by_task.items()):
         writer = lock_task(session, task_id)
         remaining = {event_id for event_id, owner in open_events.items() if owner == task_id}
-        for event in moved:
+        for change in moved:
             if not writer.task.is_terminal:
-                _follow_event(session, writer, event, remaining)
+                _follow_event(session, writer, change, remaining)
         writer.save()
 
 
@@ -87,17 +88,24 @@ def cancel_task(session: Session, channel: Channel, public_id: str) -> Task:
 
 
 def _follow_event(
-    session: Session, writer: TaskWriter, event: TaskEvent, open_events: set[bytes]
+    session: Session, writer: TaskWriter, change: Change, open_events: set[bytes]
 ) -> None:
-    """Apply one event's new state. If the event has ended, it is removed from `open_events`."""
-    if event.state < State.QUARANTINED:
-        state = TaskState.WORKING if event.state is State.CLAIMED else TaskState.SUBMITTED
-        if state != writer.task.state:
-            writer.set_status(state)
+    if change.state in ENDED_STATES:
+        end_message(
+            session, writer, change.row.event_id, _get_outcome(session, change), open_events
+        )
         return
-    open_events.discard(event.event_id)
-    _close_events(session, [event.event_id])
-    outcome = _get_outcome(session, event)
+    state = TaskState.WORKING if change.state is State.CLAIMED else TaskState.SUBMITTED
+    if state != writer.task.state:
+        writer.set_status(state)
+
+
+def end_message(
+    session: Session, writer: TaskWriter, event_id: bytes, outcome: Outcome, open_events: set[bytes]
+) -> None:
+    """Apply the outcome of an event to its task, and remove it from the locked `open_events`."""
+    open_events.discard(event_id)
+    _close_events(session, [event_id])
     for artifact in outcome.artifacts:
         writer.add_artifact(artifact)
     if outcome.state is TaskState.INPUT_REQUIRED and writer.task.stored_bytes >= MAX_TASK_BYTES:
@@ -117,16 +125,21 @@ def _follow_event(
     writer.set_status(outcome.state, outcome.message)
 
 
-def _get_outcome(session: Session, event: TaskEvent) -> Outcome:
+def _get_outcome(session: Session, event: Change) -> Outcome:
     if event.state is State.COMPLETED:
         return read_result(event.result)
     if event.state is State.CANCELLED:
-        reason = failures.load_cancel_reason(session, event.event_id) or event.reason
+        reason = timeline.load_cancel_reason(session, event.row.event_id) or event.reason
         return Outcome.with_text(TaskState.CANCELED, f"The request was cancelled: {reason}")
     if event.state is State.EXPIRED:
         text = f"The request expired before the agent handled it ({event.reason})."
         return Outcome.with_text(TaskState.FAILED, text)
-    error = not_null(failures.load_last_failure(session, event.event_id).error)
+    return describe_quarantine(session, event.row.event_id)
+
+
+def describe_quarantine(session: Session, event_id: bytes) -> Outcome:
+    """Return the outcome of a task whose event is in quarantine."""
+    error = not_null(failures.load_last_failure(session, event_id).error)
     if error["quarantine_reason"] == "rejected":
         return Outcome.with_text(TaskState.REJECTED, error["message"])
     text = f"The request failed ({error['quarantine_reason']}): {error['message']}"

@@ -13,6 +13,7 @@ from sqlalchemy.orm import Session
 from restante.a2a.agents import Channel
 from restante.a2a.errors import InvalidParams, UnsupportedOperation
 from restante.a2a.models import CallerMessage, TaskState
+from restante.a2a.progress import describe_quarantine, end_message
 from restante.a2a.tasks import (
     MAX_MESSAGES,
     MAX_TASK_BYTES,
@@ -32,7 +33,6 @@ from restante.inbox.provenance import A2A_REQUEST
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, Published, hash_key
 from restante.inbox.publishing.publish import publish, write_events
-from restante.inbox.task_events import emit_task_event, update_tasks
 from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
@@ -70,9 +70,11 @@ def send_message(
         return find_task(session, channel, earlier)
     task = (_continue_task if message.task_id else _build_task)(session, channel, message)
     event = _publish(session, channel, task, message, traceparent)
-    if event.state is State.QUARANTINED and message.task_id:
+    open_events: set[bytes] = set()
+    if event.state is State.QUARANTINED:
         # This ends the task and cancels its other events, which must be locked before the task.
-        lock_events(session, find_open_events(session, [task.task_id]))
+        open_events.update(find_open_events(session, [task.task_id]))
+        lock_events(session, open_events)
     writer = lock_task(session, task.task_id) if message.task_id else create_task(session, task)
     session.connection().execute(
         insert(a2a_message),
@@ -81,12 +83,11 @@ def send_message(
     writer.add_message(message)
     if not writer.task.is_active:
         writer.set_status(TaskState.SUBMITTED)
+    if event.state is State.QUARANTINED:
+        outcome = describe_quarantine(session, event.event_id)
+        end_message(session, writer, event.event_id, outcome, open_events)
     writer.save()
-    if event.state is not State.QUARANTINED:
-        return writer.task
-    emit_task_event(session, event.event_id, State.QUARANTINED)
-    update_tasks(session)
-    return find_task(session, channel, task.public_id)
+    return writer.task
 
 
 def _find_earlier_task(

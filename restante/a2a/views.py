@@ -14,7 +14,6 @@ from restante.a2a.models import TaskState
 from restante.a2a.tasks import EntryKind, Task, find_open_events, find_task
 from restante.inbox.answers import build_answered_by
 from restante.inbox.rows import select_by_event_id
-from restante.inbox.task_events import update_tasks
 from restante.inbox.timers import run_due
 from restante.inbox.waiting import LOCKED_TIMER_SECONDS
 from restante.storage.clock import database_now, format_timestamp
@@ -46,14 +45,8 @@ def read_task(session: Session, channel: Channel, public_id: str) -> tuple[Task,
         return task, None
     if (seconds := (due_at - database_now(session)).total_seconds()) > 0:
         return task, seconds
-    run_timers(session, channel)
-    return find_task(session, channel, public_id), LOCKED_TIMER_SECONDS
-
-
-def run_timers(session: Session, channel: Channel) -> None:
-    """Run the due timers of the agent's inbox, and update the tasks that they affect."""
     run_due(session, channel.agent_id, nowait=True)
-    update_tasks(session)
+    return find_task(session, channel, public_id), LOCKED_TIMER_SECONDS
 
 
 def serialize_task(session: Session, task: Task, history_length: int | None = None) -> Json:

@@ -16,7 +16,7 @@ from sqlalchemy import Select, delete, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.names import find_client_id
-from restante.accounts.offboarding import pause_schedules, release_rooms
+from restante.accounts.offboarding import close_inbox, pause_schedules, release_rooms
 from restante.accounts.operators import Administrator
 from restante.accounts.throttle import THROTTLE_COLUMNS, Throttle
 from restante.audit.chain import record
@@ -291,8 +291,9 @@ def set_status(
     """Enable, disable or remove a client, and return it.
 
     Disabling and removal pause the client's schedules, and enabling does not resume them. Removal
-    also revokes its credentials and ends its grants and room memberships. Its name stays taken,
-    because events refer to it. If the client already has the status, nothing is changed or audited.
+    also revokes its credentials, ends its grants and room memberships, and starts a job that cancels
+    an agent's events. Its name stays taken, because events refer to it. If the client already has the
+    status, nothing is changed or audited.
 
     Raises:
         NotFound: The client does not exist, or it is removed and `status` is another status.
@@ -303,6 +304,8 @@ def set_status(
         return client
     if client.status is ClientStatus.REMOVED:
         raise removed_error(kind)
+    if status is ClientStatus.REMOVED and kind is PrincipalKind.AGENT:
+        close_inbox(session, admin, client.id)
     connection = session.connection()
     is_client = principal.c.principal_id == client.id
     connection.execute(update(principal).where(is_client).values(status=status.value))

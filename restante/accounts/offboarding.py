@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from sqlalchemy import delete, exists, select, update
+from sqlalchemy import delete, exists, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
+from restante.lifecycle import RECIPIENT_REMOVED
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.coordination import room, room_member, room_post
+from restante.storage.tables.inbox import inbox
+from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
 
 CREATOR_INACTIVE = (
@@ -38,6 +41,32 @@ def pause_schedules(session: Session, admin: Administrator, creator: str) -> Non
             session,
             AuditEntry(admin.tenant_id, admin.audit, action, target, reason=CREATOR_INACTIVE),
         )
+
+
+def close_inbox(session: Session, admin: Administrator, agent_id: bytes) -> None:
+    """Close a removed agent's inbox, and start the job that cancels its events, if it ever had any.
+
+    The update waits for concurrent publishers, so the job finds their events. `quarantine.runner`
+    runs the job.
+    """
+    connection, actor = session.connection(), admin.audit.actor
+    connection.execute(update(inbox).filter_by(recipient_id=agent_id).values(closed=True))
+    used = select(inbox.c.head + inbox.c.scheduled_total).where(inbox.c.recipient_id == agent_id)
+    if connection.scalar(used):
+        now = database_now(session)
+        job = insert(triage_job).values(
+            job_id=new_id(),
+            tenant_id=admin.tenant_id,
+            agent_id=agent_id,
+            action="cancel",
+            state="running",
+            reason=RECIPIENT_REMOVED,
+            actor_kind=actor.kind,
+            actor_id=actor.id,
+            created_at=now,
+            due_at=now,
+        )
+        connection.execute(job)
 
 
 def release_rooms(session: Session, tenant_id: bytes, client_id: bytes, public_id: str) -> None:

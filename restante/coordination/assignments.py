@@ -28,7 +28,7 @@ from restante.coordination.routing import (
 )
 from restante.errors import EventFinal, NotFound
 from restante.inbox import reports, waiting
-from restante.inbox.cancel import CANCEL_REQUESTED, withdraw
+from restante.inbox.cancel import withdraw
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.provenance import WORK_ASSIGNMENT, check_payload_type
 from restante.inbox.publishing.hops import LOOP_REASON, check_hops, find_parents
@@ -36,7 +36,7 @@ from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
 from restante.inbox.rows import find_event
-from restante.lifecycle import State
+from restante.lifecycle import CANCEL_REQUESTED, State
 from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope

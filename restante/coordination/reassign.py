@@ -31,8 +31,7 @@ from restante.inbox import cancel, failures, rows
 from restante.inbox.envelope import reset_hops
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.hops import LOOP_REASON
-from restante.inbox.read import effective_row_state
-from restante.lifecycle import STATUS_BY_STATE, Status
+from restante.lifecycle import CANCEL_REQUESTED, STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine import redrive
 from restante.storage.clock import database_now
@@ -194,7 +193,7 @@ def _plan(session: Session, row: AssignmentRow, agent_id: bytes | None) -> Reass
     event = _find_current_event(session, row)
     status = None
     if event is not None:
-        status = STATUS_BY_STATE[effective_row_state(event.row, event.state, database_now(session))]
+        status = STATUS_BY_STATE[effective_state(event.row, database_now(session))]
     candidates, chosen, reason = choose_next_candidate(session, row)
     if agent_id is not None:
         matches = [candidate for candidate in candidates if candidate.agent_id == agent_id]
@@ -232,7 +231,7 @@ def _withdraw_event(
         return True
     with suppress(EventFinal):
         outcome = cancel.withdraw(session, row.event_id, actor=by, reason=reason)  # type: ignore[arg-type]  # it has an event
-        if outcome == cancel.CANCEL_REQUESTED and not force:
+        if outcome == CANCEL_REQUESTED and not force:
             raise _force_required_error()
     return False
 

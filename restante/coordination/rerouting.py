@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
@@ -33,15 +32,12 @@ from restante.coordination.routing import (
     record_decision,
     set_sticky_agent,
 )
-from restante.errors import EventFinal
-from restante.inbox import failures
-from restante.inbox.cancel import withdraw
+from restante.inbox import failures, locks, transitions
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.hops import LOOP_REASON
+from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.reports import append_before_commit
-from restante.inbox.transitions import FinishedEvent
-from restante.lifecycle import State
+from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State, Trigger
 from restante.notifications.notify import notify_outcome
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import new_id
@@ -49,42 +45,40 @@ from restante.storage.tables.accounts import project
 from restante.storage.tables.coordination import assignment, assignment_event
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
+from restante.storage.types import not_null
 
 SERVER_ACTOR = "restante"
 UNREAD_REASON = "unread_timeout"
 
 
-def handle_finished_events(session: Session, finished_events: Sequence[FinishedEvent]) -> None:
-    """Update the assignments whose events have finished or been quarantined."""
-    rows = session.connection().execute(
-        select(assignment_event.c.event_id, assignment_event.c.assignment_id).where(
-            assignment_event.c.event_id.in_(
-                sorted(finished.event_id for finished in finished_events)
-            )
-        )
-    )
-    assignment_ids: dict[bytes, bytes] = {row.event_id: row.assignment_id for row in rows}
-    for finished in sorted(
-        finished_events, key=lambda finished: assignment_ids.get(finished.event_id, b"")
-    ):
-        row = lock_assignment(session, assignment_ids.get(finished.event_id))
+def update_assignments(session: Session, changes: Sequence[transitions.Change]) -> None:
+    """Update the assignments whose events have ended. This is one of `EngineContext.followers`."""
+    ended = {c.row.event_id: c for c in changes if c.row.claim_only and c.state in ENDED_STATES}
+    if not ended:
+        return
+    query = select(assignment_event.c.assignment_id, assignment_event.c.event_id)
+    links = session.connection().execute(query.where(assignment_event.c.event_id.in_(ended)))
+    for assignment_id, event_id in sorted(links):
+        row = lock_assignment(session, assignment_id)
         # Ignore an event that the assignment has moved on from.
-        if row is None or row.event_id != finished.event_id:
-            continue
-        match finished.state:
-            case State.COMPLETED if row.state in (
-                AssignmentState.ASSIGNED,
-                AssignmentState.UNROUTABLE,
-            ):
-                end_assignment(session, row, AssignmentState.COMPLETED, result=finished.result)
-            case State.QUARANTINED if row.state == AssignmentState.ASSIGNED:
-                _handle_quarantined(session, row, finished.reason)
-            case State.CANCELLED if row.state == AssignmentState.ASSIGNED:
-                end_assignment(
-                    session, row, AssignmentState.CANCELLED, reason=row.reason or finished.reason
-                )
-            case State.EXPIRED if row.state == AssignmentState.ASSIGNED:
-                end_assignment(session, row, AssignmentState.EXPIRED, reason=finished.reason)
+        if row is not None and row.event_id == event_id:
+            _follow_event(session, row, ended[event_id])
+
+
+def _follow_event(session: Session, row: AssignmentRow, change: transitions.Change) -> None:
+    if change.state is State.COMPLETED:
+        if row.state in (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE):
+            end_assignment(session, row, AssignmentState.COMPLETED, result=change.result)
+    elif row.state != AssignmentState.ASSIGNED:
+        return
+    elif change.state is State.QUARANTINED:
+        _handle_quarantined(session, row, not_null(change.failure))
+    elif change.state is State.EXPIRED:
+        end_assignment(session, row, AssignmentState.EXPIRED, reason=change.reason)
+    elif change.trigger is Trigger.REMOVE and not change.row.cancel_requested:
+        _reroute(session, row, RECIPIENT_REMOVED)
+    else:
+        end_assignment(session, row, AssignmentState.CANCELLED, reason=row.reason or change.reason)
 
 
 def due_assignments(
@@ -111,23 +105,18 @@ def run_timer(session: Session, assignment_id: bytes) -> bool:
     )
     if snapshot is None or snapshot.due_at is None:
         return False
-    # Lock order: the inbox, the event (in `withdraw`), then the assignment.
+    # Lock order: the inbox, the event, then the assignment.
     lock_inboxes(session, [snapshot.agent_id])
     if snapshot.due_at > database_now(session):
         return False
-    withdrawn = None
-    with suppress(EventFinal):
-        withdrawn = withdraw(
-            session,
-            snapshot.event_id,
-            actor=SERVER_ACTOR,
-            reason=UNREAD_REASON,
-            only_unclaimed=True,
-        )
+    unread = locks.lock_by_id(session, [snapshot.event_id]).where(lambda e: not e.first_claimed_at)
+    withdrawn = transitions.apply_trigger(
+        session, unread, Trigger.CANCEL, note=UNREAD_REASON, actor=SERVER_ACTOR
+    )
     row = lock_assignment(session, assignment_id)
     if row is None or row.event_id != snapshot.event_id or row.due_at is None:
         raise RetryTransaction  # The assignment changed concurrently.
-    if withdrawn is None:
+    if not withdrawn:
         # The event was claimed, so its attempt limit applies from now on.
         _update_assignment(session, row, due_at=None)
     else:
@@ -135,10 +124,10 @@ def run_timer(session: Session, assignment_id: bytes) -> bool:
     return True
 
 
-def _handle_quarantined(session: Session, row: AssignmentRow, cause: str | None) -> None:
+def _handle_quarantined(session: Session, row: AssignmentRow, failure: failures.Failure) -> None:
     failed = row.failed + 1
     _update_assignment(session, row, failed=failed)
-    if cause == LOOP_REASON:  # Every other candidate would run into the same limit.
+    if is_loop_rejection(failure.code, failure.message):  # Every other candidate would fail too.
         record_decision(session, row.assignment_id, (), None, LOOP_REASON)
         end_assignment(session, row, AssignmentState.UNROUTABLE, reason=LOOP_REASON)
         return

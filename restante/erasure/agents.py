@@ -78,7 +78,10 @@ def start_agent_erasure(
         )
     job_id: bytes | None = connection.scalar(
         select(triage_job.c.job_id).filter_by(
-            tenant_id=tenant_id, agent_id=agent.id, state=JobState.RUNNING
+            tenant_id=tenant_id,
+            agent_id=agent.id,
+            action=TriageAction.ERASE,
+            state=JobState.RUNNING,
         )
     )
     if job_id is None:

@@ -25,13 +25,22 @@ from restante.coordination.assignments import AssignmentState
 from restante.coordination.reassign import OPEN_STATES
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
-from restante.inbox import failures, ordering, reports, rows, search_index
+from restante.inbox import (
+    failures,
+    locks,
+    ordering,
+    reports,
+    rows,
+    search_index,
+    timeline,
+    transitions,
+)
 from restante.inbox.archive import retire_keys
-from restante.inbox.cancel import cancel_at_once
-from restante.inbox.failures import Failure, TimelineKind
+from restante.inbox.failures import Failure
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.publication import hash_key
-from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, Status
+from restante.inbox.timeline import TimelineEntry, TimelineKind
+from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, Status, Trigger, effective_state
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -88,7 +97,8 @@ def erase_event(
     erased = erase(session, tenant_id, by.actor.id or by.actor.kind, event_ids=[event.event_id])
     public_id = encode_id(Prefix.EVENT, event.event_id)
     record(session, AuditEntry(tenant_id, by, Action.EVENT_ERASE, public_id, reason=reason))
-    state = rows.find_event(session, event.event_id, without=CONTENT_COLUMNS).state
+    row = rows.find_event(session, event.event_id, without=CONTENT_COLUMNS).row
+    state = effective_state(row, database_now(session))
     copies = [encode_id(Prefix.EVENT, other) for other in erased if other != event.event_id]
     return ErasedEvent(public_id, STATUS_BY_STATE[state], copies)
 
@@ -136,7 +146,8 @@ def _erase_ordering_keys(session: Session, erased: Iterable[rows.LocatedEvent]) 
     detach = rows.update_by_pk().where(*rows.WHERE_PK).values(key_hash=None)
     for key_id, key_rows in users.items():
         key = keys.get(key_id)
-        if key is not None and key.ordering_sequence == len(key_rows):
+        positions = {row.ordering_sequence for row in key_rows}
+        if key is not None and key.ordering_sequence == len(positions):
             retire_keys(session, key.recipient_id, [key])
             key = None
         for row in key_rows:
@@ -149,7 +160,8 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
     _erase_content(session, event, payload=None)
     connection.execute(delete(answer).filter_by(event_id=event_id))
     if event.state not in FINAL_STATES:
-        cancel_at_once(session, event_id, actor=actor, reason=ERASED)
+        locked = locks.lock_by_id(session, [event_id])
+        transitions.apply_trigger(session, locked, Trigger.ERASE, note=ERASED, actor=actor)
     if event.table == "agent_inbox":
         connection.execute(
             rows.update_by_pk().where(*rows.WHERE_PK).values(payload_bytes=0),
@@ -157,12 +169,10 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
         )
     if connection.execute(delete(event_failure).filter_by(event_id=event_id)).rowcount:
         _erase_amendments(session, tenant_id, event_id)
-    if not failures.is_erased(session, event_id):
+    if not timeline.is_erased(session, event_id):
         generation = getattr(event.row, "claim_generation", 0)
-        now = database_now(session)
-        failures.add_timeline_entry(
-            session, event_id, TimelineKind.ERASED, now, generation=generation, actor=actor
-        )
+        entry = TimelineEntry(event_id, TimelineKind.ERASED, generation, actor=actor)
+        timeline.add_entries(session, [entry], database_now(session))
 
 
 def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:

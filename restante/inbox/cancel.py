@@ -3,32 +3,41 @@
 An event without a live lease is cancelled at once. For a claimed event, cancellation is only
 requested. The consumer learns of it when it next renews, and the event is cancelled unless the
 claim ends with an ack. Events in a final state cannot be cancelled.
+
+`lifecycle.next_state` has these rules, and `transitions.change_states` has the consequences.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import datetime
+from typing import Any
 
 import orjson
-from sqlalchemy import select, update
+from sqlalchemy import Select, or_, select, union_all
 from sqlalchemy.orm import Session
 
+from restante import lifecycle
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.errors import EventFinal, InsufficientScope, NotFound
-from restante.inbox import failures, reports, rows, transitions
-from restante.inbox.failures import TimelineKind
+from restante.inbox import indexes, locks, rows, timeline, transitions
 from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.lifecycle import FINAL_STATES, PENDING_STATES, STATUS_BY_STATE, State, Status
+from restante.inbox.timeline import TimelineEntry, TimelineKind
+from restante.lifecycle import CANCEL_REQUESTED, STATUS_BY_STATE, State, Status, Trigger
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import inbox, scheduled_event
-
-CANCEL_REQUESTED = "cancel_requested"
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    inbox,
+    lease_entry,
+    queue_entry,
+    scheduled_event,
+)
 
 
 def cancel(session: Session, actor: Principal, event_id: bytes, reason: str) -> str:
@@ -44,9 +53,9 @@ def cancel(session: Session, actor: Principal, event_id: bytes, reason: str) -> 
     """
     if not actor.has(TenantScope.EVENTS_CANCEL) and not actor.allowed_projects(ScopeAction.PUBLISH):
         raise InsufficientScope(TenantScope.EVENTS_CANCEL)
-    event = rows.find_event(session, event_id)
+    event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
     check_visible(session, actor, event, TenantScope.EVENTS_CANCEL)
-    return _cancel(session, actor.public_id, event, reason)
+    return withdraw(session, event_id, actor=actor.public_id, reason=reason)
 
 
 def cancel_as_administrator(
@@ -56,7 +65,7 @@ def cancel_as_administrator(
     administrator.require(Permission.EVENTS_CANCEL)
     event = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     actor = administrator.audit.actor
-    status = _cancel(session, actor.id or actor.kind, event, reason)
+    status = withdraw(session, event.event_id, actor=actor.id or actor.kind, reason=reason)
     target = encode_id(Prefix.EVENT, event.event_id)
     by = administrator.audit
     record(
@@ -65,41 +74,69 @@ def cancel_as_administrator(
     return status
 
 
-def withdraw(
-    session: Session, event_id: bytes, *, actor: str, reason: str, only_unclaimed: bool = False
-) -> str | None:
-    """Cancel an event in an inbox like `cancel`, but without checking permissions.
+def withdraw(session: Session, event_id: bytes, *, actor: str, reason: str) -> str:
+    """Cancel an event like `cancel`, but without checking permissions."""
+    locked = locks.lock_by_id(session, [event_id])
+    if transitions.apply_trigger(session, locked, Trigger.CANCEL, note=reason, actor=actor):
+        return Status.CANCELLED
+    row = locked.rows.get(event_id) or rows.find_event(session, event_id).row
+    if (state := lifecycle.effective_state(row, locked.now)) is not State.CLAIMED:
+        raise EventFinal.with_status(STATUS_BY_STATE[state])
+    session.connection().execute(_REQUEST_CANCEL, rows.primary_key(row))
+    kind = TimelineKind.CANCEL_REQUESTED
+    entry = TimelineEntry(event_id, kind, row.claim_generation, reason=reason, actor=actor)
+    timeline.add_entries(session, [entry], locked.now)
+    return CANCEL_REQUESTED
 
-    With `only_unclaimed`, an event that was ever claimed is left as it is, and the result is None.
+
+def cancel_waiting(
+    session: Session, event_ids: Collection[bytes], *, actor: str, reason: str
+) -> list[bytes]:
+    """Cancel those of the events that are pending or scheduled, and return their ids."""
+    locked = locks.lock_by_id(session, event_ids).where(lambda row: row.state != State.QUARANTINED)
+    changes = transitions.apply_trigger(session, locked, Trigger.CANCEL, note=reason, actor=actor)
+    return [change.row.event_id for change in changes]
+
+
+def select_unsettled(recipient_id: bytes, now: datetime) -> list[Select[Any]]:
+    """Select the ids of an inbox's claimed, pending and scheduled events, with one query for each.
+
+    A scheduled event that has expired is left out, because only its timer can end it.
     """
-    event = rows.find_event(session, event_id)
-    if event.table != "agent_inbox":
-        raise EventFinal.with_status(STATUS_BY_STATE[event.state])
-    return _cancel_in_inbox(session, actor, event, reason, only_unclaimed=only_unclaimed)
+    pending = indexes.select_in_states(*lifecycle.PENDING_STATES).join(
+        agent_inbox, indexes.is_event_of(queue_entry)
+    )
+    event_id, scheduled = agent_inbox.c.event_id, scheduled_event.c
+    return [
+        indexes.select_events(lease_entry, event_id).where(
+            lease_entry.c.recipient_id == recipient_id
+        ),
+        pending.with_only_columns(event_id)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .where(inbox.c.recipient_id == recipient_id),
+        select(scheduled.event_id).where(
+            scheduled.recipient_id == recipient_id,
+            scheduled.due_at.is_not(None),
+            or_(scheduled.expires_at.is_(None), scheduled.expires_at > now),
+        ),
+    ]
 
 
-def cancel_at_once(
-    session: Session, event_id: bytes, *, actor: str, reason: str, only_waiting: bool = False
-) -> bool:
-    """Cancel an event even under a lease, without checking permissions. Return whether it was.
+def cancel_for_removal(
+    session: Session, recipient_id: bytes, *, actor: str, limit: int
+) -> int | None:
+    """Cancel up to `limit` unsettled events of a removed agent, even those under a lease.
 
-    An event in a final state is left as it is. With `only_waiting`, so is every event that is
-    neither pending nor scheduled.
+    Returns:
+        The number of cancelled events, or None if there were none left.
     """
-    event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
-    if event.table == "scheduled_event":
-        if _cancel_scheduled(session, actor, event_id, reason):
-            return True
-        event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)  # It may be due now.
-    if event.table != "agent_inbox":
-        return False
-    row, keys = transitions.lock_event(session, event)
-    if row is None or row.state in FINAL_STATES:
-        return False
-    if only_waiting and row.state not in PENDING_STATES:
-        return False
-    _cancel_locked(session, actor, row, keys, database_now(session), reason)
-    return True
+    # A single statement does not miss an event that moves between the three tables.
+    queries = select_unsettled(recipient_id, database_now(session))
+    found = union_all(*(query.limit(limit).subquery().select() for query in queries))
+    if not (event_ids := session.connection().scalars(found.limit(limit)).all()):
+        return None
+    locked, note = locks.lock_by_id(session, event_ids), lifecycle.RECIPIENT_REMOVED
+    return len(transitions.apply_trigger(session, locked, Trigger.REMOVE, note=note, actor=actor))
 
 
 def check_visible(
@@ -138,96 +175,4 @@ def check_producer(
         raise NotFound
 
 
-def _cancel(session: Session, actor: str, event: rows.LocatedEvent, reason: str) -> str:
-    if event.table == "scheduled_event" and _cancel_scheduled(
-        session, actor, event.event_id, reason
-    ):
-        return Status.CANCELLED
-    if event.sequence_number is None:  # It has just become due, or was already cancelled.
-        event = rows.find_event(session, event.event_id)
-    if event.table != "agent_inbox":
-        raise EventFinal.with_status(STATUS_BY_STATE[event.state])
-    return _cancel_in_inbox(session, actor, event, reason) or Status.CANCELLED
-
-
-def _cancel_scheduled(session: Session, actor: str, event_id: bytes, reason: str) -> bool:
-    connection = session.connection()
-    row = connection.execute(
-        select(scheduled_event).where(scheduled_event.c.event_id == event_id).with_for_update()
-    ).first()
-    if row is None or row.state != State.SCHEDULED:
-        return False
-    now = database_now(session)
-    connection.execute(
-        update(scheduled_event)
-        .where(scheduled_event.c.event_id == event_id)
-        .values(state=State.CANCELLED, due_at=None, finished_at=now)
-    )
-    _add_timeline_entry(session, actor, event_id, TimelineKind.CANCELLED, now, reason, generation=0)
-    reports.send_report_with_content(session, row, row, State.CANCELLED, now, reason=reason)
-    return True
-
-
-def _cancel_in_inbox(
-    session: Session,
-    actor: str,
-    event: rows.LocatedEvent,
-    reason: str,
-    *,
-    only_unclaimed: bool = False,
-) -> str | None:
-    """Lock the ordering key, then the event, then read the clock and cancel the event."""
-    row, keys = transitions.lock_event(session, event)
-    if row is None:
-        raise EventFinal.with_status(STATUS_BY_STATE[event.state])
-    now = database_now(session)
-    state = State(row.state)
-    if state in FINAL_STATES:
-        raise EventFinal.with_status(STATUS_BY_STATE[state])
-    generation = row.claim_generation
-    if only_unclaimed and row.first_claimed_at is not None:
-        return None
-    if state is State.CLAIMED and row.claim_expires_at > now:  # type: ignore[operator]  # set while claimed
-        rows.update_event(session, row, {"cancel_requested": True})
-        _add_timeline_entry(
-            session, actor, row.event_id, TimelineKind.CANCEL_REQUESTED, now, reason, generation
-        )
-        return CANCEL_REQUESTED
-    _cancel_locked(session, actor, row, keys, now, reason)
-    return Status.CANCELLED
-
-
-def _cancel_locked(
-    session: Session,
-    actor: str,
-    row: rows.LockedEventRow,
-    keys: transitions.LockedKeys,
-    now: datetime,
-    reason: str,
-) -> None:
-    if row.state == State.QUARANTINED:
-        failures.leave_quarantine(session, row.event_id)
-    _add_timeline_entry(
-        session, actor, row.event_id, TimelineKind.CANCELLED, now, reason, row.claim_generation
-    )
-    transitions.cancel_or_expire(session, row, State.CANCELLED, now, keys, reason=reason)
-
-
-def _add_timeline_entry(
-    session: Session,
-    actor: str,
-    event_id: bytes,
-    kind: TimelineKind,
-    now: datetime,
-    reason: str,
-    generation: int,
-) -> None:
-    failures.add_timeline_entry(
-        session,
-        event_id,
-        kind,
-        now,
-        generation=generation,
-        reason=reason,
-        actor=actor,
-    )
+_REQUEST_CANCEL = rows.update_by_pk().where(*rows.WHERE_PK).values(cancel_requested=True)

@@ -8,11 +8,11 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
-from restante.inbox import failures, rows, timers, transitions
-from restante.inbox.failures import TimelineKind
+from restante.inbox import locks, rows, timeline, timers, transitions
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
-from restante.lifecycle import State, effective_state
+from restante.inbox.timeline import TimelineEntry, TimelineKind
+from restante.lifecycle import State, Trigger, effective_state
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -47,14 +47,10 @@ def deliver_now(
     else:
         was_waiting = event.state is State.DELAYED and _end_delay(session, event, generation)
     if was_waiting:
-        failures.add_timeline_entry(
-            session,
-            event.event_id,
-            TimelineKind.DELIVERED_EARLY,
-            database_now(session),
-            generation=0 if event.state is State.SCHEDULED else generation,
-            actor=by.actor.id or by.actor.kind,
-        )
+        generation = 0 if event.state is State.SCHEDULED else generation
+        kind, actor = TimelineKind.DELIVERED_EARLY, by.actor.id or by.actor.kind
+        entry = TimelineEntry(event.event_id, kind, generation, actor=actor)
+        timeline.add_entries(session, [entry], database_now(session))
         target = encode_id(Prefix.EVENT, event.event_id)
         record(session, AuditEntry(tenant_id, by, Action.EVENT_DELIVER, target))
     return was_waiting
@@ -74,12 +70,7 @@ def _append_scheduled(session: Session, event: rows.LocatedEvent) -> bool:
 
 
 def _end_delay(session: Session, event: rows.LocatedEvent, generation: int) -> bool:
-    row, _ = transitions.lock_event(session, event)
-    if row is None or row.claim_generation != generation:
-        return False
-    now = database_now(session)
-    state = effective_state(State(row.state), now, expires_at=row.expires_at, due_at=row.due_at)
-    if state is not State.DELAYED:
-        return False
-    transitions.requeue(session, row, now, until=None)
-    return True
+    locked = locks.lock_events(session, [event.row])
+    seen = locked.where(lambda row: row.claim_generation == generation)
+    delayed = seen.where(lambda row: effective_state(row, locked.now) is State.DELAYED)
+    return bool(transitions.apply_trigger(session, delayed, Trigger.RETRY))

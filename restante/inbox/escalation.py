@@ -26,7 +26,7 @@ from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.read_marks import BUFFERED_FOR, may_have_buffered_marks, read_times
 from restante.inbox.reports import server_envelope
-from restante.lifecycle import PENDING_STATES
+from restante.lifecycle import PENDING_STATES, effective_state
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_ids
 from restante.storage.tables.inbox import (
@@ -117,9 +117,8 @@ def escalate(session: Session, policy: EscalationPolicy, recipient_id: bytes) ->
         row
         for row in overdue
         if row.project_id == policy.project_id
-        and row.state in _PENDING_VALUES
+        and effective_state(row, now) in PENDING_STATES
         and row.first_claimed_at is None
-        and (row.expires_at is None or row.expires_at > now)
     ]
     read = read_times(session, unclaimed)
     unread = [row for row in unclaimed if row.sequence_number not in read]
@@ -232,7 +231,6 @@ def _build_payload(row: UnreadEventRow, envelope: dict[str, Any], now: datetime)
     )
 
 
-_PENDING_VALUES = frozenset(state.value for state in PENDING_STATES)
 _CHECKPOINT = func.coalesce(unread_mark.c.sequence_number, 0)
 # With `>`, this correlated subquery would read the inbox from its start. If retention or a restore
 # has left a gap here, the inbox counts as due, and `escalate` moves the checkpoint across the gap.
@@ -272,6 +270,7 @@ _NEXT_EVENTS = (
         agent_inbox.c.expires_at,
         agent_inbox.c.finished_at,
         agent_inbox.c.first_claimed_at,
+        agent_inbox.c.due_at,
     )
     .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
     .where(

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from datetime import datetime
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from sqlalchemy import ColumnElement, FromClause, Select, select
 from sqlalchemy.orm import Session
@@ -49,99 +49,41 @@ class IndexedEvent(Protocol):
     def due_at(self) -> datetime | None: ...
 
 
-class IndexedValues(NamedTuple):
-    """An `IndexedEvent` for callers that have no such row."""
-
-    recipient_id: bytes
-    sequence_number: int
-    project_id: bytes
-    rank: int
-    state: int
-    due_at: datetime | None
+Placement = tuple[IndexedEvent, int, datetime | None]
+"""An event, with the `state` and `due_at` that its row has after a change."""
 
 
-class LeasedEvent(Protocol):
-    """Any row with the columns that identify the lease of a claimed event."""
-
-    @property
-    def recipient_id(self) -> bytes: ...
-    @property
-    def sequence_number(self) -> int: ...
-    @property
-    def claim_expires_at(self) -> datetime | None: ...
+def add_entries(session: Session, events: Iterable[IndexedEvent]) -> None:
+    """Add the entries of new events."""
+    _insert_entries(session, [(event, event.state, event.due_at) for event in events])
 
 
-class ClaimableEvent(Protocol):
-    """Any row with the columns from which the entries of a claimable event follow."""
-
-    @property
-    def sequence_number(self) -> int: ...
-    @property
-    def project_id(self) -> bytes: ...
-    @property
-    def rank(self) -> int: ...
-    @property
-    def due_at(self) -> datetime | None: ...
+def delete_entries(session: Session, events: Iterable[IndexedEvent]) -> None:
+    """Delete the entries of events. Pass the values that their rows had before the change."""
+    current = [(event, event.state, event.due_at) for event in events]
+    _DELETE_QUEUED.defer(session, _queue_keys(current))
+    _DELETE_TIMERS.defer(session, _timer_keys(current))
+    _DELETE_LEASES.defer(
+        session,
+        [(e.recipient_id, at, e.sequence_number) for e, state, at in current if state == _CLAIMED],
+    )
 
 
-def add_entries(session: Session, events: Collection[IndexedEvent]) -> None:
-    """Add the entries of events. Pass the values that their rows have after the change."""
+def move_entries(session: Session, moves: Collection[Placement]) -> None:
+    """Replace the entries of events whose `state` or `due_at` changes."""
+    delete_entries(session, [event for event, _, _ in moves])
+    _insert_entries(session, moves)
+
+
+def _insert_entries(session: Session, events: Collection[Placement]) -> None:
     _INSERT_QUEUED.defer(session, _queue_keys(events))
     _INSERT_TIMERS.defer(session, _timer_keys(events))
     _INSERT_LEASES.defer(
         session,
         [
-            (e.recipient_id, e.due_at, e.sequence_number, e.project_id, e.rank)
-            for e in events
-            if e.state == _CLAIMED
-        ],
-    )
-
-
-def delete_entries(session: Session, events: Collection[IndexedEvent]) -> None:
-    """Delete the entries of events. Pass the values that their rows had before the change."""
-    _DELETE_QUEUED.defer(session, _queue_keys(events))
-    _DELETE_TIMERS.defer(session, _timer_keys(events))
-    _DELETE_LEASES.defer(
-        session,
-        [(e.recipient_id, e.due_at, e.sequence_number) for e in events if e.state == _CLAIMED],
-    )
-
-
-def move_to_leases(
-    session: Session, claims: Iterable[tuple[bytes, Iterable[ClaimableEvent], datetime]]
-) -> None:
-    """Do the same as `move_entries` for claims: a recipient id, its events and the lease's end."""
-    events = [(r, event, lease_end) for r, claimed, lease_end in claims for event in claimed]
-    state = State.CLAIMABLE.value
-    _DELETE_QUEUED.defer(
-        session, [(r, e.project_id, state, e.rank, e.sequence_number) for r, e, _ in events]
-    )
-    _DELETE_TIMERS.defer(
-        session, [(r, e.due_at, e.sequence_number) for r, e, _ in events if e.due_at is not None]
-    )
-    _INSERT_LEASES.defer(
-        session, [(r, end, e.sequence_number, e.project_id, e.rank) for r, e, end in events]
-    )
-
-
-def delete_leases(session: Session, events: Iterable[LeasedEvent]) -> None:
-    """Do the same as `delete_entries` for claimed events. It needs fewer columns, as acks do."""
-    _DELETE_LEASES.defer(
-        session, [(e.recipient_id, e.claim_expires_at, e.sequence_number) for e in events]
-    )
-
-
-def move_entries(
-    session: Session, events: Collection[IndexedEvent], state: int, due_at: datetime | None
-) -> None:
-    """Replace the entries of events whose rows all change to this `state` and `due_at`."""
-    delete_entries(session, events)
-    add_entries(
-        session,
-        [
-            IndexedValues(e.recipient_id, e.sequence_number, e.project_id, e.rank, state, due_at)
-            for e in events
+            (event.recipient_id, due_at, event.sequence_number, event.project_id, event.rank)
+            for event, state, due_at in events
+            if state == _CLAIMED
         ],
     )
 
@@ -187,19 +129,19 @@ def select_in_states(*states: State) -> Select[int]:
     )
 
 
-def _queue_keys(events: Iterable[IndexedEvent]) -> list[tuple[Any, ...]]:
+def _queue_keys(events: Iterable[Placement]) -> list[tuple[Any, ...]]:
     return [
-        (e.recipient_id, e.project_id, e.state, e.rank, e.sequence_number)
-        for e in events
-        if e.state not in _WITHOUT_QUEUE_ENTRY
+        (event.recipient_id, event.project_id, state, event.rank, event.sequence_number)
+        for event, state, _ in events
+        if state not in _WITHOUT_QUEUE_ENTRY
     ]
 
 
-def _timer_keys(events: Iterable[IndexedEvent]) -> list[tuple[Any, ...]]:
+def _timer_keys(events: Iterable[Placement]) -> list[tuple[Any, ...]]:
     return [
-        (e.recipient_id, e.due_at, e.sequence_number)
-        for e in events
-        if e.due_at is not None and e.state != _CLAIMED
+        (event.recipient_id, due_at, event.sequence_number)
+        for event, state, due_at in events
+        if due_at is not None and state != _CLAIMED
     ]
 
 

@@ -13,7 +13,8 @@ from datetime import datetime, timedelta
 from sqlalchemy import bindparam, insert, select
 from sqlalchemy.orm import Session
 
-from restante.inbox.rows import EndingEvent, join_content, select_by_pk
+from restante.inbox.rows import IS_LISTED, join_content, select_by_pk
+from restante.lifecycle import LockedEvent
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
@@ -23,7 +24,7 @@ from restante.storage.types import Instant
 
 
 def keep_payloads(
-    session: Session, agent: Principal, events: Iterable[EndingEvent], now: datetime
+    session: Session, agent: Principal, events: Iterable[LockedEvent], now: datetime
 ) -> None:
     """Copy the payloads of an agent's locked events before they are dropped. It adds no round trip."""
     seconds = {p.id: p.keep_payload_seconds for p in agent.allowed_projects(ScopeAction.CLAIM)}
@@ -55,9 +56,6 @@ _KEEP = CompiledStatement(
                 event_content.c.payload,
                 bindparam("until", type_=Instant),
             )
-        ).where(
-            agent_inbox.c.recipient_id == bindparam("recipient"),
-            agent_inbox.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-        ),
+        ).where(*IS_LISTED),
     )
 )

@@ -3,26 +3,35 @@
 Only the head of a key can be claimable or claimed. The other events wait behind it. The key's row
 serves as its lock. Publishing, redriving and ending the head take this lock, but claiming does not.
 Lock keys with `lock_keys` before locking any events.
+
+An event's position in its key is its `ordering_sequence`. Do not compare sequence numbers instead:
+an amended copy has a new sequence number, but can take over the position of its original.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import datetime
 from functools import cache
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, delete, select, update
+from sqlalchemy import Subquery, bindparam, delete, select, union_all, update
 from sqlalchemy.orm import Session
 
 from restante.inbox import indexes
-from restante.inbox.rows import WHERE_PK, primary_key, update_by_pk
-from restante.lifecycle import State
-from restante.notifications.notify import notify
+from restante.lifecycle import LockedEvent, State
 from restante.storage.mysql.statements import BulkDelete, BulkInsert, CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, blocked_event, inbox, ordering_key
+from restante.storage.tables.accounts import project
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    blocked_event,
+    inbox,
+    ordering_key,
+    queue_entry,
+)
+from restante.storage.types import not_null
 
 
 class FirstFenceRow(NamedTuple):
@@ -43,6 +52,14 @@ class BlockedEventRow(NamedTuple):
     state: int
     due_at: datetime | None
     claim_generation: int
+    ordering_sequence: int
+
+
+class NewHead(NamedTuple):
+    """An event that has become the head of its key. A claim's fence is the base plus its generation."""
+
+    row: BlockedEventRow | LockedEvent
+    fence_base: int
 
 
 @dataclass(slots=True)
@@ -61,32 +78,55 @@ class OrderingKey:
         """The row's primary key."""
         return self.recipient_id, self.project_id, self.key_hash
 
+    def remove_head(self, head: LockedEvent) -> None:
+        """Leave the key without a head. The next one gets higher fences than this one had."""
+        self.fence = max(self.fence, not_null(head.fence_base) + head.claim_generation)
+        self.head_sequence = None
+
 
 OrderingKeyId = tuple[bytes, bytes, bytes]
 """The primary key of an ordering key: recipient id, project id and key hash."""
 
 
+LockedKeys = Mapping[OrderingKeyId, OrderingKey]
+
+
+def key_id(event: Any) -> OrderingKeyId:
+    """Return the id of the ordering key of a row with `recipient_id`, `project_id` and `key_hash`."""
+    return event.recipient_id, event.project_id, event.key_hash
+
+
+def key_ids(events: Iterable[Any]) -> set[OrderingKeyId]:
+    """Return the `key_id` of each event that has an ordering key."""
+    return {key_id(event) for event in events if event.key_hash is not None}
+
+
 def lock_keys(
     session: Session,
-    key_ids: Collection[OrderingKeyId],
+    ids: Collection[OrderingKeyId],
     *,
     nowait: bool = False,
     skip_locked: bool = False,
 ) -> dict[OrderingKeyId, OrderingKey]:
     """Lock the keys that exist, in ascending order. `skip_locked` leaves out locked ones."""
     recipients: dict[tuple[bytes, bytes], list[bytes]] = defaultdict(list)
-    for recipient_id, project_id, key_hash in sorted(key_ids):
+    for recipient_id, project_id, key_hash in sorted(ids):
         recipients[project_id, key_hash].append(recipient_id)
     # One statement per key, in one round trip. With several keys in one statement, the database
     # may scan a small table and wait for other rows.
     results = _lock_statement(nowait=nowait, skip_locked=skip_locked).rows_for_each(
-        session, [{"recipients": recipients[p, k], "p": p, "k": k} for p, k in sorted(recipients)]
+        session,
+        [
+            {"recipients": recipient_ids, "project": project_id, "key": key_hash}
+            for (project_id, key_hash), recipient_ids in sorted(recipients.items())
+        ],
     )
-    return {row[:3]: OrderingKey(*row) for rows in results for row in rows}
+    keys = [OrderingKey(*row) for rows in results for row in rows]
+    return {key.id: key for key in keys}
 
 
 def lock_or_create_keys(
-    session: Session, key_ids: Collection[OrderingKeyId]
+    session: Session, ids: Collection[OrderingKeyId]
 ) -> dict[OrderingKeyId, OrderingKey]:
     """Lock these keys, and create those that are missing.
 
@@ -95,14 +135,14 @@ def lock_or_create_keys(
     because the key may have existed and issued fences in the history that was lost. They also start
     above the fences of every key that was pruned.
     """
-    keys = lock_keys(session, key_ids)
-    missing = sorted(set(key_ids) - keys.keys())
-    if missing:
-        rows = _FIRST_FENCES.rows(session, {"recipients": list({key_id[0] for key_id in missing})})
+    keys = lock_keys(session, ids)
+    if missing := [OrderingKey(*id_) for id_ in sorted(set(ids) - keys.keys())]:
+        recipient_ids = list({key.recipient_id for key in missing})
+        rows = _FIRST_FENCES.rows(session, {"recipients": recipient_ids})
         fences = {row.recipient_id: max(row.oldest_cursor, row.fence_floor) for row in rows}
-        created = {key_id: OrderingKey(*key_id, fence=fences[key_id[0]]) for key_id in missing}
-        _INSERT_KEYS.defer(session, [(*key_id, key.fence) for key_id, key in created.items()])
-        keys |= created
+        for key in missing:
+            key.fence, keys[key.id] = fences[key.recipient_id], key
+        _INSERT_KEYS.defer(session, [(*key.id, key.fence) for key in missing])
     return keys
 
 
@@ -131,52 +171,99 @@ def delete_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
     _DELETE_KEY.defer_merged(session, [_identify(key) for key in keys])
 
 
-def block_events(session: Session, waiting: Collection[tuple[OrderingKey, int]]) -> None:
-    """Queue events behind the heads of their keys. Each item is a key and a sequence number."""
-    _INSERT_BLOCKED.defer(session, [(*key.id, sequence) for key, sequence in waiting])
+def block_events(session: Session, events: Iterable[Any]) -> None:
+    """Queue events behind the heads of their keys, by their `ordering_sequence`."""
+    _INSERT_BLOCKED.defer(
+        session, [(*key_id(e), e.ordering_sequence, e.sequence_number) for e in events]
+    )
 
 
-def leave(session: Session, departures: Sequence[tuple[OrderingKey, int, int | None]]) -> None:
-    """Remove finished or quarantined events from their keys, and promote the next after each head.
+def advance_keys(
+    session: Session,
+    keys: LockedKeys,
+    *,
+    leaving: Sequence[LockedEvent],
+    joining: Sequence[LockedEvent],
+) -> list[NewHead]:
+    """Remove ended events from their keys, add redriven ones, and return the events to promote."""
+    vacated, unblocked = [], []
+    for event in leaving:
+        if (key := keys[key_id(event)]).head_sequence == event.sequence_number:
+            key.remove_head(event)
+            vacated.append(key)
+        else:
+            unblocked.append((*key.id, event.ordering_sequence))
+    _DELETE_BLOCKED.defer(session, unblocked)
+    heads = _take_successors(session, vacated)
+    for event in joining:
+        if (key := keys[key_id(event)]).head_sequence == event.sequence_number:
+            key.remove_head(event)  # It has held the key in quarantine, and stays its head.
+        if key.head_sequence is None:
+            heads.append(_make_head(key, event))
+            vacated.append(key)
+        else:
+            block_events(session, [event])
+    save_keys(session, vacated)
+    return heads
 
-    Each item is a key, the event's sequence number, and the last fence issued for the event or None
-    if it was never the head.
+
+def _take_successors(session: Session, keys: Sequence[OrderingKey]) -> list[NewHead]:
+    """Make the first blocked event of each key its head, if it has one."""
+    results = _NEXT_BLOCKED.rows_for_each(session, [_identify(key) for key in keys])
+    first = [(key, row) for key, rows in zip(keys, results, strict=True) for row in rows]
+    _DELETE_BLOCKED.defer(session, [(*key.id, row.ordering_sequence) for key, row in first])
+    return [_make_head(key, row) for key, row in first]
+
+
+def _make_head(key: OrderingKey, row: BlockedEventRow | LockedEvent) -> NewHead:
+    key.head_sequence = row.sequence_number
+    return NewHead(row, key.fence - row.claim_generation)
+
+
+def find_holding_projects(session: Session, project_ids: Collection[bytes]) -> set[bytes]:
+    """Return those projects in which a quarantined event stays the head of its key."""
+    if not project_ids:
+        return set()
+    query = select(project.c.project_id).filter_by(on_quarantine="hold")
+    return set(session.connection().scalars(query.where(project.c.project_id.in_(project_ids))))
+
+
+def select_open_positions(
+    recipient_id: bytes, project_id: bytes, key_hashes: Collection[bytes]
+) -> Subquery:
+    """Select `key_hash` and `ordering_sequence` of the events of some keys that are not final.
+
+    Every other position, up to the key's own `ordering_sequence`, is settled.
     """
-    heads = [(key, fence) for key, number, fence in departures if key.head_sequence == number]
-    waiting = [(*key.id, number) for key, number, _ in departures if key.head_sequence != number]
-    _DELETE_BLOCKED.defer(session, waiting)
-    successors = _NEXT_BLOCKED.rows_for_each(
-        session,
-        [
-            {"recipient": k.recipient_id, "project": k.project_id, "key": k.key_hash}
-            for k, _ in heads
-        ],
+    event, blocked, key = agent_inbox.c, blocked_event.c, ordering_key.c
+    is_head = (event.recipient_id == key.recipient_id) & (
+        event.sequence_number == key.head_sequence
     )
-    promoted: list[tuple[OrderingKey, BlockedEventRow]] = []
-    for (key, fence), rows in zip(heads, successors, strict=True):
-        key.fence = max(key.fence, fence or 0)
-        key.head_sequence = rows[0].sequence_number if rows else None
-        promoted += [(key, row) for row in rows]
-    _promote(session, promoted)
-    save_keys(session, [key for key, _ in heads])
-
-
-def _promote(session: Session, events: Sequence[tuple[OrderingKey, BlockedEventRow]]) -> None:
-    """Make waiting events claimable, with fences above all that their keys have issued."""
-    _DELETE_BLOCKED.defer(session, [(*key.id, row.sequence_number) for key, row in events])
-    _PROMOTE.defer_merged(
-        session,
-        [{**primary_key(row), "base": key.fence - row.claim_generation} for key, row in events],
-    )
-    indexes.delete_entries(session, [row for _, row in events])
-    indexes.add_entries(session, [row._replace(state=State.CLAIMABLE) for _, row in events])
-    for key, _ in events:
-        notify(session, key.recipient_id, key.project_id)
+    parts = {
+        blocked_event: select(blocked.key_hash, blocked.ordering_sequence),
+        queue_entry: indexes.select_events(
+            queue_entry, event.key_hash, event.ordering_sequence
+        ).where(queue_entry.c.state == State.QUARANTINED.value),
+        ordering_key: select(key.key_hash, event.ordering_sequence)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .join_from(ordering_key, agent_inbox, is_head)
+        .where(event.state != State.QUARANTINED.value),
+    }
+    return union_all(
+        *(
+            query.where(
+                table.c.recipient_id == recipient_id,
+                table.c.project_id == project_id,
+                query.selected_columns.key_hash.in_(key_hashes),
+            )
+            for table, query in parts.items()
+        )
+    ).subquery()
 
 
 def _identify(key: OrderingKey) -> dict[str, Any]:
     """Return the parameters for `_IS_KEY`."""
-    return {"r": key.recipient_id, "p": key.project_id, "k": key.key_hash}
+    return {"recipient": key.recipient_id, "project": key.project_id, "key": key.key_hash}
 
 
 @cache
@@ -185,8 +272,8 @@ def _lock_statement(*, nowait: bool, skip_locked: bool) -> CompiledStatement[tup
         select(*(ordering_key.c[column.name] for column in fields(OrderingKey)))
         .where(
             ordering_key.c.recipient_id.in_(bindparam("recipients", expanding=True)),
-            ordering_key.c.project_id == bindparam("p"),
-            ordering_key.c.key_hash == bindparam("k"),
+            ordering_key.c.project_id == bindparam("project"),
+            ordering_key.c.key_hash == bindparam("key"),
         )
         .with_for_update(nowait=nowait, skip_locked=skip_locked)
     )
@@ -195,11 +282,6 @@ def _lock_statement(*, nowait: bool, skip_locked: bool) -> CompiledStatement[tup
 _INSERT_KEYS = BulkInsert(ordering_key, "recipient_id", "project_id", "key_hash", "fence")
 _INSERT_BLOCKED = BulkInsert(blocked_event, *blocked_event.c.keys())
 _DELETE_BLOCKED = BulkDelete(blocked_event)
-_PROMOTE = CompiledStatement(
-    update_by_pk()
-    .where(*WHERE_PK)
-    .values(state=State.CLAIMABLE.value, fence_base=bindparam("base"))
-)
 _NEXT_BLOCKED = CompiledStatement(
     indexes.select_events(blocked_event, *(agent_inbox.c[name] for name in BlockedEventRow._fields))
     .where(
@@ -207,7 +289,7 @@ _NEXT_BLOCKED = CompiledStatement(
         blocked_event.c.project_id == bindparam("project"),
         blocked_event.c.key_hash == bindparam("key"),
     )
-    .order_by(blocked_event.c.sequence_number)
+    .order_by(blocked_event.c.ordering_sequence)
     .limit(1)
     # The key is already locked. A locking read sees current rows under REPEATABLE READ too.
     .with_for_update(),
@@ -221,9 +303,9 @@ _FIRST_FENCES = CompiledStatement(
     FirstFenceRow,
 )
 _IS_KEY = (
-    ordering_key.c.recipient_id == bindparam("r"),
-    ordering_key.c.project_id == bindparam("p"),
-    ordering_key.c.key_hash == bindparam("k"),
+    ordering_key.c.recipient_id == bindparam("recipient"),
+    ordering_key.c.project_id == bindparam("project"),
+    ordering_key.c.key_hash == bindparam("key"),
 )
 _DELETE_KEY = CompiledStatement(delete(ordering_key).where(*_IS_KEY))
 _UPDATE_KEY = update(ordering_key).where(*_IS_KEY)

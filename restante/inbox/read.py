@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
-from restante.inbox import failures, rows
+from restante.inbox import failures, rows, timeline
 from restante.inbox.answers import load_answered_by
 from restante.inbox.envelope import SerializableEventRow, serialize_event
 from restante.inbox.read_marks import Mark
@@ -29,13 +29,6 @@ from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 from restante.storage.transaction import RetryTransaction
 
 SCAN_BATCH_SIZE = 500
-
-
-class ExpiringEventRow(Protocol):
-    """An event from any table. Columns that only some tables have are read with `getattr`."""
-
-    @property
-    def expires_at(self) -> datetime | None: ...
 
 
 class PageEventRow(SerializableEventRow, Protocol):
@@ -138,7 +131,7 @@ def read_event(session: Session, agent: Principal, event_id: bytes) -> bytes:
 
 def serialize_event_detail(session: Session, event: rows.LocatedEvent, now: datetime) -> bytes:
     """Serialise an event as JSON, with its result, progress, last error and timeline."""
-    state = effective_row_state(event.row, event.state, now)
+    state = effective_state(event.row, now)
     payload = event.row.payload if state not in (State.COMPLETED, State.QUARANTINED) else None
     result = getattr(event.row, "result", None)
     progress = getattr(event.row, "progress", None)
@@ -161,25 +154,25 @@ def serialize_event_detail(session: Session, event: rows.LocatedEvent, now: date
     )
 
 
-def expiry_reason(row: ExpiringEventRow, state: State) -> str | None:
+def expiry_reason(row: object, state: State) -> str | None:
     """Return why an event expired, `retention` or `expires_at`, or None if it did not."""
     return (getattr(row, "reason", None) or "expires_at") if state is State.EXPIRED else None
 
 
 def _timeline(session: Session, event: rows.LocatedEvent, state: State) -> list[dict[str, Any]]:
     """Return the stored timeline with an entry for the expiry, which only the row records."""
-    row, entries = event.row, failures.load_timeline(session, event.event_id)
+    row, entries = event.row, timeline.load_timeline(session, event.event_id)
     if state is not State.EXPIRED:
         return entries
     expiry = {
         "at": format_timestamp(row.finished_at or row.expires_at),
-        "kind": failures.TimelineKind.EXPIRED,
+        "kind": timeline.TimelineKind.EXPIRED,
         "generation": getattr(row, "claim_generation", 0),
         "consumer": None,
         "reason": expiry_reason(row, state),
     }
     return sorted(
-        [*entries, expiry], key=lambda entry: entry["kind"] == failures.TimelineKind.REPUBLISHED
+        [*entries, expiry], key=lambda entry: entry["kind"] == timeline.TimelineKind.REPUBLISHED
     )
 
 
@@ -199,17 +192,6 @@ class _RowWithDefaults:
 _DEFAULTS = {"attempts": 0, "redriven": False}
 
 
-def effective_row_state(row: ExpiringEventRow, state: State, now: datetime) -> State:
-    """Return the effective state of a row from any of the three event tables."""
-    return effective_state(
-        state,
-        now,
-        claim_expires_at=getattr(row, "claim_expires_at", None),
-        expires_at=row.expires_at,
-        due_at=getattr(row, "due_at", None),
-    )
-
-
 def _scan_page(
     session: Session, recipient_id: bytes, request: ReadRequest, after: int, now: datetime
 ) -> tuple[list[PageEventRow], int, bool]:
@@ -226,8 +208,7 @@ def _scan_page(
         )
         for row in rows:
             matches = row.project_id in projects and not (
-                request.open_only
-                and effective_row_state(row, State(row.state), now) in FINAL_STATES
+                request.open_only and effective_state(row, now) in FINAL_STATES
             )
             if matches and (len(page_rows) == request.limit or (page_rows and size > PAGE_BYTES)):
                 return page_rows, cursor, True
@@ -261,7 +242,7 @@ def _serialize_page(
         content = contents.get(row.sequence_number)
         if content is None:
             continue  # It was just archived. The caller's cursor check detects that.
-        state = effective_row_state(row, State(row.state), now)
+        state = effective_state(row, now)
         payload = None if state in _WITHOUT_PAYLOAD else content.payload
         events.append(serialize_event(row, content.envelope, payload, status=state))
     return events
@@ -278,7 +259,6 @@ _SCAN = (
         agent_inbox.c.attempts,
         agent_inbox.c.max_attempts,
         agent_inbox.c.ordering_sequence,
-        agent_inbox.c.claim_expires_at,
         agent_inbox.c.available_at,
         agent_inbox.c.not_before,
         agent_inbox.c.expires_at,

@@ -1,8 +1,5 @@
 """Tell a producer that its event has ended: send a delivery report, and wake waiting requests.
 
-Every transaction that ends an event must call this module while it holds the lock of the event's
-options, which `waiting` changes.
-
 A report is a follow-up event. It is appended just before the commit of the transaction that ended
 the original event. That locks the recipient's inbox row later than the lock order allows. If this
 causes a deadlock, the transaction is retried. Acks are too frequent for that, so they lock the
@@ -12,12 +9,10 @@ inbox beforehand (see `leasing.report_locks`).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.context import context
@@ -25,13 +20,11 @@ from restante.inbox.answers import AnsweredBy
 from restante.inbox.envelope import EventOptions
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
-from restante.inbox.rows import EndingEvent, lock_contents
-from restante.lifecycle import STATUS_BY_STATE, State, Status
+from restante.lifecycle import STATUS_BY_STATE, LockedEvent, State, Status
 from restante.notifications.notify import notify_outcome
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-from restante.storage.tables.accounts import principal
-from restante.storage.transaction import TransactionLocal, before_commit
+from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit
 
 EVENT_TYPE = "delivery_report"
 SERVER_PRODUCER = {"kind": "server", "id": "restante", "name": "restante", "signed": False}
@@ -51,15 +44,6 @@ class ReportedEventRow(Protocol):
     def project_id(self) -> bytes: ...
 
 
-class ReportContentRow(Protocol):
-    """The envelope and options that decide whether a report is sent, and where."""
-
-    @property
-    def envelope(self) -> bytes: ...
-    @property
-    def options(self) -> bytes | None: ...
-
-
 def append_before_commit(session: Session, event: NewEvent) -> None:
     """Append an event just before the commit, unless its recipient has been removed."""
     _FOLLOW_UPS.setdefault(session, []).append(event)
@@ -74,67 +58,36 @@ def count_follow_ups(session: Session, project_id: bytes | None = None) -> Count
 
 def _write_follow_ups(session: Session) -> None:
     events = _FOLLOW_UPS.pop(session) or []
-    existing = set(
-        session.connection()
-        .execute(
-            select(principal.c.principal_id).where(
-                principal.c.principal_id.in_(sorted({e.recipient_id for e in events})),
-                principal.c.status != "removed",
-            )
-        )
-        .scalars()
-    )
-    events = [e for e in events if e.recipient_id in existing]
-    if not events:
-        return
-    heads = {r: row.head for r, row in lock_inboxes(session, existing).items()}
-    append(session, events, heads, max(e.available_at for e in events))
+    inboxes = lock_inboxes(session, {event.recipient_id for event in events})
+    heads = {recipient_id: row.head for recipient_id, row in inboxes.items() if not row.closed}
+    if any(event.claim_only and event.recipient_id not in heads for event in events):
+        raise RetryTransaction  # The chosen agent has just been removed. The retry chooses another.
+    if events := [event for event in events if event.recipient_id in heads]:
+        append(session, events, heads, max(event.available_at for event in events))
 
 
-def send_report(
-    session: Session, row: EndingEvent, state: State, now: datetime, *, reason: str | None
-) -> None:
-    """Wake the requests that wait for an event, and send a report if its producer asked for one."""
-    send_reports(session, [row], state, now, reason=reason)
-
-
-def send_reports(
+def report_outcome(
     session: Session,
-    rows: Sequence[EndingEvent],
+    row: LockedEvent,
     state: State,
     now: datetime,
     *,
     reason: str | None,
+    result: bytes | None,
+    answered_by: AnsweredBy | None,
 ) -> None:
-    """Do the work of `send_report` for several events, with one round trip."""
-    for row, content in zip(rows, lock_contents(session, rows), strict=True):
-        send_report_with_content(session, row, content, state, now, reason=reason)
-
-
-def send_report_with_content(
-    session: Session,
-    row: ReportedEventRow,
-    content: ReportContentRow,
-    state: State,
-    now: datetime,
-    *,
-    reason: str | None,
-    result: bytes | None = None,
-    answered_by: AnsweredBy | None = None,
-) -> None:
-    """Do the work of `send_report`, with the envelope and options already loaded and locked.
+    """Wake the requests that wait for an event, and send a report if its producer asked for one.
 
     `result` is the JSON text of an ack's result. The report contains it byte for byte.
     """
-    status, options = STATUS_BY_STATE[state], EventOptions.load(content.options)
+    status, options = STATUS_BY_STATE[state], EventOptions.load(row.options)
     if options.awaited:
         notify_outcome(session, row.event_id)
-    if status not in options.report:
-        return
-    fields = {} if answered_by is None else {"answered_by": answered_by}
-    queue_report(
-        session, row, content.envelope, status, now, reason=reason, result=result, **fields
-    )
+    if status in options.report:
+        fields = {} if answered_by is None else {"answered_by": answered_by}
+        queue_report(
+            session, row, row.envelope, status, now, reason=reason, result=result, **fields
+        )
 
 
 def queue_report(

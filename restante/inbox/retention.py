@@ -16,7 +16,7 @@ from sqlalchemy import bindparam, delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.inbox import indexes, ordering, reports, search_index, transitions
+from restante.inbox import indexes, locks, ordering, search_index, transitions
 from restante.inbox.page_size import (
     CONTENT_COLUMNS,
     fit_page,
@@ -27,8 +27,7 @@ from restante.inbox.page_size import (
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.read_marks import read_times
 from restante.inbox.rows import StoredEventRow, select_by_pk
-from restante.inbox.transitions import emit_finished
-from restante.lifecycle import FINAL_STATES, PENDING_STATES, State
+from restante.lifecycle import FINAL_STATES, PENDING_STATES, State, Trigger, effective_state
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import tenant
@@ -124,12 +123,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
         select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
     ).scalar_one()
     candidates = connection.execute(
-        select(
-            agent_inbox.c.recipient_id,
-            agent_inbox.c.sequence_number,
-            agent_inbox.c.project_id,
-            agent_inbox.c.key_hash,
-        )
+        select(*locks.LOCATION_COLUMNS)
         .where(
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.sequence_number <= oldest_cursor,
@@ -145,28 +139,12 @@ def archive(session: Session, recipient_id: bytes) -> int:
     candidates = candidates[
         : _count_fitting(session, recipient_id, [row.sequence_number for row in candidates])
     ]
-    key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}
-    keys = ordering.lock_keys(session, key_ids) if key_ids else {}
-    rows = connection.execute(
-        select_by_pk(*transitions.TRANSITION_COLUMNS)
-        .where(
-            agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.sequence_number.in_([row.sequence_number for row in candidates]),
-        )
-        .order_by(agent_inbox.c.sequence_number)
-        .with_for_update(skip_locked=True)
-    ).all()
-    now = database_now(session)
-    unsettled = [row for row in rows if row.state in _PENDING_VALUES and not row.redriven]
-    transitions.leave_ordering_keys(session, unsettled, keys)
-    reports.send_reports(session, unsettled, State.EXPIRED, now, reason=REASON)
-    for row in unsettled:
-        emit_finished(session, row, State.EXPIRED, reason=REASON)
-    moved = [row.sequence_number for row in rows if row.state in _FINAL_VALUES or row in unsettled]
-    if moved:
-        _move_to_archive(
-            session, recipient_id, moved, {row.sequence_number for row in unsettled}, keys, now
-        )
+    locked = locks.lock_events(session, candidates, skip_locked=True)
+    changes = transitions.apply_trigger(session, locked, Trigger.RETENTION, note=REASON)
+    expired = {change.row.sequence_number for change in changes}
+    final = locked.where(lambda row: effective_state(row, locked.now) in FINAL_STATES)
+    if moved := sorted(expired.union(row.sequence_number for row in final.rows.values())):
+        _move_to_archive(session, recipient_id, moved, expired, locked.keys, locked.now)
     return len(moved)
 
 
@@ -227,12 +205,7 @@ _DUE_INBOXES = CompiledStatement(
 
 def _select_oldest_events(recipient_id: bytes, oldest_cursor: int) -> Any:
     return (
-        select(
-            agent_inbox.c.sequence_number,
-            agent_inbox.c.state,
-            agent_inbox.c.available_at,
-            agent_inbox.c.claim_expires_at,
-        )
+        select(agent_inbox.c.sequence_number, agent_inbox.c.state, agent_inbox.c.available_at)
         .where(
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.sequence_number > oldest_cursor,
@@ -273,7 +246,7 @@ def _move_to_archive(
     recipient_id: bytes,
     numbers: Sequence[int],
     unsettled: set[int],
-    keys: transitions.LockedKeys,
+    keys: ordering.LockedKeys,
     now: datetime,
 ) -> None:
     connection = session.connection()
@@ -285,11 +258,7 @@ def _move_to_archive(
             event_content.c.result,
             event_content.c.progress,
         )
-        .join(
-            event_content,
-            (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-            & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
-        )
+        .join(event_content, indexes.is_event_of(event_content))
         .where(
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.sequence_number.in_(numbers),
@@ -306,7 +275,7 @@ def _move_to_archive(
             for row in rows
         ],
     )
-    with_key = [(r, keys.get(transitions.ordering_key_id(r))) for r in rows if r.key_hash]
+    with_key = [(r, keys.get(ordering.key_id(r))) for r in rows if r.key_hash]
     idle = [key for row, key in with_key if key and key.ordering_sequence == row.ordering_sequence]
     ordering.mark_idle(session, idle, now)
     indexes.delete_entries(session, rows)
@@ -327,7 +296,7 @@ def _build_archive_row(
         "recipient_id": row.recipient_id,
         "sequence_number": number,
         "project_id": row.project_id,
-        "state": State.EXPIRED if expired_by_retention else row.state,
+        "state": row.state,
         "attempts": getattr(row, "attempts", 0),
         "max_attempts": row.max_attempts,
         "claim_generation": getattr(row, "claim_generation", 0),
@@ -335,7 +304,7 @@ def _build_archive_row(
         "available_at": row.available_at,
         "first_claimed_at": getattr(row, "first_claimed_at", None),
         "expires_at": row.expires_at,
-        "finished_at": now if expired_by_retention else row.finished_at,
+        "finished_at": row.finished_at,
         "archived_at": now,
         "cancel_requested": getattr(row, "cancel_requested", False),
         "redriven": getattr(row, "redriven", False),

@@ -1,4 +1,4 @@
-"""Find, lock and update the rows of events.
+"""Find events, and build the statements that address their rows.
 
 Statements that lock or update events force the index of the key that they search by. If an inbox is
 small or its statistics are old, the optimiser may otherwise pick another index that starts with the
@@ -9,21 +9,19 @@ recipient. It would then lock all rows of the inbox and wait for other transacti
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cache
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
-from sqlalchemy import Select, Update, bindparam, select, update
+from sqlalchemy import ColumnElement, Select, Table, Update, bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.inbox import indexes
 from restante.inbox.page_size import without_columns
 from restante.lifecycle import State
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
@@ -34,24 +32,6 @@ from restante.storage.tables.inbox import (
 
 _BY_PK = "FORCE INDEX (PRIMARY)"
 _BY_EVENT_ID = "FORCE INDEX (uq_restante_agent_inbox_event_id)"
-_MAX_LISTED = 500  # MariaDB turns an IN list of 1,000 values into a join.
-
-
-class EnvelopeRow(NamedTuple):
-    """The envelope, options and tenant of an event."""
-
-    envelope: bytes
-    options: bytes | None
-    tenant_id: bytes
-
-
-class ContentRow(NamedTuple):
-    """The envelope and options of an event, with its position."""
-
-    recipient_id: bytes
-    sequence_number: int
-    envelope: bytes
-    options: bytes | None
 
 
 class EventPosition(Protocol):
@@ -61,92 +41,6 @@ class EventPosition(Protocol):
     def recipient_id(self) -> bytes: ...
     @property
     def sequence_number(self) -> int: ...
-
-
-class EndingEvent(EventPosition, Protocol):
-    """Any row with the columns needed to report the end of an event and free its ordering key."""
-
-    @property
-    def event_id(self) -> bytes: ...
-    @property
-    def project_id(self) -> bytes: ...
-    @property
-    def claim_generation(self) -> int: ...
-    @property
-    def key_hash(self) -> bytes | None: ...
-    @property
-    def fence_base(self) -> int | None: ...
-    @property
-    def claim_only(self) -> bool: ...
-    @property
-    def has_task(self) -> bool: ...
-
-
-class LockedEventRow(NamedTuple):
-    """A locked event with the columns in `transitions.TRANSITION_COLUMNS`."""
-
-    recipient_id: bytes
-    sequence_number: int
-    event_id: bytes
-    project_id: bytes
-    state: int
-    rank: int
-    attempts: int
-    max_attempts: int
-    releases: int
-    claim_generation: int
-    claim_expires_at: datetime | None
-    claimed_at: datetime | None
-    claim_ended_by: int
-    consumer: str | None
-    key_hash: bytes | None
-    fence_base: int | None
-    available_at: datetime
-    first_claimed_at: datetime | None
-    not_before: datetime | None
-    expires_at: datetime | None
-    due_at: datetime | None
-    finished_at: datetime | None
-    cancel_requested: bool
-    redriven: bool
-    claim_only: bool
-    has_task: bool
-
-
-class SettleRow(NamedTuple):
-    """An event with the columns that any settlement needs, and the database's time."""
-
-    recipient_id: bytes
-    sequence_number: int
-    event_id: bytes
-    project_id: bytes
-    state: int
-    rank: int
-    attempts: int
-    max_attempts: int
-    releases: int
-    claim_generation: int
-    claim_expires_at: datetime | None
-    claimed_at: datetime | None
-    claim_ended_by: int
-    consumer: str | None
-    key_hash: bytes | None
-    fence_base: int | None
-    available_at: datetime
-    first_claimed_at: datetime | None
-    not_before: datetime | None
-    expires_at: datetime | None
-    due_at: datetime | None
-    finished_at: datetime | None
-    cancel_requested: bool
-    redriven: bool
-    claim_only: bool
-    has_task: bool
-    options: bytes | None
-    now: datetime
-
-
-LockedEvent = LockedEventRow | SettleRow
 
 
 class StoredEventRow(Protocol):
@@ -192,39 +86,12 @@ def primary_key(row: EventPosition) -> dict[str, Any]:
     return {"recipient": row.recipient_id, "number": row.sequence_number}
 
 
-def update_event(session: Session, row: indexes.IndexedEvent, columns: Mapping[str, Any]) -> None:
-    """Update columns of a locked event, and its entries if `state` or `due_at` changes.
-
-    `row` must have the event's current values.
-    """
-    session.connection().execute(_UPDATE, {**primary_key(row), **columns})
-    state, due_at = columns.get("state", row.state), columns.get("due_at", row.due_at)
-    if (state, due_at) != (row.state, row.due_at):
-        indexes.move_entries(session, [row], state, due_at)
-
-
-def load_envelope(session: Session, row: EventPosition) -> EnvelopeRow:
-    """Load an event's envelope, options and tenant id."""
-    (content,) = _CONTENT.rows(session, primary_key(row))
-    return content
-
-
-def lock_contents(session: Session, rows: Sequence[EventPosition]) -> list[ContentRow]:
-    """Lock and return the envelope and options of locked events, in the same order."""
-    numbers: dict[bytes, list[int]] = defaultdict(list)
-    for row in rows:
-        numbers[row.recipient_id].append(row.sequence_number)
-    chunks = [
-        {"recipient": recipient_id, "numbers": listed[start : start + _MAX_LISTED]}
-        for recipient_id, listed in numbers.items()
-        for start in range(0, len(listed), _MAX_LISTED)
-    ]
-    found = {
-        (content.recipient_id, content.sequence_number): content
-        for contents in _LOCK_CONTENTS.rows_for_each(session, chunks)
-        for content in contents
-    }
-    return [found[row.recipient_id, row.sequence_number] for row in rows]
+def is_listed(table: Table) -> tuple[ColumnElement[bool], ...]:
+    """Build the conditions for the rows of the inbox `recipient` with the sequence `numbers`."""
+    return (
+        table.c.recipient_id == bindparam("recipient"),
+        table.c.sequence_number.in_(bindparam("numbers", expanding=True)),
+    )
 
 
 def join_content(query: Select[Any]) -> Select[Any]:
@@ -235,29 +102,10 @@ def join_content(query: Select[Any]) -> Select[Any]:
     )
 
 
-_LOCK_CONTENTS = CompiledStatement(
-    select(*(event_content.c[name] for name in ContentRow._fields))
-    .with_hint(event_content, _BY_PK, "mysql")
-    .where(
-        event_content.c.recipient_id == bindparam("recipient"),
-        event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-    )
-    .with_for_update(),
-    ContentRow,
-)
+IS_LISTED = is_listed(agent_inbox)
 WHERE_PK = (
     agent_inbox.c.recipient_id == bindparam("recipient"),
     agent_inbox.c.sequence_number == bindparam("number"),
-)
-_UPDATE = update_by_pk().where(*WHERE_PK)
-_CONTENT = CompiledStatement(
-    select(event_content.c.envelope, event_content.c.options, inbox.c.tenant_id)
-    .join(inbox, inbox.c.recipient_id == event_content.c.recipient_id)
-    .where(
-        event_content.c.recipient_id == bindparam("recipient"),
-        event_content.c.sequence_number == bindparam("number"),
-    ),
-    EnvelopeRow,
 )
 
 
@@ -283,11 +131,7 @@ _LIVE = (
         event_content.c.result,
         event_content.c.progress,
     )
-    .join(
-        event_content,
-        (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-        & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
-    )
+    .join(event_content, indexes.is_event_of(event_content))
     .where(agent_inbox.c.event_id == bindparam("event"))
 )
 _SCHEDULED = select(scheduled_event).where(scheduled_event.c.event_id == bindparam("event"))
@@ -296,9 +140,7 @@ _ARCHIVED = select(archived_event).where(archived_event.c.event_id == bindparam(
 _ENVELOPES: tuple[Select[Any], ...] = (
     select(scheduled_event.c.event_id, scheduled_event.c.project_id, scheduled_event.c.envelope),
     select(agent_inbox.c.event_id, agent_inbox.c.project_id, event_content.c.envelope).join(
-        event_content,
-        (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-        & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
+        event_content, indexes.is_event_of(event_content)
     ),
     select(archived_event.c.event_id, archived_event.c.project_id, archived_event.c.envelope),
 )

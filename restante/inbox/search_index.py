@@ -5,7 +5,7 @@ records in `search_mark` how far it got. Sequence numbers follow commit order, s
 event. Searches read the events above that mark from the inbox itself.
 
 Claims, releases and acks do not write the index either, so the job also compares the open events
-with their entries. The rarer transitions call `store_state`.
+with their entries. The rarer transitions call `store_states`.
 """
 
 from __future__ import annotations
@@ -211,9 +211,10 @@ def _replace_state(session: Session, event_ids: Sequence[bytes], old: int, new: 
     return len(unchanged)
 
 
-def store_state(session: Session, event_id: bytes, state: State) -> None:
-    """Store the new state of a locked event, if it is indexed. This adds no round trip."""
-    _STORE_STATE.defer(session, {"event": event_id, "new_state": _indexed_state(state.value)})
+def store_states(session: Session, event_ids: Mapping[State, list[bytes]]) -> None:
+    """Store the new states of those locked events that are indexed. This adds no round trip."""
+    for state, listed in event_ids.items():
+        _STORE_STATE.defer(session, {"events": listed, "new_state": _indexed_state(state.value)})
 
 
 def erase_keys(session: Session, recipient_id: bytes, event_id: bytes) -> None:
@@ -297,6 +298,7 @@ _BY_PK = "FORCE INDEX (PRIMARY)"
 _INSERT_ENTRIES = BulkInsert(search_entry, *search_entry.c.keys())
 _STORE_STATE = CompiledStatement(
     update(search_entry)
-    .where(search_entry.c.event_id == bindparam("event"))
+    .with_hint(_BY_PK, dialect_name="mysql")
+    .where(search_entry.c.event_id.in_(bindparam("events", expanding=True)))
     .values(state=bindparam("new_state"))
 )

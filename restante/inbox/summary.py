@@ -78,7 +78,7 @@ def next_poll_ms(
 
 
 class InboxStateRow(NamedTuple):
-    """The fixed columns of the inbox query. A varying number of counts follows them."""
+    """A row of the inbox query. Every row has the `counts` of all projects of all inboxes."""
 
     recipient_id: bytes
     epoch: bytes
@@ -94,9 +94,7 @@ class InboxStateRow(NamedTuple):
     stream_seen_at: datetime | None
     now: datetime
     due_recipient_id: bytes | None
-
-
-_FIXED_COLUMNS = len(InboxStateRow._fields)
+    counts: tuple[int, ...]
 
 
 class CursorBounds(Protocol):
@@ -163,13 +161,13 @@ def refresh_summary(
     session: Session, agent: Principal, projects: Sequence[Project]
 ) -> InboxSummary:
     """Run an inbox's due timers and return its summary. Raises NotFound if there is no such inbox."""
-    return refresh_summaries(session, [SummaryQuery(agent.id, projects)])[0]
+    return refresh_summaries(session, [SummaryQuery(agent.id, projects)])[agent.id]
 
 
 def refresh_summaries(
     session: Session, queries: Sequence[SummaryQuery], *, nowait: bool = True
-) -> list[InboxSummary]:
-    """Do the work of `refresh_summary` for several inboxes. Without due timers, it takes one query.
+) -> dict[bytes, InboxSummary]:
+    """Do the work of `refresh_summary` by recipient id. Without due timers, it takes one query.
 
     With `nowait`, scheduled events stay scheduled for now if a publisher has locked their inbox.
     """
@@ -188,18 +186,25 @@ def refresh_summaries(
         rows = _summary_statement(len(counted)).rows(session, values)
         if len(rows) < len(queries):
             raise NotFound
-        due_id = rows[0][_FIXED_COLUMNS - 1]
+        states = [_split_row(row) for row in rows]
+        due_id = states[0].due_recipient_id
         if due_id is None:
             break
         values["unchecked"].remove(due_id)
         if not timers.run_due(session, due_id, nowait=nowait) and not values["unchecked"]:
             break
-    states = {row[0]: InboxStateRow._make(row[:_FIXED_COLUMNS]) for row in rows}
-    counts = iter(rows[0][_FIXED_COLUMNS:])
-    return [
-        _build_summary(session, states[q.recipient_id], [(p, next(counts)) for p in q.projects])
-        for q in queries
-    ]
+    by_id, counts = {row.recipient_id: row for row in states}, iter(states[0].counts)
+    return {
+        query.recipient_id: _build_summary(
+            session, by_id[query.recipient_id], [(p, next(counts)) for p in query.projects]
+        )
+        for query in queries
+    }
+
+
+def _split_row(row: tuple[Any, ...]) -> InboxStateRow:
+    fixed = len(InboxStateRow._fields) - 1
+    return InboxStateRow._make((*row[:fixed], row[fixed:]))
 
 
 def _build_summary(
@@ -376,5 +381,5 @@ class InitialState:
 def load_initial_state(session: Session, principal: Principal) -> InitialState:
     """Run an inbox's due timers and return its state. Raises NotFound if there is no such inbox."""
     query = SummaryQuery(principal.id, principal.require_any(ScopeAction.READ))
-    (summary,) = refresh_summaries(session, [query], nowait=False)
+    summary = refresh_summaries(session, [query], nowait=False)[query.recipient_id]
     return InitialState(summary.now, summary.epoch.hex(), summary.head, summary.claimable())

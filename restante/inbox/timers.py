@@ -13,18 +13,14 @@ from datetime import datetime
 from sqlalchemy import ColumnElement, Select, Table, delete, func, select, union_all
 from sqlalchemy.orm import Session
 
-from restante.inbox import failures, indexes, ordering, transitions
-from restante.inbox.failures import TimelineKind
+from restante.inbox import failures, indexes, locks, ordering, transitions
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
-from restante.inbox.rows import LockedEvent, LockedEventRow, select_by_event_id, select_by_pk
-from restante.instrumentation import EngineMetric, MetricSource, record_metric
-from restante.lifecycle import State
+from restante.lifecycle import LockedEvent, State, Trigger, has_passed
 from restante.storage.clock import database_now
 from restante.storage.group_commit import RunSeparately
 from restante.storage.tables.inbox import (
-    agent_inbox,
     inbox,
     lease_entry,
     scheduled_event,
@@ -58,24 +54,10 @@ def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> i
 def end_retry_delays(session: Session, event_ids: Collection[bytes]) -> int:
     """Make those of these events claimable that wait for a retry, and return how many.
 
-    Events that are locked, have expired or are in any other state are left alone.
+    Events that are locked or in any other state are left alone.
     """
-    if not event_ids:
-        return 0
-    locked = session.connection().execute(
-        select_by_event_id(*transitions.TRANSITION_COLUMNS)
-        .where(agent_inbox.c.event_id.in_(sorted(event_ids)))
-        .with_for_update(skip_locked=True)
-    )
-    events, now = list(map(LockedEventRow._make, locked)), database_now(session)
-    delayed = [
-        row
-        for row in events
-        if row.state == State.DELAYED and (row.expires_at is None or row.expires_at > now)
-    ]
-    for row in delayed:
-        transitions.requeue(session, row, now, until=None)
-    return len(delayed)
+    locked = locks.lock_events(session, locks.locate_events(session, event_ids), skip_locked=True)
+    return len(transitions.apply_trigger(session, locked, Trigger.RETRY))
 
 
 def due_inboxes(
@@ -216,13 +198,7 @@ def _run_batch(session: Session, recipient_id: bytes) -> int:
     now = database_now(session)
     due = union_all(
         *(
-            indexes.select_events(
-                entries,
-                agent_inbox.c.recipient_id,
-                agent_inbox.c.sequence_number,
-                agent_inbox.c.project_id,
-                agent_inbox.c.key_hash,
-            )
+            indexes.select_events(entries, *locks.LOCATION_COLUMNS)
             .with_hint(entries, "FORCE INDEX (PRIMARY)", "mysql")
             .where(entries.c.recipient_id == recipient_id, entries.c.due_at <= now)
             .order_by(entries.c.due_at)
@@ -236,60 +212,19 @@ def _run_batch(session: Session, recipient_id: bytes) -> int:
     if not candidates:
         return 0
     _leave_group_if_many(session, len(candidates))
-    key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}
-    keys = ordering.lock_keys(session, key_ids, skip_locked=True) if key_ids else {}
-    numbers = [
-        row.sequence_number
-        for row in candidates
-        if row.key_hash is None or transitions.ordering_key_id(row) in keys
-    ]
-    moved = 0
-    rows = _lock_due(session, recipient_id, numbers)
-    # Waiting events go first. Ending the head of their key would change them after they were read.
-    for row in sorted(rows, key=lambda row: row.state != State.WAITING):
-        # The row may have changed since the unlocked query, so check it again.
-        if row.due_at is None or row.due_at > now:
-            continue
-        _fire_timer(session, row, now, keys)
-        moved += 1
-    return moved
+    keys = ordering.lock_keys(session, ordering.key_ids(candidates), skip_locked=True)
+    free = [row for row in candidates if row.key_hash is None or ordering.key_id(row) in keys]
+    locked = locks.lock_rows(session, free, skip_locked=True)
+    changes = [change for row in locked.values() if (change := _decide_timer(row, now))]
+    transitions.change_states(session, changes, keys, now)
+    transitions.inform_followers(session)
+    return len(changes)
 
 
-def _lock_due(
-    session: Session, recipient_id: bytes, numbers: Sequence[int]
-) -> list[LockedEventRow]:
-    rows = session.connection().execute(
-        select_by_pk(*transitions.TRANSITION_COLUMNS)
-        .where(
-            agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.sequence_number.in_(numbers),
-        )
-        .order_by(agent_inbox.c.sequence_number)
-        .with_for_update(skip_locked=True)
-    )
-    return list(map(LockedEventRow._make, rows))
-
-
-def _fire_timer(
-    session: Session, row: LockedEvent, now: datetime, keys: transitions.LockedKeys
-) -> None:
-    """Expire a locked event's lease, expire the event itself, or end its delay."""
-    state = State(row.state)
-    if state is State.CLAIMED:
-        source = MetricSource(row.recipient_id, row.project_id, now)
-        record_metric(session, EngineMetric.LEASE_EXPIRED, source=source)
-        failures.add_timeline_entry(
-            session,
-            row.event_id,
-            TimelineKind.LEASE_EXPIRED,
-            now,
-            generation=row.claim_generation,
-            consumer=row.consumer,
-        )
-        transitions.fail(
-            session, row, failures.LEASE_EXPIRED, now, keys, since=row.claim_expires_at
-        )
-    elif row.expires_at is not None and row.expires_at <= now:
-        transitions.cancel_or_expire(session, row, State.EXPIRED, now, keys, reason="expires_at")
-    else:
-        transitions.requeue(session, row, now, until=None)
+def _decide_timer(row: LockedEvent, now: datetime) -> transitions.Change | None:
+    """End a locked event's lease or delay, or let the event expire."""
+    if not has_passed(row.due_at, now):
+        return None  # It has changed since the query that found it.
+    if row.state == State.CLAIMED:
+        return transitions.decide(row, Trigger.LEASE_END, now, failure=failures.LEASE_EXPIRED)
+    return transitions.decide(row, Trigger.RETRY, now)

@@ -1,296 +1,466 @@
-"""Move an event to its next state: requeue it, quarantine it or finish it.
+"""Change the state of events. No other module updates that column.
 
-The caller must hold the locks of the event's row and of its ordering key.
+An operation locks its events (`locks`), decides on a `Change` for each (`decide`), and passes them
+to `change_states`. That function writes the rows and everything that follows from them. Each of
+its steps takes the whole list and picks what concerns it, so an event without an ordering key,
+report or failure costs no statement for them.
 
-The inbox does not depend on the code for work assignments. That code registers
-`EngineContext.on_finished`, which is called before the commit with the assignments that have ended.
-A2A tasks follow their events in the same way (see `task_events`).
+Assignments and A2A tasks are in higher layers. They receive the same changes through
+`EngineContext.followers` (see `inform_followers`).
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from sqlalchemy import select
+from sqlalchemy import bindparam, func, update
 from sqlalchemy.orm import Session
 
+from restante import lifecycle
 from restante.context import context
-from restante.inbox import failures, ordering, reports
+from restante.inbox import failures, indexes, ordering, reports, rows, search_index, timeline
+from restante.inbox.answers import AnsweredBy
 from restante.inbox.envelope import EventOptions
-from restante.inbox.failures import Failure, TimelineKind
-from restante.inbox.ordering import OrderingKey, OrderingKeyId
-from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
-from restante.inbox.rows import (
-    WHERE_PK,
-    EndingEvent,
-    LocatedEvent,
-    LockedEvent,
-    LockedEventRow,
-    load_envelope,
-    primary_key,
-    select_by_pk,
-    update_event,
-)
-from restante.inbox.search_index import store_state
-from restante.inbox.task_events import emit_task_event
+from restante.inbox.failures import Failure
+from restante.inbox.locks import LockedEvents
+from restante.inbox.publishing import capacity
+from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
-from restante.lifecycle import ClaimEnd, State, backoff_ceiling
+from restante.lifecycle import ENDED_STATES, FINAL_STATES, ClaimEnd, LockedEvent, State, Trigger
 from restante.notifications.notify import notify
-from restante.storage.tables.accounts import project
-from restante.storage.tables.inbox import agent_inbox
+from restante.storage.mysql.statements import CompiledStatement, as_range
+from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 from restante.storage.transaction import TransactionLocal, before_commit
 from restante.storage.types import not_null
 
-_FINISHED: TransactionLocal[list[FinishedEvent]] = TransactionLocal()
+_FOR_FOLLOWERS: TransactionLocal[list[Change]] = TransactionLocal()
 
 
-@dataclass(frozen=True, slots=True)
-class FinishedEvent:
-    """An event that was completed, cancelled, expired or quarantined. `result` is its ack's JSON."""
+class NewLease(NamedTuple):
+    """The lease that a claim grants. `claim_ref` identifies the claim's request."""
 
-    event_id: bytes
+    consumer: str
+    claim_ref: bytes | None
+    claimed_at: datetime
+    claim_expires_at: datetime
+
+
+class Change(NamedTuple):
+    """One event's move to a new state.
+
+    Attributes:
+        row: The event as it was before the change.
+        due_at: The event's next timer: the end of its lease or delay, or its expiry.
+        lease: The lease, for a claim.
+        result: The JSON text of an ack's result.
+        answered_by: The person who gave that result.
+        reason: Why the event was cancelled, expired or quarantined, as its producer is told.
+        failure: The error to keep as the event's last.
+        not_before: The end of the delay, for the state `DELAYED`.
+        note: The caller's text for the timeline.
+        actor: The public id of the client or member that made the change.
+    """
+
+    row: LockedEvent
+    trigger: Trigger
     state: State
+    due_at: datetime | None = None
+    lease: NewLease | None = None
     result: bytes | None = None
+    answered_by: AnsweredBy | None = None
     reason: str | None = None
+    failure: Failure | None = None
+    not_before: datetime | None = None
+    note: str | None = None
+    actor: str | None = None
 
 
-def emit_finished(
-    session: Session,
-    row: EndingEvent,
-    state: State,
+def decide(
+    row: LockedEvent,
+    trigger: Trigger,
+    now: datetime,
     *,
-    result: bytes | None = None,
-    reason: str | None = None,
+    note: str | None = None,
+    actor: str | None = None,
+    failure: Failure | None = None,
+    not_before: datetime | None = None,
+    max_releases: int | None = None,
+) -> Change | None:
+    """Return the change that `lifecycle.next_state` chooses, or None if the event stays as it is.
+
+    The arguments are described there and in `Change`. After a failure, `not_before` defaults to
+    exponential backoff with full jitter.
+    """
+    if failure is not None and not_before is None:
+        options = EventOptions.load(row.options)
+        ceiling = lifecycle.backoff_ceiling(row.attempts, options.backoff_base, options.backoff_max)
+        failed_at = min(now, not_null(row.due_at))
+        not_before = failed_at + ceiling * random.random()  # noqa: S311 - Jitter is not a secret.
+    step = lifecycle.next_state(row, trigger, now, not_before=not_before, max_releases=max_releases)
+    if step is None:
+        return None
+    if step.reason == lifecycle.RELEASE_LOOP:
+        failure = failures.describe_release_loop(row.releases + 1)
+    timers = [moment for moment in (not_before, row.expires_at) if moment and moment > now]
+    return Change(
+        row,
+        step.trigger,
+        step.state,
+        due_at=None if step.state in ENDED_STATES else min(timers, default=None),
+        reason=step.reason or note,
+        failure=None if row.cancel_requested else failure,
+        not_before=not_before if step.state is State.DELAYED else None,
+        note=note,
+        actor=actor,
+    )
+
+
+def apply_trigger(
+    session: Session,
+    locked: LockedEvents,
+    trigger: Trigger,
+    *,
+    note: str | None = None,
+    actor: str | None = None,
+) -> list[Change]:
+    """Decide on each of the locked events and change them. Return the changes that `trigger` made.
+
+    An event that has passed its expiry time expires instead, and is not in the result.
+    """
+    decided = (
+        decide(row, trigger, locked.now, note=note, actor=actor) for row in locked.rows.values()
+    )
+    changes = [change for change in decided if change is not None]
+    change_states(session, changes, locked.keys, locked.now)
+    return [change for change in changes if change.trigger is trigger]
+
+
+def change_states(
+    session: Session, changes: Sequence[Change], keys: ordering.LockedKeys, now: datetime
 ) -> None:
-    """Pass the end of an event on to its work assignment or A2A task, if it has one."""
-    if row.has_task:
-        emit_task_event(session, row.event_id, state, result=result, reason=reason)
-    if row.claim_only and context(session).on_finished is not None:
-        _FINISHED.setdefault(session, []).append(FinishedEvent(row.event_id, state, result, reason))
-        before_commit(session, _call_on_finished)
+    """Move locked events to their new states, with all the consequences.
+
+    Args:
+        session: The open transaction.
+        changes: At most one for each event. Pass all changes to events that were locked together
+            in one call, because ending the head of an ordering key changes the next event too.
+        keys: The locked ordering keys of the events. Claims and retries need none.
+        now: The database's time.
+
+    Raises:
+        ValueError: `lifecycle.TRANSITIONS` does not allow one of the changes.
+    """
+    if not changes:
+        return
+    for before, trigger, after in {(c.row.state, c.trigger, c.state) for c in changes}:
+        lifecycle.check_transition(before, trigger, after)
+    _write_rows(session, changes, now)
+    _replace_payloads(session, changes)
+    _advance_keys(session, changes, keys)
+    _record_failures(session, changes, now)
+    _write_timelines(session, changes, now)
+    _tell_producers(session, changes, now)
+    _wake_recipients(session, changes)
+    _update_search_index(session, changes)
+    _update_counts(session, changes, now)
+    _queue_for_followers(session, changes)
 
 
-def _call_on_finished(session: Session) -> None:
-    if (listener := context(session).on_finished) is not None:
-        listener(session, _FINISHED.pop(session) or [])
+def inform_followers(session: Session) -> None:
+    """Pass the queued changes to `EngineContext.followers`, until they cause no further ones.
+
+    This runs after each batch of settlements or timers, so that a claim in the same transaction
+    sees all consequences, and again before the commit. A follower may change other events, so the
+    caller must not use any event or ordering key that it has read earlier.
+    """
+    while changes := _FOR_FOLLOWERS.pop(session):
+        for follower in context(session).followers:
+            follower(session, changes)
 
 
-LockedKeys = Mapping[OrderingKeyId, OrderingKey]
-
-
-class TransitionResult(NamedTuple):
-    """An event's new state, and the end of its delay if it has one."""
+class _FinalColumns(NamedTuple):
+    """The new values of an event that is completed, cancelled or expired."""
 
     state: State
-    not_before: datetime | None = None
+    finished_at: datetime
 
 
-TRANSITION_COLUMNS = (
-    agent_inbox.c.recipient_id,
-    agent_inbox.c.sequence_number,
-    agent_inbox.c.event_id,
-    agent_inbox.c.project_id,
-    agent_inbox.c.state,
-    agent_inbox.c.rank,
-    agent_inbox.c.attempts,
-    agent_inbox.c.max_attempts,
-    agent_inbox.c.releases,
-    agent_inbox.c.claim_generation,
-    agent_inbox.c.claim_expires_at,
-    agent_inbox.c.claimed_at,
-    agent_inbox.c.claim_ended_by,
-    agent_inbox.c.consumer,
-    agent_inbox.c.key_hash,
-    agent_inbox.c.fence_base,
-    agent_inbox.c.available_at,
-    agent_inbox.c.first_claimed_at,
-    agent_inbox.c.not_before,
-    agent_inbox.c.expires_at,
-    agent_inbox.c.due_at,
-    agent_inbox.c.finished_at,
-    agent_inbox.c.cancel_requested,
-    agent_inbox.c.redriven,
-    agent_inbox.c.claim_only,
-    agent_inbox.c.has_task,
-)
-"""The columns that a transition needs."""
+class _UnsettledColumns(NamedTuple):
+    """The new values of an event that is pending or quarantined."""
+
+    state: State
+    due_at: datetime | None
+    not_before: datetime | None
+    expires_at: datetime | None
+    attempts: int
+    releases: int
+    claim_ended_by: int
+    redriven: bool
+    superseded: bool
 
 
-def ordering_key_id(row: EndingEvent) -> OrderingKeyId:
-    """Return the id of an event's ordering key. The event must have one."""
-    return (row.recipient_id, row.project_id, not_null(row.key_hash))
+def _write_rows(session: Session, changes: Sequence[Change], now: datetime) -> None:
+    """Update the events, and their entries in the queue, lease and timer tables."""
+    if scheduled := [c.row.event_id for c in changes if not c.row.sequence_number]:
+        _CANCEL_SCHEDULED.defer(session, {"events": scheduled, "now": now})
+        changes = [change for change in changes if change.row.sequence_number]
+    final = {state: _FinalColumns(state, now) for state in FINAL_STATES}
+    values = [(c.row, c.lease or final.get(c.state) or _build_columns(c, now)) for c in changes]
+    _update_in_groups(session, values)
+    indexes.move_entries(session, [(c.row, c.state, c.due_at) for c in changes])
 
 
-def lock_event(session: Session, event: LocatedEvent) -> tuple[LockedEventRow | None, LockedKeys]:
-    """Lock an event's ordering key and then its row. The row is None if it was just archived."""
-    key_id = (event.recipient_id, event.project_id, event.row.key_hash)
-    keys = ordering.lock_keys(session, [key_id]) if event.row.key_hash is not None else {}
-    query = select_by_pk(*TRANSITION_COLUMNS).where(*WHERE_PK).with_for_update()
-    row = session.connection().execute(query, primary_key(event.row)).first()
-    return None if row is None else LockedEventRow._make(row), keys
-
-
-def leave_ordering_keys(session: Session, rows: Iterable[EndingEvent], keys: LockedKeys) -> None:
-    """Remove events from their ordering keys, if they have any, so that the next ones can proceed."""
-    departures = [
-        (
-            keys[ordering_key_id(row)],
-            row.sequence_number,
-            None if row.fence_base is None else row.fence_base + row.claim_generation,
+def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
+    row, trigger = change.row, change.trigger
+    columns = _UnsettledColumns(
+        state=change.state,
+        due_at=change.due_at,
+        not_before=change.not_before,
+        expires_at=row.expires_at,
+        attempts=row.attempts,
+        releases=row.releases,
+        claim_ended_by=_CLAIM_ENDS.get(trigger, row.claim_ended_by),
+        redriven=row.redriven,
+        superseded=row.superseded,
+    )
+    if trigger is Trigger.REDRIVE:
+        expires_at = None if lifecycle.has_passed(row.expires_at, now) else row.expires_at
+        return columns._replace(
+            expires_at=expires_at, attempts=0, releases=0, redriven=True, superseded=False
         )
-        for row in rows
-        if row.key_hash is not None
+    if change.failure is not None:
+        return columns._replace(releases=0)
+    if trigger is Trigger.RELEASE:
+        releases = 0 if change.not_before else row.releases + 1
+        return columns._replace(attempts=row.attempts - 1, releases=releases)
+    if trigger is Trigger.REVOKE:
+        return columns._replace(attempts=row.attempts - 1)
+    return columns
+
+
+class _Result(NamedTuple):
+    """The value that takes the place of a completed event's payload."""
+
+    result: bytes | None
+
+
+def _replace_payloads(session: Session, changes: Sequence[Change]) -> None:
+    """Drop the payloads of completed events, and store their results."""
+    completed = _in_state(changes, State.COMPLETED)
+    _update_in_groups(session, [(change.row, _Result(change.result)) for change in completed])
+
+
+class _HeadColumns(NamedTuple):
+    """The new values of a waiting event that becomes the head of its ordering key."""
+
+    state: State
+    fence_base: int
+
+
+def _advance_keys(session: Session, changes: Sequence[Change], keys: ordering.LockedKeys) -> None:
+    """Remove ended events from their ordering keys, add redriven ones, and promote the new heads."""
+    keyed = [c for c in _in_state(changes, *ENDED_STATES, State.WAITING) if c.row.key_hash]
+    if not keyed:
+        return
+    quarantined = [change.row for change in _in_state(keyed, State.QUARANTINED)]
+    holding = ordering.find_holding_projects(session, {row.project_id for row in quarantined})
+    leaving = [change.row for change in _in_state(keyed, *FINAL_STATES)]
+    leaving += [row for row in quarantined if row.project_id not in holding]
+    joining = [
+        c.row._replace(state=c.state, due_at=c.due_at) for c in _in_state(keyed, State.WAITING)
     ]
-    if departures:
-        ordering.leave(session, departures)
-
-
-def cancel_or_expire(
-    session: Session,
-    row: LockedEvent,
-    state: State,
-    now: datetime,
-    keys: LockedKeys,
-    *,
-    reason: str,
-) -> TransitionResult:
-    """Cancel or expire an event, and send a delivery report if the producer asked for one."""
-    _end_lease(session, row, state=state, finished_at=now)
-    store_state(session, row.event_id, state)
-    leave_ordering_keys(session, [row], keys)
-    reports.send_report(session, row, state, now, reason=reason)
-    emit_finished(session, row, state, reason=reason)
-    return TransitionResult(state)
-
-
-def cancel(session: Session, row: LockedEvent, now: datetime, keys: LockedKeys) -> TransitionResult:
-    """Carry out a requested cancellation, after the claim has ended without an ack."""
-    return cancel_or_expire(session, row, State.CANCELLED, now, keys, reason="cancel_requested")
-
-
-def end_if_unwanted(
-    session: Session, row: LockedEvent, now: datetime, keys: LockedKeys
-) -> TransitionResult | None:
-    """Cancel or expire an event whose claim is being released, or return None if it should run."""
-    if row.cancel_requested:
-        return cancel(session, row, now, keys)
-    if row.expires_at is not None and row.expires_at <= now:
-        return cancel_or_expire(session, row, State.EXPIRED, now, keys, reason="expires_at")
-    return None
-
-
-def quarantine(
-    session: Session,
-    row: LockedEvent,
-    failure: Failure,
-    now: datetime,
-    keys: LockedKeys,
-    *,
-    reason: str,
-) -> TransitionResult:
-    """Move an event to quarantine (the dead-letter queue) and record why.
-
-    The next event of its ordering key proceeds, unless the project's `on_quarantine` is `hold`.
-    """
-    source = MetricSource(row.recipient_id, row.project_id, now)
-    record_metric(session, EngineMetric.QUARANTINED, reason, source=source)
-    _end_lease(session, row, state=State.QUARANTINED, claim_ended_by=_ended_by(failure))
-    store_state(session, row.event_id, State.QUARANTINED)
-    failures.record_failure(session, row, failure, now, quarantine_reason=reason)
-    failures.add_timeline_entry(
-        session,
-        row.event_id,
-        TimelineKind.QUARANTINED,
-        now,
-        generation=row.claim_generation,
-        consumer=row.consumer,
-        reason=reason,
-    )
-    if row.key_hash is not None and not _holds_key_on_quarantine(session, row.project_id):
-        leave_ordering_keys(session, [row], keys)
-    reports.send_report(session, row, State.QUARANTINED, now, reason=reason)
-    is_loop = is_loop_rejection(failure.code, failure.message)
-    emit_finished(session, row, State.QUARANTINED, reason=LOOP_REASON if is_loop else reason)
-    return TransitionResult(State.QUARANTINED)
-
-
-def fail(
-    session: Session,
-    row: LockedEvent,
-    failure: Failure,
-    now: datetime,
-    keys: LockedKeys,
-    *,
-    delay: timedelta | None = None,
-    since: datetime | None = None,
-) -> TransitionResult:
-    """Handle a failed attempt: retry the event later, or cancel, quarantine or expire it.
-
-    `delay` defaults to exponential backoff with full jitter. It counts from `since`, or else from
-    `now`.
-    """
-    cause = "lease_expired" if failure is failures.LEASE_EXPIRED else "released"
-    source = MetricSource(row.recipient_id, row.project_id, now)
-    record_metric(session, EngineMetric.ATTEMPT_FAILED, cause, source=source)
-    if row.cancel_requested:
-        return cancel(session, row, now, keys)
-    if row.attempts >= row.max_attempts:
-        return quarantine(session, row, failure, now, keys, reason="attempts_exhausted")
-    failures.record_failure(session, row, failure, now)
-    if row.expires_at is not None and row.expires_at <= now:
-        return cancel_or_expire(session, row, State.EXPIRED, now, keys, reason="expires_at")
-    if delay is None:
-        options = EventOptions.load(load_envelope(session, row).options)
-        ceiling = backoff_ceiling(row.attempts, options.backoff_base, options.backoff_max)
-        delay = ceiling * random.random()  # noqa: S311 - This is jitter, not a secret.
-    return requeue(
-        session,
-        row,
-        now,
-        until=(since or now) + delay,
-        releases=0,
-        claim_ended_by=_ended_by(failure),
-    )
-
-
-def requeue(
-    session: Session, row: LockedEvent, now: datetime, *, until: datetime | None, **columns: Any
-) -> TransitionResult:
-    """Make an event pending again, at once or at `until`. A delayed event still blocks its key."""
-    delayed = until is not None and until > now
-    state = State.DELAYED if delayed else State.CLAIMABLE
-    timers = [t for t in (until if delayed else None, row.expires_at) if t is not None]
-    _end_lease(
-        session,
-        row,
-        state=state,
-        not_before=until if delayed else None,
-        due_at=min(timers, default=None),
-        **columns,
-    )
-    if row.has_task:
-        emit_task_event(session, row.event_id, state)
-    if state is State.CLAIMABLE:
+    heads = ordering.advance_keys(session, keys, leaving=leaving, joining=joining)
+    _update_in_groups(session, [(row, _HeadColumns(State.CLAIMABLE, base)) for row, base in heads])
+    indexes.move_entries(session, [(row, State.CLAIMABLE, row.due_at) for row, _ in heads])
+    for row, _ in heads:
         notify(session, row.recipient_id, row.project_id)
-    return TransitionResult(state, until if delayed else None)
 
 
-def _ended_by(failure: Failure) -> ClaimEnd:
-    return ClaimEnd.LEASE_EXPIRED if failure is failures.LEASE_EXPIRED else ClaimEnd.RELEASED
-
-
-def _end_lease(session: Session, row: LockedEvent, **columns: Any) -> None:
-    """Update an event and clear its lease and timer, unless `columns` sets them."""
-    values = {"claim_expires_at": None, "consumer": None, "due_at": None, **columns}
-    update_event(session, row, values)
-
-
-def _holds_key_on_quarantine(session: Session, project_id: bytes) -> bool:
-    result = session.connection().execute(
-        select(project.c.on_quarantine).where(project.c.project_id == project_id)
+def _record_failures(session: Session, changes: Sequence[Change], now: datetime) -> None:
+    """Keep each event's last error, and the list of quarantined events."""
+    quarantined = State.QUARANTINED
+    failed = [
+        failures.FailedEvent(
+            c.row, c.failure, c.row.attempts, c.reason if c.state is quarantined else None
+        )
+        for c in changes
+        if c.failure is not None
+    ]
+    failures.save_failures(session, failed, now)
+    failures.leave_quarantine(
+        session, [change.row.event_id for change in changes if change.row.state == quarantined]
     )
-    return result.scalar() == "hold"
+
+
+def _write_timelines(session: Session, changes: Sequence[Change], now: datetime) -> None:
+    """Record what departs from the normal path: the trigger, and then an unexpected outcome."""
+    entries = []
+    for change in [change for change in changes if change.trigger in _TIMELINE_KINDS]:
+        row, kind = change.row, _TIMELINE_KINDS[change.trigger]
+        consumer = row.consumer if change.trigger in _CLAIM_ENDS else None
+        entry = TimelineEntry(row.event_id, kind, row.claim_generation, consumer or None)
+        entries.append(entry._replace(reason=change.note, actor=change.actor))
+        if change.state is State.QUARANTINED:
+            entries.append(entry._replace(kind=TimelineKind.QUARANTINED, reason=change.reason))
+        elif change.trigger in _CLAIM_ENDS and (change.state, change.reason) == _SUPERSEDED:
+            entries.append(entry._replace(kind=TimelineKind.CANCELLED, reason=change.reason))
+    timeline.add_entries(session, entries, now)
+
+
+def _tell_producers(session: Session, changes: Sequence[Change], now: datetime) -> None:
+    """Send the delivery reports of ended events, and wake the requests that wait for them."""
+    for change in _in_state(changes, *ENDED_STATES):
+        if change.row.options is not None:
+            reports.report_outcome(
+                session,
+                change.row,
+                change.state,
+                now,
+                reason=change.reason,
+                result=change.result,
+                answered_by=change.answered_by,
+            )
+
+
+def _wake_recipients(session: Session, changes: Sequence[Change]) -> None:
+    for change in _in_state(changes, State.CLAIMABLE):
+        notify(session, change.row.recipient_id, change.row.project_id)
+
+
+def _update_search_index(session: Session, changes: Sequence[Change]) -> None:
+    """Store the changes that an operator looks for at once. The index's job finds the others."""
+    event_ids: dict[State, list[bytes]] = defaultdict(list)
+    for change in [change for change in changes if change.trigger not in _LEFT_TO_INDEX_JOB]:
+        if change.state in ENDED_STATES or change.trigger is Trigger.REDRIVE:
+            event_ids[change.state].append(change.row.event_id)
+    search_index.store_states(session, event_ids)
+
+
+def _update_counts(session: Session, changes: Sequence[Change], now: datetime) -> None:
+    """Update the metrics, and the estimates of pending and claimed events."""
+    groups: dict[tuple[bytes, bytes, Trigger], list[LockedEvent]] = defaultdict(list)
+    for change in changes:
+        groups[change.row.recipient_id, change.row.project_id, change.trigger].append(change.row)
+    for (recipient_id, project_id, trigger), events in groups.items():
+        _record_metrics(session, trigger, events, MetricSource(recipient_id, project_id, now))
+        if trigger is Trigger.REDRIVE:
+            capacity.add_pending(session, {recipient_id: len(events)})
+        elif trigger is Trigger.ACK and (estimates := context(session).in_flight) is not None:
+            estimates.subtract(recipient_id, len(events))
+
+
+def _record_metrics(
+    session: Session, trigger: Trigger, events: Sequence[LockedEvent], source: MetricSource
+) -> None:
+    recipient_id, count = source.recipient_id, len(events)
+    if trigger is Trigger.CLAIM:
+        kinds = Counter(["again" if event.first_claimed_at else "first" for event in events])
+        for kind, times in kinds.items():
+            record_metric(
+                session, EngineMetric.CLAIMED, kind, count=times, recipient_id=recipient_id
+            )
+    if trigger in (Trigger.ACK, Trigger.COMMIT):
+        waited = _elapsed([e.available_at for e in events], source.at, timedelta(milliseconds=1))
+        record_metric(session, EngineMetric.DELIVERED_MS, durations=waited, source=source)
+    if trigger is Trigger.ACK:
+        handled = _elapsed([e.first_claimed_at for e in events], source.at, timedelta(seconds=1))
+        record_metric(
+            session, EngineMetric.COMPLETED_SECONDS, durations=handled, recipient_id=recipient_id
+        )
+    if trigger is Trigger.LEASE_END:
+        record_metric(session, EngineMetric.LEASE_EXPIRED, count=count, source=source)
+    if cause := _FAILURE_CAUSES.get(trigger):
+        record_metric(session, EngineMetric.ATTEMPT_FAILED, cause, count=count, source=source)
+
+
+def _elapsed(moments: Sequence[datetime | None], now: datetime, unit: timedelta) -> list[float]:
+    """Return the time since each moment, in `unit`. The events of a batch share most moments."""
+    elapsed = {moment: (now - not_null(moment)) / unit for moment in set(moments)}
+    return [elapsed[moment] for moment in moments]
+
+
+def _queue_for_followers(session: Session, changes: Sequence[Change]) -> None:
+    if followed := [change for change in changes if change.row.claim_only or change.row.has_task]:
+        _FOR_FOLLOWERS.setdefault(session, []).extend(followed)
+        before_commit(session, inform_followers)
+
+
+def _in_state(changes: Iterable[Change], *states: State) -> list[Change]:
+    return [change for change in changes if change.state in states]
+
+
+def _update_in_groups(
+    session: Session, updates: Iterable[tuple[rows.EventPosition, NamedTuple]]
+) -> None:
+    """Write each event's new values, with one of `_UPDATES` for all values of the same type."""
+    numbers: dict[tuple[bytes, NamedTuple], list[int]] = defaultdict(list)
+    for row, values in updates:
+        numbers[row.recipient_id, values].append(row.sequence_number)
+    parameters: dict[type, list[dict[str, Any]]] = defaultdict(list)
+    for (recipient_id, values), listed in numbers.items():
+        where = {"recipient": recipient_id, "numbers": as_range(listed)}
+        parameters[type(values)].append(where | values._asdict())
+    for kind, value_sets in parameters.items():
+        _UPDATES[kind].defer_merged(session, value_sets)
+
+
+def _compile_update(values: type[NamedTuple], **fixed: Any) -> CompiledStatement[tuple[Any, ...]]:
+    columns = {name: bindparam(name, type_=agent_inbox.c[name].type) for name in values._fields}
+    return CompiledStatement(rows.update_by_pk().where(*rows.IS_LISTED).values(columns | fixed))
+
+
+_CLAIM_ENDS = {
+    **dict.fromkeys(lifecycle.ENDS_CLAIM_WITHOUT_ACK, ClaimEnd.RELEASED),
+    Trigger.LEASE_END: ClaimEnd.LEASE_EXPIRED,
+}
+_FAILURE_CAUSES = {
+    Trigger.FAIL: "released",
+    Trigger.REJECT: "rejected",
+    Trigger.LEASE_END: "lease_expired",
+}
+_TIMELINE_KINDS = {
+    Trigger.RELEASE: TimelineKind.RELEASED,
+    Trigger.FAIL: TimelineKind.RELEASED,
+    Trigger.REJECT: TimelineKind.REJECTED,
+    Trigger.LEASE_END: TimelineKind.LEASE_EXPIRED,
+    Trigger.REVOKE: TimelineKind.LEASE_RELEASED,
+    Trigger.CANCEL: TimelineKind.CANCELLED,
+    Trigger.SUPERSEDE: TimelineKind.CANCELLED,
+    Trigger.REMOVE: TimelineKind.CANCELLED,
+    Trigger.ERASE: TimelineKind.CANCELLED,
+    Trigger.REDRIVE: TimelineKind.REDRIVEN,
+    Trigger.DISCARD: TimelineKind.DISCARDED,
+}
+_SUPERSEDED = (State.CANCELLED, lifecycle.SUPERSEDED)
+_LEFT_TO_INDEX_JOB = {Trigger.CLAIM, Trigger.ACK, Trigger.COMMIT, Trigger.SUPERSEDE}
+
+_NO_LEASE = {"claim_expires_at": None, "consumer": None}
+_UPDATES: dict[type, CompiledStatement[tuple[Any, ...]]] = {
+    NewLease: _compile_update(
+        NewLease,
+        state=State.CLAIMED.value,
+        claim_generation=agent_inbox.c.claim_generation + 1,
+        attempts=agent_inbox.c.attempts + 1,
+        first_claimed_at=func.coalesce(agent_inbox.c.first_claimed_at, bindparam("claimed_at")),
+        due_at=bindparam("claim_expires_at"),
+        not_before=None,
+        claim_ended_by=ClaimEnd.NONE.value,
+    ),
+    _FinalColumns: _compile_update(_FinalColumns, **_NO_LEASE, due_at=None, not_before=None),
+    _UnsettledColumns: _compile_update(_UnsettledColumns, **_NO_LEASE),
+    _HeadColumns: _compile_update(_HeadColumns),
+    _Result: CompiledStatement(
+        update(event_content)
+        .where(*rows.is_listed(event_content))
+        .values(payload=None, result=bindparam("result"))
+    ),
+}
+_CANCEL_SCHEDULED = CompiledStatement(
+    update(scheduled_event)
+    .where(scheduled_event.c.event_id.in_(bindparam("events", expanding=True)))
+    .values(state=State.CANCELLED.value, due_at=None, finished_at=bindparam("now"))
+)

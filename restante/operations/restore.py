@@ -106,7 +106,7 @@ def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
     claimed = (agent_inbox.c.recipient_id == recipient_id) & (agent_inbox.c.state == State.CLAIMED)
     rows = connection.execute(select(agent_inbox).where(claimed)).all()
     connection.execute(update(agent_inbox).where(claimed).values(claim_expires_at=now, due_at=now))
-    indexes.move_entries(session, rows, State.CLAIMED, now)
+    indexes.move_entries(session, [(row, State.CLAIMED, now) for row in rows])
 
 
 def _update_inbox_rows(table: Table, recipient_id: bytes) -> Update:

@@ -1,7 +1,8 @@
 """Replace a quarantined event with a corrected copy, in one transaction.
 
 The copy has its own id, the next sequence number and a `corrects` field that names the original.
-The original is discarded, and its timeline names the copy.
+The original is discarded, and its timeline names the copy. If the original holds its ordering key,
+the copy takes over its position. Otherwise the copy joins the end of the key.
 
 This module also implements JSON Merge Patch (RFC 7396), which bulk jobs use to correct many
 payloads. Numbers that a patch does not change keep all their digits.
@@ -28,15 +29,16 @@ from restante.audit.entries import Actor, ActorKind
 from restante.context import context
 from restante.cooperation import cooperative
 from restante.errors import RestanteError
-from restante.inbox import failures, rows
+from restante.inbox import failures, ordering, rows, transitions
 from restante.inbox.envelope import EventOptions
 from restante.inbox.json_text import count_values, parse_exactly
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent, hash_key
+from restante.lifecycle import Trigger
 from restante.permissions.roles import Permission, PermissionDenied, permission_error
 from restante.quarantine import redrive
-from restante.storage.clock import database_now, format_timestamp
+from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, event_content, event_correlation
@@ -78,21 +80,36 @@ def amend(
     found = redrive.find_quarantined(session, tenant_id, event_id)
     # lock order: the inbox row, then the key, then the event
     head = lock_inboxes(session, [found.recipient_id])[found.recipient_id].head
-    row, keys = redrive.lock_quarantined(session, found)
+    locked = redrive.lock_quarantined(session, found)
+    row = locked.rows[event_id]
     if failures.get_superseded_by(session, event_id) is not None:
         raise redrive.Superseded
     if row.claim_only:
         raise AssignmentNotAmendable
     redrive.check_recipient_exists(session, found.recipient_id)
     if not force:
-        redrive.check_safe_to_rerun(session, found, keys, corrected=corrected)
-    now, original, copy_id = database_now(session), found.row, new_id()
+        redrive.check_safe_to_rerun(session, found, locked.keys, corrected=corrected)
     if callable(payload):
-        payload = payload(original.payload or b"")
-    discard_reason = f"corrected by {encode_id(Prefix.EVENT, copy_id)}: {reason}"
-    redrive.discard_locked(session, row, keys, now, actor=by.id or by.kind, reason=discard_reason)
+        payload = payload(found.row.payload or b"")
+    copy_id, position = new_id(), None
+    key = locked.keys.get(ordering.key_id(row))
+    if key is not None and key.head_sequence == row.sequence_number:
+        # The discard then promotes no other event, and the copy becomes the head.
+        key.remove_head(row)
+        ordering.save_keys(session, [key])
+        position = row.ordering_sequence
+    note = f"corrected by {encode_id(Prefix.EVENT, copy_id)}: {reason}"
+    transitions.apply_trigger(session, locked, Trigger.DISCARD, note=note, actor=by.id or by.kind)
     publish_correction(
-        session, tenant_id, found, payload, event_id=copy_id, by=by, head=head, now=now
+        session,
+        tenant_id,
+        found,
+        payload,
+        event_id=copy_id,
+        by=by,
+        head=head,
+        now=locked.now,
+        position=position,
     )
     return copy_id
 
@@ -107,6 +124,7 @@ def publish_correction(
     by: Actor,
     head: int,
     now: datetime,
+    position: int | None = None,
 ) -> None:
     """Add a copy of an event to its inbox, with `corrects` naming the original.
 
@@ -122,7 +140,7 @@ def publish_correction(
         by: The producer of the copy.
         head: The inbox's head, read under its lock.
         now: The database's time.
-
+        position: The copy's `ordering_sequence`. By default, it joins the end of its key.
     """
     original = found.row
     envelope = orjson.loads(original.envelope)
@@ -153,6 +171,7 @@ def publish_correction(
         ).dump(),
         payload=payload,
         original_id=found.event_id,
+        ordering_sequence=position,
     )
     if envelope["correlation_id"] is not None:
         session.connection().execute(

@@ -1,7 +1,7 @@
 """Create, preview, list and cancel triage jobs, which act on many events.
 
 A job covers only the events that it selected when it was created, and `runner` executes it. The
-exception is the job that erases an agent (see `restante.erasure`), which searches as it goes.
+exceptions are the jobs that cancel a removed agent's events or erase its data, which search as they go.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ class TriageJob:
         resumed_at: When the job stopped waiting for the canary and went on.
         needs_attention: The canary stopped the job, and nobody has continued or dismissed it.
         continued_as: The job that took over the remaining events.
-        agent_id: The agent that the job erases.
+        agent_id: The removed agent whose events the job cancels or erases.
         inboxes: In a dry run, pairs of agent id and event count, largest count first.
         first_event_id: In a dry run, the event that would be processed first.
         fit: In a dry run, the result of trying the patch on the first events.
@@ -183,13 +183,18 @@ class TriageJob:
         return is_running and self.canary_id is not None and self.resumed_at is None
 
     @property
+    def can_be_stopped(self) -> bool:
+        """Whether an operator may stop the job. Nothing else would end a removed agent's events."""
+        return self.action is not TriageAction.CANCEL or self.agent_id is None
+
+    @property
     def continued_as_public_id(self) -> str | None:
         """The `job_…` id of the job that took over the remaining events, if any."""
         return None if self.continued_as is None else encode_id(Prefix.JOB, self.continued_as)
 
     @property
     def agent_public_id(self) -> str | None:
-        """The `agt_…` id of the agent that the job erases, if any."""
+        """The `agt_…` id of the removed agent that the job works on, if any."""
         return None if self.agent_id is None else encode_id(Prefix.AGENT, self.agent_id)
 
     @property
@@ -300,7 +305,6 @@ def insert_job(
             "created_at": now,
             "finished_at": None if has_work else now,
             "due_at": now if has_work else None,
-            **dict.fromkeys((*_COUNT_COLUMNS, "forced", "stagger_ms", "done", "skipped"), 0),
             **columns,
         },
     )
@@ -316,9 +320,17 @@ def read_job(session: Session, administrator: Administrator, job_id: bytes | Non
 
 
 def cancel_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
-    """Stop a running job and return it. A job that has ended is left unchanged."""
+    """Stop a running job and return it. A job that has ended is left unchanged.
+
+    Raises:
+        ValidationFailed: The job is cancelling the events of a removed agent.
+    """
     found = find_job_row(session, administrator.tenant_id, job_id)
     administrator.require(REQUIRED_PERMISSIONS[TriageAction(found.action)])
+    if found.state == JobState.RUNNING and not job_from_row(found).can_be_stopped:
+        raise ValidationFailed.at(
+            "job_id", "cancels the events of a removed agent and cannot be stopped. Let it finish."
+        )
     # A redrive keeps its items, so that it can be continued (see `remaining`).
     if found.state == JobState.RUNNING and found.action != TriageAction.REDRIVE:
         # Lock order: the job's items, then the job, as in the runner.

@@ -16,11 +16,10 @@ from restante.accounts.projects import can_receive
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.errors import RepublishRefused
-from restante.inbox import failures, retention, rows
+from restante.inbox import retention, rows, timeline
 from restante.inbox.provenance import WORK_ASSIGNMENT
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.read import effective_row_state
-from restante.lifecycle import STATUS_BY_STATE, Status
+from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction
 from restante.quotas.volume import load_quotas
@@ -89,15 +88,11 @@ def republish(
         encode_id(Prefix.EVENT, found.event_id),
         encode_id(Prefix.EVENT, copy_id),
     )
-    failures.add_timeline_entry(
-        session,
-        found.event_id,
-        failures.TimelineKind.REPUBLISHED,
-        now,
-        generation=found.row.claim_generation,
-        reason=reason,
-        actor=actor.id or actor.kind,
+    kind, generation = timeline.TimelineKind.REPUBLISHED, found.row.claim_generation
+    entry = timeline.TimelineEntry(
+        found.event_id, kind, generation, reason=reason, actor=actor.id or actor.kind
     )
+    timeline.add_entries(session, [entry], now)
     action = Action.EVENT_REPUBLISH
     record(
         session,
@@ -110,10 +105,10 @@ def republish(
 
 def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent) -> None:
     row = found.row
-    if failures.is_erased(session, found.event_id):
+    if timeline.is_erased(session, found.event_id):
         raise RepublishRefused(f"The event was erased. {_ASK_PRODUCER}", reason="erased")
     if getattr(row, "reason", None) != retention.REASON:
-        status = STATUS_BY_STATE[effective_row_state(row, found.state, database_now(session))]
+        status = STATUS_BY_STATE[effective_state(row, database_now(session))]
         raise RepublishRefused(
             "Only events that expired at the end of the retention period can be "
             f"republished. {REMEDIES[status]}",

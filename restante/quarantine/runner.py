@@ -17,14 +17,13 @@ from enum import StrEnum
 from functools import partial
 from typing import Any, NamedTuple
 
-from sqlalchemy import delete, select, true, update
+from sqlalchemy import delete, func, select, true, update
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import Actor, ActorKind
 from restante.context import context
 from restante.errors import NotFound, RestanteError
-from restante.inbox import rows
-from restante.inbox.cancel import cancel_at_once
+from restante.inbox import cancel, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import FINAL_STATES, State
@@ -121,12 +120,7 @@ JOB_BATCH_SIZE = 20
 """The number of events per transaction, unless the job pauses between events."""
 
 
-class NotWaiting(Exception):
-    """The event is no longer pending or scheduled."""
-
-
 SKIPPED_ERRORS = (
-    NotWaiting,
     NotFound,
     redrive.NotQuarantined,
     redrive.Superseded,
@@ -198,6 +192,8 @@ def run_batch(
         return 0
     if job.action == TriageAction.ERASE:
         return _run_scan(session, job, not_null(erase), limit)
+    if job.agent_id is not None:
+        return _run_scan(session, job, _cancel_for_removal, limit)
     if job_from_row(job).awaits_canary:
         changes = check_canary(session, job)
         # An operator may have chosen to continue in the meantime.
@@ -239,6 +235,18 @@ def run_batch(
     ):
         raise BatchConflict
     return len(items)
+
+
+def _cancel_for_removal(session: Session, job: Any, limit: int) -> ScanProgress:
+    """Cancel the next events of a removed agent. The position counts the batches."""
+    found = 0
+    if job.position is None:
+        for query in cancel.select_unsettled(job.agent_id, database_now(session)):
+            count = select(func.count()).select_from(query.subquery())
+            found += session.connection().execute(count).scalar_one()
+    actor = job.actor_id or job.actor_kind
+    done = cancel.cancel_for_removal(session, job.agent_id, actor=actor, limit=limit)
+    return ScanProgress(None if done is None else str(int(job.position or 0) + 1), done or 0, found)
 
 
 def _run_scan(session: Session, job: Any, scan: Scan, limit: int) -> int:
@@ -291,6 +299,9 @@ def _apply_to_all(
     session: Session, job: Any, event_ids: Sequence[bytes]
 ) -> tuple[list[bytes], int]:
     """Return the ids of the resulting events, and the number that could not be patched."""
+    if job.action == TriageAction.CANCEL:
+        actor = job.actor_id or job.actor_kind
+        return cancel.cancel_waiting(session, event_ids, actor=actor, reason=job.reason), 0
     processed: list[bytes] = []
     unpatched = 0
     for event_id in event_ids:
@@ -319,11 +330,6 @@ def _apply_action(session: Session, job: Any, event_id: bytes) -> bytes:
             )
         case TriageAction.DISCARD:
             redrive.discard(session, job.tenant_id, event_id, actor=actor, reason=job.reason)
-        case TriageAction.CANCEL:
-            if not cancel_at_once(
-                session, event_id, actor=actor, reason=job.reason, only_waiting=True
-            ):
-                raise NotWaiting
         case TriageAction.AMEND | TriageAction.PATCH:
             max_bytes = context(session).limits.max_payload_bytes
             return amend(

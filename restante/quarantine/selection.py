@@ -17,19 +17,17 @@ from sqlalchemy import ColumnElement, Select, false, select
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
-from restante.inbox import indexes
 from restante.inbox.envelope import has_field
+from restante.inbox.ordering import select_open_positions
 from restante.lifecycle import State
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import (
     agent_inbox,
-    blocked_event,
     event_content,
     inbox,
     ordering_key,
-    queue_entry,
 )
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.text import contains_text
@@ -289,29 +287,13 @@ def _find_late_events(
     hashes: Collection[bytes],
     by_key: dict[_OrderingKeyId, list[Any]],
 ) -> set[bytes]:
-    """Return the events that have later settled events. See `redrive.count_later_settled`."""
+    """Return the events that have later settled events."""
     connection = session.connection()
     unsettled: defaultdict[bytes, list[int]] = defaultdict(list)
-    quarantined = indexes.select_events(
-        queue_entry, agent_inbox.c.key_hash, agent_inbox.c.sequence_number
-    ).where(
-        queue_entry.c.recipient_id == recipient_id,
-        queue_entry.c.project_id == project_id,
-        queue_entry.c.state == State.QUARANTINED.value,
-        agent_inbox.c.key_hash.in_(hashes),
-    )
-    blocked = select(blocked_event.c.key_hash, blocked_event.c.sequence_number).where(
-        blocked_event.c.recipient_id == recipient_id,
-        blocked_event.c.project_id == project_id,
-        blocked_event.c.key_hash.in_(hashes),
-    )
-    for query in (quarantined, blocked):
-        for row in connection.execute(query):
-            unsettled[row.key_hash].append(row.sequence_number)
+    for row in connection.execute(select(select_open_positions(recipient_id, project_id, hashes))):
+        unsettled[row.key_hash].append(row.ordering_sequence)
     keys = connection.execute(
-        select(
-            ordering_key.c.key_hash, ordering_key.c.head_sequence, ordering_key.c.ordering_sequence
-        ).where(
+        select(ordering_key.c.key_hash, ordering_key.c.ordering_sequence).where(
             ordering_key.c.recipient_id == recipient_id,
             ordering_key.c.project_id == project_id,
             ordering_key.c.key_hash.in_(hashes),
@@ -319,11 +301,9 @@ def _find_late_events(
     )
     late: set[bytes] = set()
     for key in keys:
-        sequences = sorted(
-            {*unsettled[key.key_hash], *([key.head_sequence] if key.head_sequence else [])}
-        )
+        positions = sorted(unsettled[key.key_hash])
         for row in by_key[recipient_id, project_id, key.key_hash]:
-            after = len(sequences) - bisect_right(sequences, row.sequence_number)
+            after = len(positions) - bisect_right(positions, row.ordering_sequence)
             if key.ordering_sequence - row.ordering_sequence > after:
                 late.add(row.event_id)
     return late

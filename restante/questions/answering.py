@@ -25,24 +25,29 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
-from restante.inbox import ordering, rows, timers, transitions
+from restante.inbox import locks, rows, timers, transitions
 from restante.inbox.answers import build_answered_by
-from restante.inbox.envelope import EventOptions
 from restante.inbox.json_text import MAX_DEPTH, find_end
 from restante.inbox.kept_payloads import load_kept_payload
+from restante.inbox.leasing.report_locks import find_report_inbox
 from restante.inbox.leasing.settle import Ack, settle_one
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.follow_ups import find_conversation_id
-from restante.inbox.read import effective_row_state
-from restante.instrumentation import EngineMetric, record_metric
-from restante.lifecycle import State, Status
+from restante.lifecycle import (
+    LockedEvent,
+    State,
+    Trigger,
+    effective_state,
+    has_passed,
+    next_state,
+)
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import PermissionDenied
 from restante.questions.answerers import build_consumer, is_answerer
 from restante.questions.payload import QuestionContent, decode_string, parse_question
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.questions import answer
 from restante.storage.types import not_null
 
@@ -209,7 +214,11 @@ def answer_question(
     event, agent = _find_question(session, person, event_id)
     row = _lock(session, event)
     now = database_now(session)
-    if row is None or _get_state(row, agent, now) is not QuestionState.OPEN:
+    if (
+        row is None
+        or row.state != State.CLAIMABLE
+        or _get_state(row, agent, now) is not QuestionState.OPEN
+    ):
         repeated = select(answer.c.event_id).filter_by(
             event_id=event.event_id, operator_id=person.id, reply_hash=reply.fingerprint
         )
@@ -220,7 +229,10 @@ def answer_question(
     value = _build_value(session, content, reply)
     result = b'{"decision":"%b","value":%b}' % (reply.decision.encode(), value)
     tenant_id = not_null(person.tenant_id)
-    generation = _claim(session, row, person, now)
+    lease = transitions.NewLease(person.public_id, None, now, now + _LEASE)
+    claim = transitions.Change(row, Trigger.CLAIM, State.CLAIMED, lease.claim_expires_at, lease)
+    transitions.change_states(session, [claim], {}, now)
+    generation = row.claim_generation + 1
     ack = Ack(row.event_id, generation, result, build_answered_by(person.id, person.email))
     settle_one(session, build_consumer(session, tenant_id, agent), ack)
     session.connection().execute(
@@ -254,11 +266,10 @@ def _find_question(
 
 def _get_state(row: Any, agent: Client, now: datetime) -> QuestionState:
     """Return the state of a question, from its row in any of the three event tables."""
-    state = State(row.state)
-    if state is State.CLAIMED:
+    state = effective_state(row, now)
+    if row.state == State.CLAIMED:
         # The claim is from before people took the inbox over, so its holder can never settle it.
-        state = State.CANCELLED if row.cancel_requested else State.CLAIMABLE
-    state = effective_row_state(row, state, now)
+        state = not_null(next_state(row, Trigger.RELEASE, now)).state
     if state in _CLOSED_STATES:
         return _CLOSED_STATES[state]
     if agent.status is not ClientStatus.ACTIVE:
@@ -266,45 +277,24 @@ def _get_state(row: Any, agent: Client, now: datetime) -> QuestionState:
     return QuestionState.PAUSED if agent.paused else QuestionState.OPEN
 
 
-def _lock(session: Session, event: rows.LocatedEvent) -> rows.LockedEventRow | None:
+def _lock(session: Session, event: rows.LocatedEvent) -> LockedEvent | None:
     """Lock the inbox that gets the report, the ordering key and the event, in this order.
 
     Returns:
-        The event's row, or None if the event is scheduled or archived.
+        The event's row, after ending a leftover claim or an elapsed delay. None if the event is
+        scheduled or archived.
     """
     if event.table != "agent_inbox":
         return None
-    asker_id = decode_id(Prefix.AGENT, orjson.loads(event.row.envelope)["producer"]["id"])
-    if asker_id is not None and Status.COMPLETED in EventOptions.load(event.row.options).report:
+    if asker_id := find_report_inbox(event.row.envelope, event.row.options):
         lock_inboxes(session, [asker_id])
-    if event.row.key_hash is not None:
-        ordering.lock_keys(session, [transitions.ordering_key_id(event.row)])
-    query = rows.select_by_pk(*transitions.TRANSITION_COLUMNS).where(*rows.WHERE_PK)
-    row = session.connection().execute(query.with_for_update(), rows.primary_key(event.row)).first()
-    return None if row is None else rows.LockedEventRow._make(row)
-
-
-def _claim(session: Session, row: rows.LockedEventRow, person: Operator, now: datetime) -> int:
-    """Claim a locked event for an operator, and return the claim's generation."""
-    generation = row.claim_generation + 1
-    columns = {
-        "state": State.CLAIMED,
-        "claim_generation": generation,
-        "attempts": row.attempts + 1,
-        "consumer": person.public_id,
-        "claim_ref": None,
-        "claimed_at": now,
-        "first_claimed_at": row.first_claimed_at or now,
-        "claim_expires_at": now + _LEASE,
-        "due_at": now + _LEASE,
-        "not_before": None,
-    }
-    rows.update_event(session, row, columns)
-    if row.first_claimed_at is not None:
-        record_metric(session, EngineMetric.CLAIMED, "again")
-    else:
-        record_metric(session, EngineMetric.CLAIMED, "first", recipient_id=row.recipient_id)
-    return generation
+    locked = locks.lock_events(session, [event.row])
+    row = locked.rows.get(event.event_id)
+    if row and (row.state == State.CLAIMED or has_passed(row.due_at, locked.now)):
+        trigger = Trigger.RELEASE if row.state == State.CLAIMED else Trigger.RETRY
+        transitions.apply_trigger(session, locked, trigger)
+        return locks.lock_rows(session, [row])[row.event_id]
+    return row
 
 
 def _build_value(session: Session, content: QuestionContent, reply: Reply) -> bytes:

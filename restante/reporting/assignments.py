@@ -19,8 +19,7 @@ from restante.coordination.routing import list_decisions
 from restante.errors import NotFound
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.read import effective_row_state
-from restante.lifecycle import STATUS_BY_STATE, Status
+from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
@@ -242,7 +241,7 @@ def _status(session: Session, event_id: bytes, now: datetime) -> Status | None:
         found = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
     except NotFound:
         return None
-    return STATUS_BY_STATE[effective_row_state(found.row, found.state, now)]
+    return STATUS_BY_STATE[effective_state(found.row, now)]
 
 
 _COPIED_COLUMNS = (

@@ -12,8 +12,7 @@ from restante.accounts.operators import Administrator
 from restante.errors import NotFound
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.read import effective_row_state
-from restante.lifecycle import STATUS_BY_STATE, State, Status
+from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.quarantine.jobs import TriageJob
 from restante.quarantine.runner import CANARY_TIMEOUT
 from restante.reporting.inboxes import InboxOverview, read_inbox
@@ -47,7 +46,7 @@ def load_canary(session: Session, administrator: Administrator, job: TriageJob) 
         )
     except NotFound:
         return None
-    state = effective_row_state(event.row, event.state, database_now(session))
+    state = effective_state(event.row, database_now(session))
     error = select(event_failure.c.message).where(
         event_failure.c.event_id == event.event_id, event_failure.c.failed_at > job.canary_sent_at
     )

@@ -13,9 +13,8 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound
 from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.read import effective_row_state
 from restante.inbox.rows import find_event
-from restante.lifecycle import STATUS_BY_STATE, Status
+from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
@@ -98,7 +97,7 @@ def list_escalations(
                 project_id=row.project_id,
                 created_at=row.created_at,
                 escalated_to=row.escalated_to,
-                status=STATUS_BY_STATE[effective_row_state(found.row, found.state, now)],
+                status=STATUS_BY_STATE[effective_state(found.row, now)],
                 type=orjson.loads(found.row.envelope)["type"],
             )
         )

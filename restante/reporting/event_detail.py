@@ -19,12 +19,11 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.context import context
-from restante.inbox import failures, reports, retention, rows
+from restante.inbox import failures, reports, retention, rows, timeline
 from restante.inbox.answers import AnsweredBy, load_answered_by
 from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.publishing.follow_ups import find_conversation_id
-from restante.inbox.read import effective_row_state
-from restante.lifecycle import STATUS_BY_STATE, State, Status
+from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import patch_payload
 from restante.storage.clock import database_now
@@ -122,7 +121,7 @@ def inspect_event(
         archived=found.table == "archived_event",
         expired_by_retention=getattr(row, "reason", None) == retention.REASON,
         republished_as=None if copy_id is None else encode_id(Prefix.EVENT, copy_id),
-        erased=failures.is_erased(session, found.event_id),
+        erased=timeline.is_erased(session, found.event_id),
         payload_bytes=None if payload is None else len(payload),
         result_bytes=None if (result := getattr(row, "result", None)) is None else len(result),
         progress_bytes=None if progress is None else len(progress),
@@ -131,7 +130,7 @@ def inspect_event(
         superseded_by=failure.superseded_by,
         assigned=bool(getattr(row, "claim_only", False)),
         answered_by=load_answered_by(session, found.event_id),
-        timeline=failures.load_timeline(session, found.event_id),
+        timeline=timeline.load_timeline(session, found.event_id),
     )
 
 
@@ -250,7 +249,7 @@ def summarize_event(found: rows.LocatedEvent, now: datetime) -> EventSummary:
         event_id=encode_id(Prefix.EVENT, found.event_id),
         recipient_id=encode_id(Prefix.AGENT, found.recipient_id),
         sequence_number=found.sequence_number,
-        status=STATUS_BY_STATE[effective_row_state(found.row, found.state, now)],
+        status=STATUS_BY_STATE[effective_state(found.row, now)],
         type=envelope["type"],
         created_at=datetime.fromisoformat(envelope["created_at"].removesuffix("Z")),
         causation_id=envelope["causation_id"],

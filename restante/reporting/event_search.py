@@ -33,7 +33,6 @@ from restante.accounts.operators import Administrator
 from restante.cooperation import cooperative
 from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
-from restante.inbox.read import effective_row_state
 from restante.inbox.rows import join_content, select_by_event_id, select_by_pk
 from restante.inbox.search_index import (
     TermKind,
@@ -42,7 +41,7 @@ from restante.inbox.search_index import (
     read_sender,
     use_index,
 )
-from restante.lifecycle import STATUS_BY_STATE, State, Status
+from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import select_latest_failures
 from restante.quarantine.selection import FailureFilter
@@ -235,7 +234,7 @@ def _build_event(key: EventKey, row: Any, now: datetime) -> ListedEvent:
         event_id=encode_id(Prefix.EVENT, row.event_id),
         recipient_id=encode_id(Prefix.AGENT, row.recipient_id),
         sequence_number=getattr(row, "sequence_number", None),
-        status=STATUS_BY_STATE[effective_row_state(row, State(row.state), now)],
+        status=STATUS_BY_STATE[effective_state(row, now)],
         type=envelope["type"],
         project=envelope["project"],
         sender=read_sender(envelope),

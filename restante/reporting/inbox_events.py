@@ -17,11 +17,10 @@ from restante.accounts.projects import load_projects
 from restante.inbox import indexes
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
-from restante.inbox.read import effective_row_state
 from restante.inbox.read_marks import read_positions
 from restante.inbox.rows import join_content, select_by_pk
 from restante.inbox.stats import iter_ranks
-from restante.lifecycle import FINAL_STATUSES, STATUS_BY_STATE, State, Status
+from restante.lifecycle import FINAL_STATUSES, STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import InboxOverview
 from restante.storage import pagination
@@ -334,7 +333,7 @@ def _load_unnumbered(session: Session, statuses: set[Status], page: _Page) -> Se
 def _build_event(row: Any, now: datetime) -> InboxEvent:
     """Build an event from a row of `agent_inbox`, or of `scheduled_event` with fewer columns."""
     envelope = orjson.loads(row.envelope)
-    state = effective_row_state(row, State(row.state), now)
+    state = effective_state(row, now)
     is_claimed, producer = state is State.CLAIMED, envelope["producer"]
     return InboxEvent(
         event_id=encode_id(Prefix.EVENT, row.event_id),

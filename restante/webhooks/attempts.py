@@ -22,9 +22,10 @@ from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.errors import NotFound, StaleClaim
-from restante.inbox.failures import Failure, is_erased
+from restante.inbox.failures import Failure
 from restante.inbox.failures import FailureOutcome as EventOutcome
 from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_one
+from restante.inbox.timeline import is_erased
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission, role_allows

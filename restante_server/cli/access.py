@@ -173,7 +173,8 @@ def build_access_commands(kind: PrincipalKind) -> list[click.Command]:
     @command(
         "remove",
         f"Remove {noun} permanently.",
-        "Its credentials and scopes are revoked, and its name cannot be reused. Events are kept.",
+        "Its credentials and scopes are revoked, and its name cannot be reused. The server cancels "
+        "an agent's scheduled, pending and claimed events.",
     )
     @reason_option
     @click.option("--yes", is_flag=True, help="Do not ask for confirmation in a terminal.")

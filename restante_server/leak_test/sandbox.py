@@ -18,7 +18,7 @@ from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.errors import RestanteError
 from restante.inbox.leasing.claim import ClaimRequest, claim
-from restante.inbox.leasing.settle import Settlement, settle_one
+from restante.inbox.leasing.settle import Settlement, SettleResult, settle_one
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import InboxPage, ReadRequest, read_event, read_page
@@ -82,7 +82,7 @@ class SandboxInbox:
         claimed = self.run(lambda session: claim(session, self.agent, request)).events
         return [parse_event(text) for text in claimed]
 
-    def settle(self, settlement: Settlement) -> dict[str, Any]:
+    def settle(self, settlement: Settlement) -> SettleResult:
         """Ack or release an event and return the result. Raises `StaleClaim` if the lease was lost."""
         return self.run(lambda session: settle_one(session, self.agent, settlement))
 

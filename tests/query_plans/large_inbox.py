@@ -160,8 +160,8 @@ def _keys(connection: Connection, values: dict[str, Any], waiting: int, heads: i
     connection.execute(
         text(
             "INSERT INTO restante_blocked_event SELECT recipient_id, project_id, key_hash,"
-            " sequence_number FROM restante_agent_inbox WHERE recipient_id = :r AND state = 2"
-            " AND sequence_number > :waiting"
+            " ordering_sequence, sequence_number FROM restante_agent_inbox"
+            " WHERE recipient_id = :r AND state = 2 AND sequence_number > :waiting"
         ),
         {**values, "waiting": waiting},
     )

@@ -14,7 +14,7 @@ from restante.audit.entries import SERVER
 from restante.coordination import assignments
 from restante.coordination.assignments import AssignmentRequest, AssignmentState
 from restante.coordination.reassign import reassign
-from restante.coordination.rerouting import handle_finished_events, run_timer
+from restante.coordination.rerouting import run_timer
 from restante.coordination.routing import RoutingPolicy
 from restante.errors import RestanteError, ValidationFailed
 from restante.inbox.leasing.claim import ClaimRequest, claim
@@ -22,6 +22,7 @@ from restante.inbox.leasing.settle import Ack, Reject, settle_one
 from restante.lifecycle import State
 from restante.permissions.roles import Role
 from restante.storage.tables.coordination import assignment
+from restante_server.engine_context import FOLLOWERS
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, at_once
 
@@ -30,7 +31,7 @@ pytestmark = pytest.mark.servers_only
 
 @pytest.fixture(autouse=True)
 def _listening(tenant: Tenant) -> None:
-    tenant.database.context.on_finished = handle_finished_events
+    tenant.database.context.followers = FOLLOWERS
 
 
 def work_for(*candidates: Mailbox, **options: Any) -> AssignmentRequest:

@@ -11,13 +11,13 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.coordination.assignments import AssignmentRequest, assign, watch_assignment
-from restante.coordination.rerouting import handle_finished_events
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Reject, settle_one
 from restante.inbox.publishing.receipts import watch_receipt
 from restante.inbox.waiting import NoOutcome
 from restante.storage.tables.notifications import notification
 from restante.storage.transaction import Database
+from restante_server.engine_context import FOLLOWERS
 from tests.factories import Mailbox
 from tests.races.players import Player
 from tests.races.verbs import Work, acking, cancelling, claiming, ids, publishing
@@ -107,7 +107,7 @@ def test_start_of_a_wait_does_not_hide_the_event_from_a_claim(mail: Mailbox) -> 
 
 @pytest.mark.parametrize("first", ["ack", "wait"])
 def test_wait_for_an_assignment_does_not_miss_its_ack(mail: Mailbox, first: str) -> None:
-    context = replace(mail.database.context, on_finished=handle_finished_events)
+    context = replace(mail.database.context, followers=FOLLOWERS)
     database, service = Database(mail.database.engine, context=context), mail.tenant.service
     work = AssignmentRequest(project="p", payload=b"{}", candidates=(mail.id,))
     assignment_id = database.run(lambda session: assign(session, service, work))

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
-from restante.lifecycle import State
+from restante.lifecycle import STATUS_BY_STATE, TRANSITIONS, State
 from tests.factories import Mailbox, pass_time
 
 LONG_SECONDS = 40_000
 """The duration of the leases and delays of these events, in seconds."""
+
+STATUS_CHANGES = {
+    (STATUS_BY_STATE[source], trigger, STATUS_BY_STATE[target])
+    for trigger, (sources, targets) in TRANSITIONS.items()
+    for source in sources
+    for target in targets
+}
+"""Every entry of the transition table, as a status, a trigger and the new status."""
 
 
 def create_event_in_every_state(mail: Mailbox, slug: str = "q") -> dict[str, bytes]:

@@ -8,12 +8,12 @@ from restante.lifecycle import (
     FINAL_STATES,
     PENDING_STATES,
     STATUS_BY_STATE,
-    TRANSITIONS,
     Trigger,
 )
 from restante.lifecycle import (
     State as EventState,
 )
+from tests.restante.event_states import STATUS_CHANGES
 from tests.restante.lease_model import INITIAL_STATE, MAX_ATTEMPTS, Machine, Row, State, Step
 
 MAX_STATES = 400_000
@@ -39,7 +39,7 @@ def _broken_by_verb(was: Row, step: Step, now: Row) -> str | None:
     lives_on = now.gate in (*PENDING_STATES, EventState.QUARANTINED)
     invariants = {
         f"{status} to {ends} by {step.verb} is no transition": status is not ends
-        and ends not in TRANSITIONS.get((status, step.verb), ()),
+        and (status, step.verb, ends) not in STATUS_CHANGES,
         "a generation went back": now.generation < was.generation,
         "more attempts than there may be": now.attempts > MAX_ATTEMPTS,
         "a consumer settled an event that it does not hold": step.verb in SETTLES and not is_holder,

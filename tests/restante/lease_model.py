@@ -14,8 +14,9 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from restante import lifecycle
-from restante.lifecycle import FINAL_STATES, PENDING_STATES, ClaimEnd, Lease, Trigger
+from restante.lifecycle import FINAL_STATES, PENDING_STATES, ClaimEnd, Trigger
 from restante.lifecycle import State as EventState
+from tests.restante.test_lifecycle_fence import Lease
 
 NOW = datetime(2030, 1, 1)
 MAX_ATTEMPTS = 2
@@ -207,7 +208,7 @@ class Machine:
         elif row.start_within == 0:
             yield Step(Trigger.EXPIRE, event), self._finish(state, event, EventState.EXPIRED)
         else:
-            yield Step(Trigger.DUE, event), _wait(state, event, row, 0)
+            yield Step(Trigger.RETRY, event), _wait(state, event, row, 0)
 
     def _give_back(self, state: State, event: int, row: Row, delay: int) -> State:
         if row.cancel and self._has(Guard.RELEASE_SEES_CANCEL):

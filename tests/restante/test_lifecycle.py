@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 
@@ -33,34 +34,34 @@ def test_states_and_statuses_map_onto_each_other() -> None:
 
 
 def test_only_final_statuses_have_no_transitions() -> None:
-    left = {status for status, _ in TRANSITIONS}
+    left = {STATUS_BY_STATE[state] for sources, _ in TRANSITIONS.values() for state in sources}
     assert left == set(Status) - FINAL_STATUSES
 
 
 def test_every_status_except_scheduled_is_a_transition_target() -> None:
-    entered = set().union(*TRANSITIONS.values())
+    entered = {STATUS_BY_STATE[state] for _, targets in TRANSITIONS.values() for state in targets}
     assert entered == set(Status) - {Status.SCHEDULED}
 
 
 def test_every_trigger_has_a_transition() -> None:
-    assert {verb for _, verb in TRANSITIONS} == set(Trigger)
+    assert set(TRANSITIONS) == set(Trigger)
 
 
 def test_claimed_and_completed_have_only_expected_triggers() -> None:
     into = {
-        status: {verb for (_, verb), ends in TRANSITIONS.items() if status in ends}
-        for status in Status
+        state: {trigger for trigger, (_, targets) in TRANSITIONS.items() if state in targets}
+        for state in State
     }
-    assert into[Status.CLAIMED] == {Trigger.CLAIM}
-    assert into[Status.COMPLETED] == {Trigger.ACK, Trigger.COMMIT}
+    assert into[State.CLAIMED] == {Trigger.CLAIM}
+    assert into[State.COMPLETED] == {Trigger.ACK, Trigger.COMMIT}
 
 
 @pytest.mark.parametrize(
     ("state", "instants", "shown"),
     [
-        (State.CLAIMED, {"claim_expires_at": NOW + TICK}, State.CLAIMED),
-        (State.CLAIMED, {"claim_expires_at": NOW}, State.CLAIMABLE),
-        (State.CLAIMED, {"claim_expires_at": NOW + TICK, "expires_at": NOW}, State.CLAIMED),
+        (State.CLAIMED, {"due_at": NOW + TICK}, State.CLAIMED),
+        (State.CLAIMED, {"due_at": NOW}, State.CLAIMABLE),
+        (State.CLAIMED, {"due_at": NOW + TICK, "expires_at": NOW}, State.CLAIMED),
         (State.CLAIMABLE, {"expires_at": NOW + TICK}, State.CLAIMABLE),
         (State.CLAIMABLE, {"expires_at": NOW, "due_at": NOW}, State.EXPIRED),
         (State.WAITING, {"expires_at": NOW, "due_at": NOW}, State.EXPIRED),
@@ -81,7 +82,8 @@ def test_claimed_and_completed_have_only_expected_triggers() -> None:
 def test_effective_state_accounts_for_elapsed_timers(
     state: State, instants: dict[str, datetime], shown: State
 ) -> None:
-    assert effective_state(state, NOW, **instants) is shown
+    event = SimpleNamespace(**{"state": state, "due_at": None, "expires_at": None, **instants})
+    assert effective_state(event, NOW) is shown
 
 
 @pytest.mark.parametrize(

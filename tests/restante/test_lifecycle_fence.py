@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from typing import NamedTuple
 
 import pytest
 
-from restante.lifecycle import ClaimEnd, Lease, StaleReason, State, check_fence
+from restante.lifecycle import ClaimEnd, StaleReason, State, check_fence
 
 NOW = datetime(2026, 1, 1, 12)
 TICK = timedelta(microseconds=1)
 RELEASED, LEASE_EXPIRED, NEVER = ClaimEnd.RELEASED, ClaimEnd.LEASE_EXPIRED, ClaimEnd.NONE
+
+
+class Lease(NamedTuple):
+    """The columns of an event that `check_fence` reads."""
+
+    state: State
+    claim_generation: int
+    due_at: datetime | None
+    claim_ended_by: ClaimEnd
+    expires_at: datetime | None = None
 
 
 def claimed(ends: datetime | None) -> Lease:
@@ -42,6 +53,7 @@ CASES: list[tuple[Lease, int, StaleReason | None]] = [
     (pending(State.CLAIMABLE, LEASE_EXPIRED), 8, StaleReason.NEVER_CLAIMED),
     (pending(State.CLAIMABLE, NEVER, 0), 0, StaleReason.NEVER_CLAIMED),
     (pending(State.CLAIMABLE, NEVER, 0), 1, StaleReason.NEVER_CLAIMED),
+    (Lease(State.CLAIMABLE, 7, NOW, RELEASED, expires_at=NOW), 7, StaleReason.EXPIRED),
     # the state wins when it is final or quarantined, whatever the generation
     *(
         (Lease(state, 7, None, ended), generation, reason)

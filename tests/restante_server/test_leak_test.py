@@ -11,7 +11,7 @@ from sqlalchemy import Engine, delete, text
 
 from restante import lifecycle
 from restante.accounts.tenants import create_tenant
-from restante.inbox import retention, transitions
+from restante.inbox import retention
 from restante.lifecycle import State
 from restante.quarantine import redrive
 from restante.storage import migrate as schema
@@ -71,13 +71,8 @@ def _no_fence(*_: Any) -> None:
 
 
 def _without_attempt_limit(real: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap `fail` so that an event always gets another attempt."""
-
-    def fail(session: Any, row: Any, *rest: Any, **named: Any) -> Any:
-        values = row._asdict() | {"attempts": 0}
-        return real(session, type("Row", (), values)(), *rest, **named)
-
-    return fail
+    """Wrap `next_state` so that an event always gets another attempt."""
+    return lambda event, *rest, **named: real(event._replace(attempts=0), *rest, **named)
 
 
 def _resetting_generation(real: Callable[..., Any]) -> Callable[..., Any]:
@@ -109,7 +104,7 @@ def _deleting_quarantined(real: Callable[..., Any]) -> Callable[..., Any]:
     [
         (lifecycle.check_fence, lambda _: _no_fence, {"stale_claims", "replay"}),
         (
-            transitions.fail,
+            lifecycle.next_state,
             _without_attempt_limit,
             {"poison_threshold", "replay", "quarantine_is_kept"},
         ),

@@ -33,7 +33,6 @@ from restante.reporting.memory import list_memory, read_value
 from restante.storage.transaction import Session
 from restante.webhooks.callbacks import list_for_review
 from restante.webhooks.health import load_health
-from restante_server.extensions import app_state
 
 blueprint = Blueprint("agent", __name__)
 
@@ -299,7 +298,7 @@ def _render_removal(
     error: str | None = None,
     field: str | None = None,
 ) -> Response:
-    admin, settings = current_user.admin, app_state().settings
+    admin = current_user.admin
     inbox = load_inbox(session, agent_id)
     if inbox.agent.status is ClientStatus.REMOVED:
         raise NotFound
@@ -320,8 +319,6 @@ def _render_removal(
         grants=len(get_grants(session, inbox.agent.id)),
         credentials=len(credentials.credentials),
         webhooks=len(webhooks.callbacks),
-        retention_days=settings.retention_days,
-        keeps_unsettled=settings.retention_unsettled == "keep",
         reason=request.form.get("why", "")[:MAX_REMOVAL_REASON_LENGTH],
         max_reason_length=MAX_REMOVAL_REASON_LENGTH,
         error=error,

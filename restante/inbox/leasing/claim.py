@@ -1,70 +1,39 @@
 """Claim events under a lease (visibility timeout).
 
-Concurrent claims get different events and do not wait for each other. `claim_order` chooses and
-locks the events. This module checks the agents' limits and writes the leases. It serves a list of
-claims with one set of statements.
+Start with `_serve`. Concurrent claims get different events and do not wait for each other. A list
+of claims is served with one set of statements.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from itertools import takewhile
 from typing import NamedTuple
 
-from sqlalchemy import bindparam, func, select
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.throttle import lock_throttles, save_throttle
-from restante.context import context
 from restante.errors import CursorGone
-from restante.inbox import failures, indexes
-from restante.inbox.leasing.claim_id import (
-    ClaimId,
-    ClaimKey,
-    delete_claim_id,
-    find_recorded,
-    load_live_events,
-    record_claim_ids,
-    serialize_claimed_event,
-)
-from restante.inbox.leasing.claim_order import ClaimQuery, ClaimRow, lock_next
+from restante.inbox import timeline
+from restante.inbox.leasing import claim_id as claim_ids
+from restante.inbox.leasing.claim_order import ClaimQuery, lock_next
+from restante.inbox.leasing.in_flight import summarize_for_claims
+from restante.inbox.leasing.prefetch import trim_prefetched
 from restante.inbox.page_size import fit_page
-from restante.inbox.rows import update_by_pk
-from restante.inbox.summary import (
-    COUNT_CAP,
-    InboxSummary,
-    SummaryQuery,
-    check_cursor,
-    refresh_summaries,
-)
-from restante.inbox.task_events import emit_task_event
+from restante.inbox.rows import is_listed
+from restante.inbox.summary import COUNT_CAP, InboxSummary, SummaryQuery, check_cursor
+from restante.inbox.timeline import TimelineEntry, TimelineKind
+from restante.inbox.transitions import Change, NewLease, change_states
 from restante.instrumentation import EngineMetric, record_metric
-from restante.lifecycle import State
+from restante.lifecycle import LockedEvent, State, Trigger, has_passed
 from restante.permissions.principal import AnsweredByPeople, Principal, Project
 from restante.storage.clock import clock_offset
 from restante.storage.group_commit import RunSeparately
 from restante.storage.mysql.statements import CompiledStatement, as_range, retry_on_duplicate
-from restante.storage.tables.inbox import agent_inbox, event_content
+from restante.storage.tables.inbox import event_content
 from restante.storage.transaction import retry_count
-
-
-class ClaimContentRow(NamedTuple):
-    """The content that a claim returns for an event."""
-
-    recipient_id: bytes
-    sequence_number: int
-    envelope: bytes
-    payload: bytes | None
-    progress: bytes | None
-
-
-class ProgressSizeRow(NamedTuple):
-    """The size of an event's saved progress, in bytes."""
-
-    sequence_number: int
-    size: int
 
 
 @dataclass(slots=True, kw_only=True)
@@ -103,6 +72,7 @@ class ClaimResult:
         reason: Why the agent may not claim at the moment: `paused`, `throttled` or `in_flight`.
         throttled_until: The end of the agent's hour, if `reason` is `throttled`.
         spent: True if the claim id was used before and none of its leases is still live.
+        error: Set if the request's cursor or epoch is no longer valid. Nothing was claimed then.
     """
 
     events: list[bytes] = field(default_factory=list)
@@ -112,34 +82,52 @@ class ClaimResult:
     reason: str | None = None
     throttled_until: datetime | None = None
     spent: bool = False
-
-
-@dataclass(slots=True)
-class _Claim:
-    """A claim while it is being served. `rows` are the events that it takes at the time `now`."""
-
-    agent: Principal
-    request: ClaimRequest
-    id: ClaimId
-    result: ClaimResult
     error: CursorGone | None = None
-    rows: Sequence[ClaimRow] = ()
-    now: datetime = datetime.min  # noqa: DTZ901 - Database times are naive UTC.
 
-    @property
-    def key(self) -> ClaimKey:
-        return self.agent.id, self.id.ref
+
+class Claim:
+    """An agent's claim. Serving it fills in the `events` that it takes, and its `result`."""
+
+    def __init__(self, agent: Principal, request: ClaimRequest) -> None:
+        self.agent = agent
+        self.request = request
+        self.id = claim_ids.ClaimId.from_request(request.claim_id, request.consumer)
+        self.key: claim_ids.ClaimKey = agent.id, self.id.ref
+        self.events: Sequence[LockedEvent] = ()
+        self.result = ClaimResult()
+
+    def lease_end(self, now: datetime) -> datetime:
+        """Return the end of a lease that starts now."""
+        return now + timedelta(seconds=self.request.lease_seconds)
 
 
 @dataclass(slots=True)
 class _Inbox:
-    """The claims on one inbox. `new` are those that may take events, at most `room` in total."""
+    """The claims on one inbox.
+
+    Attributes:
+        admitted: The claims that may take new events.
+        locked: The locked events that no claim has taken yet, in claim order.
+        taken: The number of events that the claims have taken.
+    """
 
     agent_id: bytes
     summary: InboxSummary
-    claims: list[_Claim]
-    room: int
-    new: list[_Claim] = field(default_factory=list)
+    claims: list[Claim]
+    admitted: list[Claim] = field(default_factory=list)
+    locked: Sequence[LockedEvent] = ()
+    taken: int = 0
+
+    @property
+    def allowance(self) -> int:
+        """How many more events the agent's limits let it claim."""
+        summary = self.summary
+        free = 0 if summary.paused else summary.max_in_flight - (summary.in_flight or 0)
+        return summary.throttle.cap(free, summary.now) - self.taken
+
+    @property
+    def has_events_to_take(self) -> bool:
+        return bool(self.summary.claimable_projects) and self.allowance > 0
 
     def count_wanted(self, request: ClaimRequest) -> int:
         """Return the most events that a claim takes. Prefetching would waste an hourly limit."""
@@ -152,308 +140,246 @@ def claim(session: Session, agent: Principal, request: ClaimRequest) -> ClaimRes
     Raises:
         CursorGone: The request's cursor or epoch is no longer valid.
     """
-    (outcome,) = claim_many(session, [(agent, request)])
-    if isinstance(outcome, CursorGone):
-        raise outcome
-    return outcome
+    item = Claim(agent, request)
+    serve_claims(session, [item])
+    if item.result.error is not None:
+        raise item.result.error
+    return item.result
 
 
-def claim_many(
-    session: Session, requests: Sequence[tuple[Principal, ClaimRequest]]
-) -> list[ClaimResult | CursorGone]:
-    """Serve claims in order, and return the result or error of each.
-
-    SKIP LOCKED does not skip a transaction's own locks. Claims on the same inbox therefore lock
-    their events together and divide them. A claim on other projects of that inbox runs afterwards.
+def serve_claims(session: Session, claims: Sequence[Claim]) -> None:
+    """Serve claims in order, and fill in the result of each.
 
     Raises:
         RunSeparately: Two of the claims have the same claim id.
         AnsweredByPeople: People answer one of the inboxes.
     """
-    if any(agent.answered_by_people for agent, _ in requests):
+    if any(item.agent.answered_by_people for item in claims):
         raise AnsweredByPeople
-    claims = [
-        _Claim(agent, r, ClaimId.from_request(r.claim_id, r.consumer), ClaimResult())
-        for agent, r in requests
-    ]
     if len({item.key for item in claims}) < len(claims):
         raise RunSeparately
-    remaining = claims
-    while remaining:
-        by_inbox: dict[bytes, list[_Claim]] = {}
-        later: list[_Claim] = []
-        for item in remaining:
+    for claims_by_inbox in _split_into_rounds(claims):
+        _serve(session, claims_by_inbox)
+
+
+def _serve(session: Session, claims_by_inbox: dict[bytes, list[Claim]]) -> None:
+    """Lock the next events of each inbox, divide them among its claims, and write the leases."""
+    inboxes = _load_inboxes(session, claims_by_inbox)
+    _lock_throttles(session, inboxes)
+    _admit(session, inboxes)
+    now = _lock_events(session, inboxes)
+    for inbox in inboxes:
+        _divide_events(session, inbox, now)
+    if served := [item for inbox in inboxes for item in inbox.admitted if item.events]:
+        _grant_leases(session, served, now)
+        _serialize_events(session, served, now)
+    for inbox in inboxes:
+        _count_against_throttle(session, inbox)
+        _complete_results(inbox)
+
+
+def _split_into_rounds(claims: Sequence[Claim]) -> Iterator[dict[bytes, list[Claim]]]:
+    """Yield the claims by inbox, so that those on one inbox name the same projects.
+
+    SKIP LOCKED does not skip a transaction's own locks. Claims on the same inbox therefore lock
+    their events together. A claim on other projects of that inbox gets a later round.
+    """
+    while claims:
+        by_inbox: dict[bytes, list[Claim]] = {}
+        later: list[Claim] = []
+        for item in claims:
             same = by_inbox.setdefault(item.agent.id, [])
             fits = not same or same[0].request.projects == item.request.projects
             (same if fits else later).append(item)
-        _serve(session, by_inbox)
-        remaining = later
-    return [item.error or item.result for item in claims]
+        yield by_inbox
+        claims = later
 
 
-def _serve(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> None:
-    inboxes = _load_inboxes(session, by_inbox)
-    _apply_throttles(session, inboxes)
-    _admit(session, inboxes)
-    _take_events(session, inboxes)
-    _grant_leases(session, [item for inbox in inboxes for item in inbox.new if item.rows])
-    for inbox in inboxes:
-        summary, taken = inbox.summary, sum([len(item.rows) for item in inbox.new])
-        if taken and summary.throttle.limit is not None:
-            summary = summary._replace(throttle=summary.throttle.add(taken, summary.now))
-            save_throttle(session, inbox.agent_id, summary.throttle)
-        for item in inbox.claims:
-            result = item.result
-            if result.reason == "in_flight" and summary.throttled_until is not None:
-                result.reason = "throttled"  # The claim found no room, and this limit lasts longer.
-                result.throttled_until = summary.throttled_until
-            result.claim_id = item.id.text if result.events or result.spent else item.id.unused_text
-            if not summary.paused:
-                result.claimable = min(summary.claimable(taken), item.request.count_cap)
-            result.next_poll_ms = summary.next_poll_ms(result.claimable)
+def _load_inboxes(session: Session, claims_by_inbox: dict[bytes, list[Claim]]) -> list[_Inbox]:
+    """Run the inboxes' due timers, and read their limits and counts without locks."""
+    queries, wanted = [], {}
+    for agent_id, claims in claims_by_inbox.items():
+        wanted[agent_id] = sum([item.request.limit + item.request.prefetch for item in claims])
+        cap = wanted[agent_id] + max([item.request.count_cap for item in claims])
+        queries.append(SummaryQuery(agent_id, claims[0].request.projects, cap))
+    summaries = summarize_for_claims(session, queries, wanted)
+    return [_Inbox(id_, summaries[id_], claims) for id_, claims in claims_by_inbox.items()]
 
 
-def _load_inboxes(session: Session, by_inbox: dict[bytes, list[_Claim]]) -> list[_Inbox]:
-    """Run due timers, summarise the inboxes and work out how many events each may give."""
-    estimator = context(session).in_flight
-    wanted = {r: sum([c.request.limit + c.request.prefetch for c in by_inbox[r]]) for r in by_inbox}
-    assumed_limits = [estimator.try_reserve(r, wanted[r]) if estimator else None for r in wanted]
-    queries = [
-        SummaryQuery(
-            r,
-            claims[0].request.projects,
-            cap=wanted[r] + max([item.request.count_cap for item in claims]),
-            count_in_flight=limit is None,
-        )
-        for (r, claims), limit in zip(by_inbox.items(), assumed_limits, strict=True)
-    ]
-    summaries = refresh_summaries(session, queries)
-    if any(
-        a not in (None, s.max_in_flight) for a, s in zip(assumed_limits, summaries, strict=True)
-    ):
-        summaries = refresh_summaries(session, [q._replace(count_in_flight=True) for q in queries])
-    inboxes = []
-    for (r, claims), summary in zip(by_inbox.items(), summaries, strict=True):
-        if estimator is not None and summary.in_flight is not None:
-            estimator.record(r, summary.in_flight + wanted[r], summary.max_in_flight)
-        room = 0 if summary.paused else summary.max_in_flight - (summary.in_flight or 0)
-        inboxes.append(_Inbox(r, summary, claims, summary.throttle.cap(room, summary.now)))
-    return inboxes
-
-
-def _apply_throttles(session: Session, inboxes: Sequence[_Inbox]) -> None:
-    """Lock the counts of the agents with `max_claims_per_hour`, and limit their room to the rest."""
+def _lock_throttles(session: Session, inboxes: Sequence[_Inbox]) -> None:
+    """Lock and reread the counts of the agents that have `max_claims_per_hour`."""
     limited = {
         inbox.agent_id: inbox
         for inbox in inboxes
-        if inbox.summary.throttle.limit is not None and _has_events_to_take(inbox)
+        if inbox.summary.throttle.limit is not None and inbox.has_events_to_take
     }
-    if not limited:
-        return
-    for agent_id, throttle in lock_throttles(session, limited).items():
-        inbox = limited[agent_id]
-        inbox.summary = inbox.summary._replace(throttle=throttle)
-        inbox.room = throttle.cap(inbox.room, inbox.summary.now)
+    if limited:
+        for agent_id, throttle in lock_throttles(session, limited).items():
+            limited[agent_id].summary = limited[agent_id].summary._replace(throttle=throttle)
 
 
 def _admit(session: Session, inboxes: Sequence[_Inbox]) -> None:
-    """Answer the claims that may not take events, and add the others to their inbox's `new`."""
-    # A claim that is about to record its id learns from that INSERT whether it is a repeat. The
-    # others look it up after the summary, so they see the record of any events that it lacks.
-    recorded = find_recorded(
-        session,
-        [
-            item.key
-            for inbox in inboxes
-            if retry_count(session) or not _has_events_to_take(inbox)
-            for item in inbox.claims
-            if item.request.claim_id is not None
-        ],
-    )
+    """Answer the claims that may not take new events, and admit the others."""
+    repeats = _find_repeats(session, inboxes)
     for inbox in inboxes:
         summary = inbox.summary
         for item in inbox.claims:
-            agent, request, result = item.agent, item.request, item.result
+            request, result = item.request, item.result
             try:
-                check_cursor(session, agent.id, summary, request.after_cursor, request.epoch)
+                check_cursor(session, inbox.agent_id, summary, request.after_cursor, request.epoch)
             except CursorGone as error:
-                item.error = error
+                result.error = error
                 continue
-            if request.claim_id is not None and (item.key in recorded or item.id.is_generated):
-                result.events = load_live_events(
-                    session, agent.id, request.projects, summary.now, claim_ref=item.id.ref
+            if request.claim_id is not None and (item.key in repeats or item.id.is_generated):
+                result.events = claim_ids.load_live_events(
+                    session, inbox.agent_id, request.projects, summary.now, claim_ref=item.id.ref
                 )
                 result.spent = not result.events
             elif summary.paused:
                 result.reason = "paused"
             else:
-                inbox.new.append(item)
+                inbox.admitted.append(item)
 
 
-def _has_events_to_take(inbox: _Inbox) -> bool:
-    return inbox.room > 0 and bool(inbox.summary.claimable_projects)
+def _find_repeats(session: Session, inboxes: Sequence[_Inbox]) -> set[claim_ids.ClaimKey]:
+    """Return the claims whose id is known to have taken events before.
 
-
-def _take_events(session: Session, inboxes: Sequence[_Inbox]) -> None:
-    """Lock the next events of each inbox, and divide them among its new claims."""
-    active = [inbox for inbox in inboxes if inbox.new and _has_events_to_take(inbox)]
-    named = [item for inbox in active for item in inbox.new if item.request.claim_id is not None]
-    queries = [
-        ClaimQuery(
-            inbox.agent_id,
-            inbox.summary.claimable_projects,
-            min(inbox.room, sum([inbox.count_wanted(item.request) for item in inbox.new])),
-        )
-        for inbox in active
-    ]
-    with retry_on_duplicate():  # Record the ids first, so that a concurrent repeat waits here.
-        record_claim_ids(session, [item.key for item in named], inboxes[0].summary.now)
-        locked = lock_next(session, queries)
-    for inbox in inboxes:
-        for item in inbox.new:
-            if inbox.room <= 0:
-                item.result.reason = "in_flight"
-            elif rows := locked.get(item.agent.id):
-                item.now = max([row.now for row in rows]) + clock_offset(session)
-                item.rows = _fit_page(session, item, rows[: inbox.count_wanted(item.request)])
-                numbers = {row.sequence_number for row in item.rows}
-                locked[item.agent.id] = [r for r in rows if r.sequence_number not in numbers]
-                inbox.room -= len(item.rows)
-    for inbox in active:
-        if not any(item.rows for item in inbox.new):
-            record_metric(session, EngineMetric.CLAIMED_NOTHING)
-    for item in named:
-        if not item.rows:
-            delete_claim_id(session, item.key)
-
-
-def _trim_prefetched(rows: Sequence[ClaimRow], limit: int) -> Sequence[ClaimRow]:
-    """Return the first `limit` events, and the following ones up to the first that must not wait."""
-    started, following = rows[:limit], rows[limit:]
-    if not following or any(map(_is_at_risk, started)):
-        return started
-    return [*started, *takewhile(_can_wait, following)]
-
-
-def _is_at_risk(row: ClaimRow) -> bool:
-    """Return whether the claim is a retry or the last attempt.
-
-    A crash costs an attempt for every event that a worker holds, even if it has not started or is
-    only waiting for its ack to be sent. That must happen at most once, and never quarantine it.
+    A claim that is about to record its id is not looked up: if it is a repeat, that INSERT fails
+    and the transaction is retried. The others are looked up after the summary, so they see the
+    record of any events that it lacks.
     """
-    return row.attempts > 0 or row.max_attempts == 1
+    unrecorded = [i for i in inboxes if retry_count(session) or not i.has_events_to_take]
+    keys = [item.key for inbox in unrecorded for item in inbox.claims if item.request.claim_id]
+    return claim_ids.find_recorded(session, keys)
 
 
-def _can_wait(row: ClaimRow) -> bool:
-    # Assignments and tasks take a claim to mean that the work has started.
-    return not (_is_at_risk(row) or row.claim_only or row.has_task)
+def _lock_events(session: Session, inboxes: Sequence[_Inbox]) -> datetime:
+    """Lock as many events as the admitted claims may take, and return the database's time."""
+    active = [inbox for inbox in inboxes if inbox.admitted and inbox.has_events_to_take]
+    keys = [item.key for inbox in active for item in inbox.admitted if item.request.claim_id]
+    queries = []
+    for inbox in active:
+        wanted = sum([inbox.count_wanted(item.request) for item in inbox.admitted])
+        projects = inbox.summary.claimable_projects
+        queries.append(ClaimQuery(inbox.agent_id, projects, min(wanted, inbox.allowance)))
+    with retry_on_duplicate():  # Record the ids first, so that a concurrent repeat waits here.
+        claim_ids.record_claim_ids(session, keys, inboxes[0].summary.now)
+        locked = lock_next(session, queries)
+    for inbox in active:
+        inbox.locked = locked[inbox.agent_id]
+    times = [row.read_at for rows in locked.values() for row in rows]
+    return max(times) + clock_offset(session) if times else inboxes[0].summary.now
 
 
-def _fit_page(session: Session, item: _Claim, rows: Sequence[ClaimRow]) -> list[ClaimRow]:
-    """Return the first locked events that the claim may take and that fit into one response."""
+def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
+    """Give each admitted claim the next locked events that it may take."""
+    has_recorded_ids = inbox.has_events_to_take
     # An event that has just expired is left to its timer.
-    live = [row for row in rows if row.expires_at is None or row.expires_at > item.now]
-    page = fit_page(_trim_prefetched(live, item.request.limit), lambda row: row.payload_bytes)
+    remaining = [row for row in inbox.locked if not has_passed(row.expires_at, now)]
+    for item in inbox.admitted:
+        if inbox.allowance <= 0:
+            item.result.reason = "in_flight"
+        wanted = remaining[: inbox.count_wanted(item.request)]
+        item.events = _fit_page(
+            session, inbox.agent_id, trim_prefetched(wanted, item.request.limit)
+        )
+        del remaining[: len(item.events)]
+        inbox.taken += len(item.events)
+        if has_recorded_ids and item.request.claim_id and not item.events:
+            claim_ids.delete_claim_id(session, item.key)
+    if has_recorded_ids and inbox.admitted and not inbox.taken:
+        record_metric(session, EngineMetric.CLAIMED_NOTHING)
+
+
+def _fit_page(session: Session, agent_id: bytes, rows: Sequence[LockedEvent]) -> list[LockedEvent]:
+    """Return the first events that fit into one response."""
+    page = fit_page(rows, lambda row: row.payload_bytes)
     # Only an event that was claimed before can have progress.
     if reclaimed := [row.sequence_number for row in page if row.first_claimed_at]:
-        sizes = dict(
-            _PROGRESS_SIZES.rows(session, {"recipient": item.agent.id, "numbers": reclaimed})
-        )
-        page = fit_page(page, lambda row: row.payload_bytes + sizes.get(row.sequence_number, 0))
+        sizes = dict(_PROGRESS_SIZES.rows(session, {"recipient": agent_id, "numbers": reclaimed}))
+        page = fit_page(page, lambda row: row.payload_bytes + (sizes.get(row.sequence_number) or 0))
     return page
 
 
-def _grant_leases(session: Session, claims: Sequence[_Claim]) -> None:
-    """Lease the events that the claims have taken, and add them to the results as JSON."""
-    if not claims:
-        return
-    now = max([item.now for item in claims])
-    ends = [now + timedelta(seconds=item.request.lease_seconds) for item in claims]
-    leases = [
-        {
-            "recipient": item.agent.id,
-            "numbers": as_range([row.sequence_number for row in item.rows]),
-            "new_consumer": item.request.consumer or "",
-            "ref": item.id.ref,
-            "now": now,
-            "lease_end": lease_end,
-        }
-        for item, lease_end in zip(claims, ends, strict=True)
+def _grant_leases(session: Session, claims: Sequence[Claim], now: datetime) -> None:
+    """Lease the events that the claims have taken, and record the claims' traces."""
+    changes, traces = [], []
+    for item in claims:
+        consumer, trace, end = item.request.consumer, item.request.traceparent, item.lease_end(now)
+        lease = NewLease(consumer or "", item.id.ref, now, end)
+        changes += [Change(row, Trigger.CLAIM, State.CLAIMED, end, lease) for row in item.events]
+        if trace is not None:
+            kind = TimelineKind.CLAIMED
+            traces += [
+                TimelineEntry(row.event_id, kind, row.claim_generation + 1, consumer, trace)
+                for row in item.events
+            ]
+    change_states(session, changes, {}, now)
+    timeline.add_entries(session, traces, now)
+
+
+def _serialize_events(session: Session, claims: Sequence[Claim], now: datetime) -> None:
+    """Load the content of the claimed events, and add the events to the results as JSON."""
+    listed = [
+        {"recipient": item.agent.id, "numbers": as_range([e.sequence_number for e in item.events])}
+        for item in claims
     ]
-    _CLAIM.defer_merged(session, leases)
-    indexes.move_to_leases(
-        session, [(item.agent.id, item.rows, end) for item, end in zip(claims, ends, strict=True)]
-    )
-    contents = {content[:2]: content for content in _CONTENT.rows_merged(session, leases)}
-    for item, lease_end in zip(claims, ends, strict=True):
-        recipient_id, request = item.agent.id, item.request
+    contents = {
+        (content.recipient_id, content.sequence_number): content
+        for content in _CONTENT.rows_merged(session, listed)
+    }
+    for item in claims:
+        lease_end = item.lease_end(now)
         item.result.events = [
-            serialize_claimed_event(
+            claim_ids.serialize_claimed_event(
                 row,
-                contents[recipient_id, row.sequence_number],
+                contents[row.recipient_id, row.sequence_number],
                 generation=row.claim_generation + 1,
                 attempts=row.attempts + 1,
                 lease_end=lease_end,
                 now=now,
             )
-            for row in item.rows
+            for row in item.events
         ]
-        for row in item.rows:
-            if row.has_task:
-                emit_task_event(session, row.event_id, State.CLAIMED)
-        if request.traceparent is not None:
-            failures.add_claim_entries(
-                session, item.rows, now, consumer=request.consumer, traceparent=request.traceparent
-            )
-        again = sum([row.first_claimed_at is not None for row in item.rows])
-        if first := len(item.rows) - again:
-            record_metric(
-                session, EngineMetric.CLAIMED, "first", count=first, recipient_id=recipient_id
-            )
-        if again:
-            record_metric(session, EngineMetric.CLAIMED, "again", count=again)
 
 
-_CLAIM = CompiledStatement(
-    update_by_pk()
-    .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-    )
-    .values(
-        state=State.CLAIMED.value,
-        claim_generation=agent_inbox.c.claim_generation + 1,
-        attempts=agent_inbox.c.attempts + 1,
-        consumer=bindparam("new_consumer"),
-        claim_ref=bindparam("ref"),
-        claimed_at=bindparam("now"),
-        first_claimed_at=func.coalesce(agent_inbox.c.first_claimed_at, bindparam("now")),
-        claim_expires_at=bindparam("lease_end"),
-        due_at=bindparam("lease_end"),
-        not_before=None,
-        claim_ended_by=0,
-    )
-)
+def _count_against_throttle(session: Session, inbox: _Inbox) -> None:
+    summary = inbox.summary
+    if inbox.taken and summary.throttle.limit is not None:
+        inbox.summary = summary._replace(throttle=summary.throttle.add(inbox.taken, summary.now))
+        save_throttle(session, inbox.agent_id, inbox.summary.throttle)
+
+
+def _complete_results(inbox: _Inbox) -> None:
+    """Tell each claim what is left, and when to ask again."""
+    summary = inbox.summary
+    for item in inbox.claims:
+        result = item.result
+        if result.reason == "in_flight" and summary.throttled_until is not None:
+            result.reason = "throttled"  # Of the two limits, this one lasts longer.
+            result.throttled_until = summary.throttled_until
+        result.claim_id = item.id.text if result.events or result.spent else item.id.unused_text
+        if not summary.paused:
+            result.claimable = min(summary.claimable(inbox.taken), item.request.count_cap)
+        result.next_poll_ms = summary.next_poll_ms(result.claimable)
+
+
+class _ContentRow(NamedTuple):
+    """The content that a claim returns for an event."""
+
+    recipient_id: bytes
+    sequence_number: int
+    envelope: bytes
+    payload: bytes | None
+    progress: bytes | None
+
+
+_IS_LISTED = is_listed(event_content)
 _CONTENT = CompiledStatement(
-    select(
-        event_content.c.recipient_id,
-        event_content.c.sequence_number,
-        event_content.c.envelope,
-        event_content.c.payload,
-        event_content.c.progress,
-    ).where(
-        event_content.c.recipient_id == bindparam("recipient"),
-        event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-    ),
-    ClaimContentRow,
+    select(*(event_content.c[name] for name in _ContentRow._fields)).where(*_IS_LISTED), _ContentRow
 )
 _PROGRESS_SIZES = CompiledStatement(
-    select(
-        event_content.c.sequence_number,
-        func.coalesce(func.length(event_content.c.progress), 0).label("size"),
-    ).where(
-        event_content.c.recipient_id == bindparam("recipient"),
-        event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-    ),
-    ProgressSizeRow,
+    select(event_content.c.sequence_number, func.length(event_content.c.progress)).where(
+        *_IS_LISTED
+    )
 )

@@ -116,9 +116,9 @@ def record_claim_ids(session: Session, keys: Sequence[ClaimKey], now: datetime) 
 
 def delete_claim_id(session: Session, key: ClaimKey) -> None:
     """Delete the record of a claim that got no events."""
-    session.connection().execute(
-        delete(claim_record).where(*_WHERE_KEY), {"recipient": key[0], "ref": key[1]}
-    )
+    recipient_id, ref = key
+    statement = delete(claim_record).filter_by(recipient_id=recipient_id, claim_ref=ref)
+    session.connection().execute(statement)
 
 
 def load_live_events(
@@ -185,11 +185,7 @@ def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime
             event_content.c.payload,
             event_content.c.progress,
         )
-        .join(
-            event_content,
-            (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-            & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
-        )
+        .join(event_content, indexes.is_event_of(event_content))
         .where(
             lease_entry.c.recipient_id == recipient_id,
             lease_entry.c.due_at > now,

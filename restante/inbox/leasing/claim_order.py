@@ -10,18 +10,16 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator, Sequence
-from datetime import datetime
 from itertools import islice
 from typing import Any, NamedTuple
 
 from sqlalchemy import Select, bindparam, select
 from sqlalchemy.orm import Session
 
-from restante.inbox import indexes
-from restante.inbox.rows import select_by_pk
-from restante.lifecycle import State
+from restante.inbox import indexes, locks
+from restante.inbox.rows import IS_LISTED, select_by_pk
+from restante.lifecycle import LockedEvent, State
 from restante.permissions.principal import Project
-from restante.storage.clock import utc_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, queue_entry
 
@@ -41,29 +39,6 @@ class ClaimCandidateRow(NamedTuple):
     sequence_number: int
 
 
-class ClaimRow(NamedTuple):
-    """An event that a claim has locked, with the database's time."""
-
-    sequence_number: int
-    event_id: bytes
-    project_id: bytes
-    rank: int
-    payload_bytes: int
-    attempts: int
-    max_attempts: int
-    claim_generation: int
-    first_claimed_at: datetime | None
-    ordering_sequence: int | None
-    fence_base: int | None
-    available_at: datetime
-    expires_at: datetime | None
-    due_at: datetime | None
-    redriven: bool
-    claim_only: bool
-    has_task: bool
-    now: datetime
-
-
 class ClaimQuery(NamedTuple):
     """An inbox, the projects to claim from and the maximum number of events."""
 
@@ -72,13 +47,15 @@ class ClaimQuery(NamedTuple):
     limit: int
 
 
-def lock_next(session: Session, queries: Sequence[ClaimQuery]) -> dict[bytes, Sequence[ClaimRow]]:
+def lock_next(
+    session: Session, queries: Sequence[ClaimQuery]
+) -> dict[bytes, Sequence[LockedEvent]]:
     """Lock the next claimable events that no other transaction holds, without waiting.
 
     Each query is for a different inbox. All queries for a single project share one round trip.
 
     Returns:
-        The locked rows in claim order, by recipient id. Each has the database's time as `now`.
+        The locked rows in claim order, by recipient id. Nothing waits, so `read_at` is current.
     """
     single = [query for query in queries if len(query.projects) == 1]
     results = _LOCK_RANGE.rows_for_each(
@@ -97,9 +74,9 @@ def lock_next(session: Session, queries: Sequence[ClaimQuery]) -> dict[bytes, Se
 
 def _lock_across_projects(
     session: Session, recipient_id: bytes, projects: Sequence[Project], limit: int
-) -> list[ClaimRow]:
+) -> list[LockedEvent]:
     queue = _merged_queue(session, recipient_id, projects, limit + SPARE_CANDIDATES)
-    locked: list[ClaimRow] = []
+    locked: list[LockedEvent] = []
     candidates: list[ClaimCandidateRow] = []
     spare = SPARE_CANDIDATES
     while remaining := limit - len(locked):
@@ -184,45 +161,27 @@ _PEEK = CompiledStatement(
     .limit(bindparam("size")),
     ClaimCandidateRow,
 )
-_COLUMNS = (
-    agent_inbox.c.sequence_number,
-    agent_inbox.c.event_id,
-    agent_inbox.c.project_id,
-    agent_inbox.c.rank,
-    agent_inbox.c.payload_bytes,
-    agent_inbox.c.attempts,
-    agent_inbox.c.max_attempts,
-    agent_inbox.c.claim_generation,
-    agent_inbox.c.first_claimed_at,
-    agent_inbox.c.ordering_sequence,
-    agent_inbox.c.fence_base,
-    agent_inbox.c.available_at,
-    agent_inbox.c.expires_at,
-    agent_inbox.c.due_at,
-    agent_inbox.c.redriven,
-    agent_inbox.c.claim_only,
-    agent_inbox.c.has_task,
-    # The statement never waits for a lock, so its clock is current.
-    utc_now().label("now"),
+_ROW = locks.narrow_row(
+    "rank", "payload_bytes", "attempts", "max_attempts", "ordering_sequence", "redriven"
 )
+_COLUMNS = locks.columns_of(_ROW)
 _LOCK_RANGE = CompiledStatement(
     # The event's row is the source of truth, so check its state as well as the entry's.
     select_claimable(*_COLUMNS)
     .where(agent_inbox.c.state == State.CLAIMABLE.value)
     .limit(bindparam("max_rows"))
     .with_for_update(skip_locked=True),
-    ClaimRow,
+    _ROW,
 )
 _LOCK_LISTED = CompiledStatement(
     select_by_pk(*_COLUMNS)
     .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.sequence_number.in_(bindparam("numbers", expanding=True)),
+        *IS_LISTED,
         # MySQL and MariaDB unlock a row that fails this condition.
         agent_inbox.c.state == State.CLAIMABLE.value,
     )
     .order_by(agent_inbox.c.sequence_number)
     .limit(bindparam("max_rows"))
     .with_for_update(skip_locked=True),
-    ClaimRow,
+    _ROW,
 )

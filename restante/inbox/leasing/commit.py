@@ -13,28 +13,17 @@ from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
-from restante.inbox import indexes, ordering, reports, transitions
+from restante.inbox import indexes, locks, transitions
 from restante.inbox.kept_payloads import keep_payloads
 from restante.inbox.leasing.report_locks import lock_inboxes_first
-from restante.inbox.leasing.settle import COMPLETE, SAVE_RESULT, record_deliveries
-from restante.inbox.rows import select_by_pk
 from restante.inbox.stats import iter_ranks
 from restante.inbox.summary import check_cursor, refresh_summary
-from restante.lifecycle import PENDING_STATES, State
+from restante.lifecycle import TRANSITIONS, Trigger
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
-from restante.storage.clock import database_now
-from restante.storage.mysql.statements import as_range
 from restante.storage.tables.inbox import agent_inbox, queue_entry
 
 MAX_EVENTS = 1_000
-CANDIDATE_COLUMNS = (
-    agent_inbox.c.recipient_id,
-    agent_inbox.c.sequence_number,
-    agent_inbox.c.event_id,
-    agent_inbox.c.project_id,
-    agent_inbox.c.key_hash,
-)
 
 
 def commit_through(
@@ -65,37 +54,15 @@ def commit_through(
 def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[Any]) -> int:
     """Complete those candidates that are pending, unlocked and were never claimed. Return the count.
 
-    Each candidate is a row with `CANDIDATE_COLUMNS`, in the agent's inbox.
+    Each candidate is a row with `locks.LOCATION_COLUMNS`, in the agent's inbox.
     """
     lock_inboxes_first(session, [agent.id], [row.event_id for row in candidates])
-    key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}
-    keys = ordering.lock_keys(session, key_ids) if key_ids else {}
-    rows = session.connection().execute(
-        _LOCK, {"recipient": agent.id, "numbers": [row.sequence_number for row in candidates]}
-    )
-    now = database_now(session)
-    completed: list[Any] = [
-        row
-        for row in rows
-        if row.state in _PENDING_VALUES
-        and row.first_claimed_at is None
-        and (row.expires_at is None or row.expires_at > now)
-    ]
-    reports.send_reports(session, completed, State.COMPLETED, now, reason=None)
-    for row in completed:
-        transitions.emit_finished(session, row, State.COMPLETED)
-    if completed:
-        values = {
-            "recipient": agent.id,
-            "numbers": as_range([row.sequence_number for row in completed]),
-        }
-        keep_payloads(session, agent, completed, now)
-        COMPLETE.defer(session, {**values, "now": now})
-        SAVE_RESULT.defer(session, {**values, "new_result": None})
-        indexes.delete_entries(session, completed)
-        record_deliveries(session, agent.id, completed, now)
-    transitions.leave_ordering_keys(session, completed, keys)
-    return len(completed)
+    locked = locks.lock_events(session, candidates, skip_locked=True)
+    decided = [transitions.decide(row, Trigger.COMMIT, locked.now) for row in locked.rows.values()]
+    changes = [change for change in decided if change and change.trigger is Trigger.COMMIT]
+    keep_payloads(session, agent, [change.row for change in changes], locked.now)
+    transitions.change_states(session, changes, locked.keys, locked.now)
+    return len(changes)
 
 
 def _find_candidates(
@@ -105,7 +72,7 @@ def _find_candidates(
     connection = session.connection()
     found: list[Any] = []
     for project in projects:
-        for state in PENDING_STATES:
+        for state in TRANSITIONS[Trigger.COMMIT].sources:
             params = {"recipient": recipient_id, "project": project.id, "state_is": state.value}
             for rank, _ in iter_ranks(session, recipient_id, project.id, state):
                 found += connection.execute(
@@ -114,9 +81,8 @@ def _find_candidates(
     return sorted(found, key=lambda row: row.sequence_number)
 
 
-_PENDING_VALUES = frozenset(state.value for state in PENDING_STATES)
 _PENDING_ROWS = (
-    indexes.select_events(queue_entry, *CANDIDATE_COLUMNS)
+    indexes.select_events(queue_entry, *locks.LOCATION_COLUMNS)
     .where(
         queue_entry.c.recipient_id == bindparam("recipient"),
         queue_entry.c.project_id == bindparam("project"),
@@ -128,13 +94,4 @@ _PENDING_ROWS = (
     )
     .order_by(queue_entry.c.sequence_number)
     .limit(MAX_EVENTS + 1)
-)
-_LOCK = (
-    select_by_pk(*transitions.TRANSITION_COLUMNS)
-    .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-    )
-    .order_by(agent_inbox.c.sequence_number)
-    .with_for_update(skip_locked=True)
 )

@@ -8,8 +8,8 @@ import orjson
 from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
 
-from restante.inbox import indexes, reports, rows
-from restante.inbox.leasing.commit import CANDIDATE_COLUMNS, complete_unclaimed
+from restante.inbox import indexes, locks, reports, rows
+from restante.inbox.leasing.commit import complete_unclaimed
 from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
@@ -50,7 +50,7 @@ def _is_report(session: Session, row: Any, event_id: str, status: str) -> bool:
 
 _NEWEST = (
     rows.join_content(
-        indexes.select_events(queue_entry, *CANDIDATE_COLUMNS, event_content.c.envelope)
+        indexes.select_events(queue_entry, *locks.LOCATION_COLUMNS, event_content.c.envelope)
     )
     .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
     .where(

@@ -10,9 +10,8 @@ from typing import NamedTuple
 
 from sqlalchemy.orm import Session
 
-from restante.errors import CursorGone, RestanteError
-from restante.inbox.leasing.claim import ClaimRequest, ClaimResult, claim_many
-from restante.inbox.leasing.settle import Settlement, SettleResult, settle_batches
+from restante.inbox.leasing.claim import Claim, ClaimRequest, ClaimResult, serve_claims
+from restante.inbox.leasing.settle import SettleBatch, Settlement, SettleOutcome, settle_batches
 from restante.permissions.principal import Principal
 from restante.storage.group_commit import Postponed
 
@@ -26,10 +25,10 @@ class ExchangeRequest(NamedTuple):
 
 
 class ExchangeResult(NamedTuple):
-    """A result or error for each settlement, and for the claim if there was one."""
+    """A result or error for each settlement, and the claim's result if there was one."""
 
-    settled: list[SettleResult | RestanteError]
-    claimed: ClaimResult | CursorGone | None
+    settled: list[SettleOutcome]
+    claimed: ClaimResult | None
 
 
 def settle_and_claim(
@@ -40,13 +39,16 @@ def settle_and_claim(
     A claim sees the effect of the settlements, such as the next event of an ordering key. A request
     is postponed if a publisher has locked one of its ordering keys, or the inbox for a report.
     """
-    settled = settle_batches(session, [(r.agent, r.settlements) for r in requests])
-    pairs = list(zip(requests, settled, strict=True))
-    claims = [(r.agent, r.claim) for r, results in pairs if r.claim and results is not None]
-    claimed = iter(claim_many(session, claims))
-    return [
-        Postponed(request.agent.id)
-        if results is None
-        else ExchangeResult(results, next(claimed) if request.claim else None)
-        for request, results in pairs
-    ]
+    batches = [SettleBatch(request.agent, request.settlements) for request in requests]
+    results: list[ExchangeResult | Postponed] = []
+    claims = []
+    for request, settled in zip(requests, settle_batches(session, batches), strict=True):
+        if isinstance(settled, Postponed):
+            results.append(settled)
+        elif request.claim is None:
+            results.append(ExchangeResult(settled.outcomes, None))
+        else:
+            claims.append(claim := Claim(request.agent, request.claim))
+            results.append(ExchangeResult(settled.outcomes, claim.result))
+    serve_claims(session, claims)  # This fills in their results.
+    return results

@@ -3,15 +3,41 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from sqlalchemy.orm import Session
+
 from restante.cache import LRUCache
+from restante.context import context
+from restante.inbox.summary import InboxSummary, SummaryQuery, refresh_summaries
 
 ESTIMATE_TTL_SECONDS = 1.0
 SAFETY_FACTOR = 8
 """Counting is skipped only while the estimate is at most the limit divided by this factor."""
 _CACHE_SIZE = 10_000
+
+
+def summarize_for_claims(
+    session: Session, queries: Sequence[SummaryQuery], wanted: Mapping[bytes, int]
+) -> dict[bytes, InboxSummary]:
+    """Call `refresh_summaries`, and count the events in flight only for agents near their limit.
+
+    `wanted` is the number of events that each agent is about to claim, by agent id.
+    """
+    estimator = context(session).in_flight or InFlightEstimator()
+    assumed = {
+        agent_id: estimator.try_reserve(agent_id, count) for agent_id, count in wanted.items()
+    }
+    queries = [q._replace(count_in_flight=assumed[q.recipient_id] is None) for q in queries]
+    summaries = refresh_summaries(session, queries)
+    if any(limit not in (None, summaries[id_].max_in_flight) for id_, limit in assumed.items()):
+        # A limit has changed since the estimate was made.
+        summaries = refresh_summaries(session, [q._replace(count_in_flight=True) for q in queries])
+    for agent_id, summary in summaries.items():
+        if summary.in_flight is not None:
+            estimator.record(agent_id, summary.in_flight + wanted[agent_id], summary.max_in_flight)
+    return summaries
 
 
 @dataclass(slots=True)

@@ -7,9 +7,9 @@ from typing import NamedTuple
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound, StaleClaim
-from restante.inbox import rows
 from restante.inbox.leasing.claim_id import serialize_claimed_event
-from restante.lifecycle import ClaimEnd, Lease, check_fence
+from restante.inbox.leasing.fence import find_own_event
+from restante.lifecycle import check_fence
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
@@ -35,19 +35,12 @@ def find_claim(session: Session, agent: Principal, event_id: bytes, generation: 
         InsufficientScope: The agent may not claim in any project.
         NotFound: The event is not in the agent's inbox, in a project that it may claim in.
     """
-    projects = {project.id for project in agent.require_any(ScopeAction.CLAIM)}
-    event = rows.find_event(session, event_id, without=("result",))
-    if (
-        event.table != "agent_inbox"
-        or event.recipient_id != agent.id
-        or event.project_id not in projects
-    ):
+    agent.require_any(ScopeAction.CLAIM)
+    event = find_own_event(session, agent, event_id, without=("result",))
+    if event.table != "agent_inbox":
         raise NotFound
     row, now = event.row, database_now(session)
-    lease = Lease(
-        event.state, row.claim_generation, row.claim_expires_at, ClaimEnd(row.claim_ended_by)
-    )
-    if (reason := check_fence(lease, generation, now)) is not None:
+    if reason := check_fence(row, generation, now):
         return FoundClaim(row.envelope, StaleClaim(reason, row.claim_generation, generation))
     text = serialize_claimed_event(
         row,

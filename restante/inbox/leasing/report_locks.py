@@ -8,30 +8,20 @@ report runs no statement here on its first attempt.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from typing import NamedTuple
+from collections.abc import Collection, Iterable, Sequence
 
 import orjson
 from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import EventOptions
-from restante.inbox.leasing.fence import LockedEvents
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.rows import join_content, select_by_event_id
-from restante.lifecycle import State, Status
+from restante.lifecycle import LockedEvent, State, Status
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content
 from restante.storage.transaction import may_wait, retry_count
-
-
-class CompletionReport(NamedTuple):
-    """The agent that wants a report when an event is completed, and that event's content."""
-
-    producer_id: bytes
-    envelope: bytes
-    options: bytes
 
 
 def lock_inboxes_first(
@@ -51,61 +41,44 @@ def lock_inboxes_first(
     """
     inbox_ids = set(others)
     if retry_count(session) and event_ids:
-        reports = _find_reports(session, recipient_ids, event_ids)
-        inbox_ids.update(report.producer_id for report in reports.values())
+        values = {"recipients": sorted(recipient_ids), "events": list(event_ids)}
+        found = (find_report_inbox(*row) for row in _WITH_OPTIONS.rows(session, values))
+        inbox_ids.update(filter(None, found))
     if inbox_ids:
         lock_inboxes(session, inbox_ids)
 
 
-def lock_inboxes_without_waiting(
-    session: Session, batches: list[LockedEvents | None], ack_ids: Sequence[bytes]
-) -> tuple[list[LockedEvents | None], dict[bytes, CompletionReport]]:
-    """Lock the inboxes that get reports if the locked events with `ack_ids` are acknowledged.
+def lock_inboxes_without_waiting(session: Session, acked: Iterable[LockedEvent]) -> set[bytes]:
+    """Lock the inboxes that get reports if these locked events are acknowledged.
 
-    If an inbox is already locked, the transaction is retried. In a transaction that may not wait,
-    the batches that need it become None instead.
+    If an inbox is already locked, the transaction is retried, unless it may not wait.
 
     Returns:
-        The batches, and the reports that their events want, by event id.
+        The ids of the events whose report goes to an inbox that could not be locked.
     """
-    rows = [
-        row
-        for batch in filter(None, batches)
-        for row in batch.rows.values()
-        if row.options is not None and row.state == State.CLAIMED and _wants_report(row.options)
-    ]
-    if not rows or not (event_ids := sorted({row.event_id for row in rows}.intersection(ack_ids))):
-        return batches, {}
-    reports = _find_reports(session, {row.recipient_id for row in rows}, event_ids)
-    wanted = {report.producer_id for report in reports.values()}
-    locked = lock_inboxes(session, wanted, skip_locked=not may_wait(session), nowait=True)
-    blocked = {event_id for event_id, report in reports.items() if report.producer_id not in locked}
-    return [b if b and blocked.isdisjoint(b.rows) else None for b in batches], reports
-
-
-def _wants_report(options: bytes) -> bool:
-    return Status.COMPLETED in EventOptions.load(options).report
-
-
-def _find_reports(
-    session: Session, recipient_ids: Collection[bytes], event_ids: Sequence[bytes]
-) -> dict[bytes, CompletionReport]:
-    values = {"recipients": sorted(recipient_ids), "events": list(event_ids)}
-    return {
-        event_id: CompletionReport(producer_id, envelope, options)
-        for event_id, envelope, options in _WITH_OPTIONS.rows(session, values)
-        if _wants_report(options)
-        # A service has no inbox.
-        and (producer_id := decode_id(Prefix.AGENT, orjson.loads(envelope)["producer"]["id"]))
+    inbox_ids = {
+        row.event_id: inbox_id
+        for row in acked
+        if row.options is not None
+        and row.state == State.CLAIMED
+        and (inbox_id := find_report_inbox(row.envelope, row.options))
     }
+    if not inbox_ids:
+        return set()
+    wanted = set(inbox_ids.values())
+    locked = lock_inboxes(session, wanted, skip_locked=not may_wait(session), nowait=True)
+    return {event_id for event_id, inbox_id in inbox_ids.items() if inbox_id not in locked}
+
+
+def find_report_inbox(envelope: bytes, options: bytes | None) -> bytes | None:
+    """Return the inbox that gets a report when an event is completed. A service has no inbox."""
+    if Status.COMPLETED not in EventOptions.load(options).report:
+        return None
+    return decode_id(Prefix.AGENT, orjson.loads(envelope)["producer"]["id"])
 
 
 _WITH_OPTIONS = CompiledStatement(
-    join_content(
-        select_by_event_id(
-            agent_inbox.c.event_id, event_content.c.envelope, event_content.c.options
-        )
-    )
+    join_content(select_by_event_id(event_content.c.envelope, event_content.c.options))
     .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     .where(
         agent_inbox.c.event_id.in_(bindparam("events", expanding=True)),

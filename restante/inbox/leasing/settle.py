@@ -1,66 +1,42 @@
 """Settle claimed events: ack, release (nack), reject or renew.
 
-Start with `settle_batches`. It locks the events and checks each claim against the fence (see `fence`).
-Each settlement succeeds or fails independently, and one that fails changes nothing. The functions
-for the individual operations expect a locked row that has passed the fence.
+Start with `settle_batches`. It locks the events, decides on each settlement, and writes all changes
+together. Each settlement succeeds or fails independently, and one that fails changes nothing.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple, Protocol, cast
+from typing import NamedTuple, Required, TypedDict
 
 from sqlalchemy import bindparam, update
 from sqlalchemy.orm import Session
 
+from restante import lifecycle
 from restante.context import MAX_CLAIM_SECONDS, context
-from restante.errors import PayloadTooLarge, RestanteError, StaleClaim
-from restante.inbox import failures, indexes, reports, transitions
+from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim
+from restante.inbox import indexes, ordering, rows, transitions
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.delays import delay_error
-from restante.inbox.envelope import EventOptions
-from restante.inbox.failures import Failure, FailureOutcome, TimelineKind
+from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.kept_payloads import keep_payloads
+from restante.inbox.leasing import fence, report_locks
 from restante.inbox.leasing.claim_id import claimed_by
-from restante.inbox.leasing.fence import (
-    FencedRow,
-    LockedEvents,
-    check_claim,
-    find_archived,
-    lock_for_settle,
-)
-from restante.inbox.leasing.report_locks import (
-    CompletionReport,
-    lock_inboxes_first,
-    lock_inboxes_without_waiting,
-)
-from restante.inbox.rows import LockedEvent, SettleRow, update_by_pk, update_event
-from restante.inbox.transitions import TransitionResult, emit_finished
-from restante.instrumentation import EngineMetric, MetricSource, record_metric, record_metric_now
-from restante.lifecycle import STATUS_BY_STATE, ClaimEnd, State
-from restante.notifications.notify import notify_outcome
+from restante.inbox.locks import LockedEvents
+from restante.inbox.transitions import Change
+from restante.instrumentation import EngineMetric, record_metric_now
+from restante.lifecycle import STATUS_BY_STATE, LockedEvent, StaleReason, State, Status, Trigger
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import format_timestamp
+from restante.storage.group_commit import Postponed, RunSeparately
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import CompiledStatement, as_range
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, lease_entry
+from restante.storage.transaction import may_wait
 from restante.storage.types import not_null
-
-SettleResult = dict[str, Any]
-"""The result of one settlement, as it appears in the JSON response."""
-
-
-class AckedEventRow(Protocol):
-    """The columns that the result of an ack includes."""
-
-    @property
-    def event_id(self) -> bytes: ...
-    @property
-    def cancel_requested(self) -> bool: ...
 
 
 # A frozen dataclass takes three times as long to create, and a request can have 1,000 acks.
@@ -108,7 +84,34 @@ class Renew:
 Settlement = Ack | Release | Reject | Renew
 
 
-_COMPLETED = STATUS_BY_STATE[State.COMPLETED]
+class SettleBatch(NamedTuple):
+    """One agent's settlements, at most one for each event. The caller must check this."""
+
+    agent: Principal
+    settlements: Sequence[Settlement]
+
+
+class SettleResult(TypedDict, total=False):
+    """The result of one settlement, as it appears in the JSON response."""
+
+    event_id: Required[str]
+    status: Required[Status]
+    completed_at: str | None
+    not_before: str | None
+    claim_expires_at: str | None
+    lease_remaining_ms: int
+    cancel_requested: bool
+    deadline_passed: bool
+
+
+SettleOutcome = SettleResult | RestanteError
+
+
+class Settled(NamedTuple):
+    """The outcome of each settlement of a batch, in order, and the changes of state among them."""
+
+    outcomes: list[SettleOutcome]
+    changes: list[Change]
 
 
 def settle_one(session: Session, agent: Principal, settlement: Settlement) -> SettleResult:
@@ -125,7 +128,7 @@ def settle_many(
     settlements: Sequence[Settlement],
     *,
     replay_acks: bool = True,
-) -> list[SettleResult | RestanteError]:
+) -> list[SettleOutcome]:
     """Apply settlements to events that the agent has claimed.
 
     Args:
@@ -137,112 +140,167 @@ def settle_many(
     Returns:
         A result or an error for each settlement, in the same order.
     """
-    return not_null(settle_batches(session, [(agent, settlements)], replay_acks=replay_acks)[0])
+    (settled,) = settle_batches(session, [SettleBatch(agent, settlements)], replay_acks=replay_acks)
+    if isinstance(settled, Postponed):
+        raise RunSeparately
+    return settled.outcomes
 
 
 def settle_batches(
-    session: Session,
-    batches: Sequence[tuple[Principal, Sequence[Settlement]]],
-    *,
-    replay_acks: bool = True,
-) -> list[list[SettleResult | RestanteError] | None]:
-    """Do the work of `settle_many` for several agents. All acks share one set of statements.
+    session: Session, batches: Sequence[SettleBatch], *, replay_acks: bool = True
+) -> list[Settled | Postponed]:
+    """Do the work of `settle_many` for several agents, with one set of statements.
 
-    A batch is skipped and gets None if it needs an ordering key or an inbox that is locked, and the
-    transaction may not wait.
+    In a transaction that may not wait, a batch is postponed if a publisher has locked one of its
+    ordering keys, or the inbox for one of its reports.
 
     Raises:
-        RunSeparately: Two batches name the same event.
+        RunSeparately: Two batches name the same event. Row locks would not separate them.
     """
-    kinds = {type(settlement) for _, settlements in batches for settlement in settlements}
-    if not kinds:
-        return [[] for _ in batches]
-    ack_ids = [s.event_id for _, settlements in batches for s in settlements if type(s) is Ack]
-    lock_inboxes_first(session, [agent.id for agent, _ in batches], ack_ids)
-    locked = lock_for_settle(
-        session,
-        [(agent, [s.event_id for s in settlements]) for agent, settlements in batches],
-        ack_only=kinds == {Ack},
-    )
-    locked, requested = lock_inboxes_without_waiting(session, locked, ack_ids)
-    acked: list[tuple[Ack, FencedRow]] = []
-    outcomes = [
-        events and _apply(session, agent, events, settlements, acked, replay_acks=replay_acks)
-        for (agent, settlements), events in zip(batches, locked, strict=True)
+    if not any(batch.settlements for batch in batches):
+        return [Settled([], []) for _ in batches]
+    locked, blocked_ids = _lock(session, batches)
+    results = [
+        Postponed(batch.agent.id)
+        if blocked_ids and any(item.event_id in blocked_ids for item in batch.settlements)
+        else _decide_batch(session, batch, locked, replay_acks=replay_acks)
+        for batch in batches
     ]
-    if shared := next(filter(None, locked), None):  # All batches have the same keys and time.
-        _complete(session, acked, shared.keys, shared.now)
-        _report_completed(session, acked, requested, shared.now)
-    return outcomes
+    changes = [c for result in results if isinstance(result, Settled) for c in result.changes]
+    transitions.change_states(session, changes, locked.keys, locked.now)
+    transitions.inform_followers(session)
+    return results
 
 
-def _apply(
+def _lock(session: Session, batches: Sequence[SettleBatch]) -> tuple[LockedEvents, set[bytes]]:
+    """Lock the events, their keys and the inboxes for their reports.
+
+    Returns:
+        The events, and the ids of those that would have to wait for one of the other locks.
+    """
+    for batch in batches:
+        batch.agent.require_any(ScopeAction.CLAIM)
+    callers = {item.event_id: batch.agent for batch in batches for item in batch.settlements}
+    settlements = [item for batch in batches for item in batch.settlements]
+    if len(callers) < len(settlements):
+        raise RunSeparately
+    ack_ids = [item.event_id for item in settlements if type(item) is Ack]
+    report_locks.lock_inboxes_first(session, [batch.agent.id for batch in batches], ack_ids)
+    locked = fence.lock_for_settle(session, callers, only_acks=len(ack_ids) == len(settlements))
+    acked = filter(None, map(locked.rows.get, ack_ids))
+    blocked_ids = report_locks.lock_inboxes_without_waiting(session, acked)
+    if not may_wait(session):
+        keyed = [row for row in locked.rows.values() if row.key_hash is not None]
+        blocked_ids |= {row.event_id for row in keyed if ordering.key_id(row) not in locked.keys}
+    return locked, blocked_ids
+
+
+def _decide_batch(
+    session: Session, batch: SettleBatch, locked: LockedEvents, *, replay_acks: bool
+) -> Settled:
+    """Check each settlement against the fence, and decide on its change. Renewals are made here."""
+    agent, now, settled = batch.agent, locked.now, Settled([], [])
+    for settlement in batch.settlements:
+        row = locked.rows.get(settlement.event_id)
+        if row is None or lifecycle.check_fence(row, settlement.claim_generation, now):
+            outcome = _refuse(session, agent, settlement, locked, replay_acks=replay_acks)
+        elif error := _find_limit_error(session, settlement):
+            outcome = error
+        elif isinstance(settlement, Renew):
+            outcome = _renew(session, settlement, row, now)
+        else:
+            change = not_null(_decide(session, agent, settlement, row, now))
+            settled.changes.append(change)
+            outcome = _describe(change, now)
+        settled.outcomes.append(outcome)
+    keep_payloads(session, agent, [c.row for c in settled.changes if c.trigger is Trigger.ACK], now)
+    return settled
+
+
+def _decide(
     session: Session,
     agent: Principal,
+    settlement: Ack | Release | Reject,
+    row: LockedEvent,
+    now: datetime,
+) -> Change | None:
+    """Return the change for a settlement that has passed the fence."""
+    if isinstance(settlement, Ack):  # An ack always wins, so there is nothing to choose.
+        result, person = settlement.result, settlement.answered_by
+        return Change(row, Trigger.ACK, State.COMPLETED, result=result, answered_by=person)
+    if isinstance(settlement, Reject):
+        failure = Failure("rejected", settlement.reason, FailureOutcome.FAILED)
+        return transitions.decide(
+            row, Trigger.REJECT, now, failure=failure, note=settlement.reason, actor=agent.public_id
+        )
+    delay, error = settlement.delay_seconds, settlement.error
+    not_before = None if delay is None else now + timedelta(seconds=delay)
+    if error is not None:
+        return transitions.decide(
+            row, Trigger.FAIL, now, not_before=not_before, failure=error, note=error.code
+        )
+    limit = context(session).limits.max_releases
+    return transitions.decide(row, Trigger.RELEASE, now, not_before=not_before, max_releases=limit)
+
+
+def _describe(change: Change, now: datetime) -> SettleResult:
+    if change.trigger is Trigger.ACK:
+        return _describe_ack(change.row, now)
+    return {
+        "event_id": encode_id(Prefix.EVENT, change.row.event_id),
+        "status": STATUS_BY_STATE[change.state],
+        "not_before": format_timestamp(change.not_before),
+    }
+
+
+def _describe_ack(row: LockedEvent, completed_at: datetime | None) -> SettleResult:
+    result: SettleResult = {
+        "event_id": encode_id(Prefix.EVENT, row.event_id),
+        "status": Status.COMPLETED,
+        "completed_at": format_timestamp(completed_at),
+    }
+    if row.cancel_requested:
+        result["cancel_requested"] = True
+    return result
+
+
+def _refuse(
+    session: Session,
+    agent: Principal,
+    settlement: Settlement,
     locked: LockedEvents,
-    settlements: Sequence[Settlement],
-    acked: list[tuple[Ack, FencedRow]],
     *,
     replay_acks: bool,
-) -> list[SettleResult | RestanteError]:
-    """Check one agent's settlements and apply them. Valid acks are only added to `acked`."""
-    outcomes: list[SettleResult | RestanteError] = []
-    first_ack = len(acked)
-    for settlement in settlements:
-        error = check_claim(
-            session, agent, locked, settlement.event_id, settlement.claim_generation
-        )
-        if error is not None:
-            repeated_result = (
-                _replay_ack(session, agent, locked, settlement)
-                if isinstance(settlement, Ack) and replay_acks
-                else None
-            )
-            if repeated_result is None and isinstance(error, StaleClaim):
-                reason = error.members["reason"]
-                record_metric_now(
-                    session, EngineMetric.STALE_SETTLE, type(settlement).__name__.lower(), reason
-                )
-            outcomes.append(repeated_result or error)
-            continue
-        row = locked.rows[settlement.event_id]
-        # The rows are `AckRow`s only if every settlement is an ack.
-        match settlement:
-            case Ack() if too_large := result_size_error(session, settlement):
-                outcomes.append(too_large)
-            case Ack():
-                acked.append((settlement, row))
-                outcomes.append(_ack_result(row, locked.now))
-            case Release():
-                too_long = delay_error(session, settlement.delay_seconds, "/delay_seconds")
-                outcomes.append(
-                    too_long or release(session, locked, settlement, cast("SettleRow", row))
-                )
-            case Reject():
-                outcomes.append(reject(session, agent, locked, settlement, cast("SettleRow", row)))
-            case Renew():
-                outcomes.append(renew(session, locked, settlement, cast("SettleRow", row)))
-    keep_payloads(session, agent, (row for _, row in acked[first_ack:]), locked.now)
-    return outcomes
+) -> SettleOutcome:
+    """Answer a settlement that holds no lease. A repeated ack gets its original result."""
+    event_id, generation = settlement.event_id, settlement.claim_generation
+    try:
+        row = locked.rows.get(event_id) or fence.find_own_event(session, agent, event_id).row
+    except NotFound as error:
+        return error
+    if replay_acks and isinstance(settlement, Ack) and _was_acked_by(row, generation):
+        return _describe_ack(row, row.finished_at)
+    if event_id in locked.rows:
+        reason = not_null(lifecycle.check_fence(row, generation, locked.now))
+    else:  # The event is archived or scheduled.
+        state = lifecycle.effective_state(row, locked.now)
+        reason = lifecycle.STALE_REASONS.get(state, StaleReason.NEVER_CLAIMED)
+    record_metric_now(session, EngineMetric.STALE_SETTLE, type(settlement).__name__.lower(), reason)
+    return StaleClaim(reason, getattr(row, "claim_generation", 0), generation)
 
 
-def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
-    """Release all events that one consumer has claimed, and return how many there were."""
-    projects = [p.id for p in agent.require_any(ScopeAction.CLAIM)]
-    rows = session.connection().execute(
-        indexes.select_events(
-            lease_entry, agent_inbox.c.event_id, agent_inbox.c.claim_generation
-        ).where(
-            lease_entry.c.recipient_id == agent.id,
-            lease_entry.c.project_id.in_(projects),
-            claimed_by(consumer),
-        )
-    )
-    settlements = [Release(row.event_id, row.claim_generation) for row in rows]
-    if not settlements:
-        return 0
-    outcomes = settle_many(session, agent, settlements)
-    return sum(not isinstance(outcome, RestanteError) for outcome in outcomes)
+def _was_acked_by(row: LockedEvent, generation: int) -> bool:
+    # A cursor commit completes events without a claim. That was not an ack.
+    was_acked = row.state == State.COMPLETED and row.first_claimed_at is not None
+    return was_acked and row.claim_generation == generation
+
+
+def _find_limit_error(session: Session, settlement: Settlement) -> RestanteError | None:
+    if isinstance(settlement, Ack):
+        return result_size_error(session, settlement)
+    if isinstance(settlement, Release):
+        return delay_error(session, settlement.delay_seconds, "/delay_seconds")
+    return None
 
 
 def result_size_error(
@@ -263,270 +321,52 @@ def result_size_error(
     )
 
 
-def _complete(
-    session: Session,
-    acked: Sequence[tuple[Ack, FencedRow]],
-    keys: transitions.LockedKeys,
-    now: datetime,
-) -> None:
-    """Complete the acked events, replace their payloads with results and advance their keys."""
-    by_inbox: dict[bytes, list[FencedRow]] = defaultdict(list)
-    by_result: dict[tuple[bytes, bytes | None], list[int]] = defaultdict(list)
-    for settlement, row in acked:
-        by_inbox[row.recipient_id].append(row)
-        by_result[row.recipient_id, settlement.result].append(row.sequence_number)
-        if row.claim_only or row.has_task:
-            emit_finished(session, row, State.COMPLETED, result=settlement.result)
-    COMPLETE.defer_merged(
-        session,
-        [
-            {"recipient": r, "numbers": as_range([e.sequence_number for e in rows]), "now": now}
-            for r, rows in by_inbox.items()
-        ],
-    )
-    indexes.delete_leases(session, [row for _, row in acked])
-    SAVE_RESULT.defer_merged(
-        session,
-        [
-            {"recipient": r, "numbers": as_range(numbers), "new_result": result}
-            for (r, result), numbers in by_result.items()
-        ],
-    )
-    for recipient_id, rows in by_inbox.items():
-        _record_completed(session, recipient_id, rows, now)
-    transitions.leave_ordering_keys(session, [row for _, row in acked], keys)
-
-
-def _report_completed(
-    session: Session,
-    acked: Sequence[tuple[Ack, FencedRow]],
-    requested: Mapping[bytes, CompletionReport],
-    now: datetime,
-) -> None:
-    """Send the requested reports with their results, and wake the requests that wait."""
-    for settlement, row in acked:
-        if row.options is None:
-            continue
-        if report := requested.get(row.event_id):
-            reports.send_report_with_content(
-                session,
-                row,
-                report,
-                State.COMPLETED,
-                now,
-                reason=None,
-                result=settlement.result,
-                answered_by=settlement.answered_by,
-            )
-        if EventOptions.load(row.options).awaited:
-            notify_outcome(session, row.event_id)
-
-
-def _record_completed(
-    session: Session, recipient_id: bytes, rows: Sequence[FencedRow], now: datetime
-) -> None:
-    if (estimator := context(session).in_flight) is not None:
-        estimator.subtract(recipient_id, len(rows))
-    record_deliveries(session, recipient_id, rows, now)
-    handling = _elapsed_since([r.first_claimed_at for r in rows], now, timedelta(seconds=1))
-    record_metric(
-        session, EngineMetric.COMPLETED_SECONDS, durations=handling, recipient_id=recipient_id
-    )
-
-
-def record_deliveries(
-    session: Session, recipient_id: bytes, rows: Sequence[FencedRow], now: datetime
-) -> None:
-    """Report how long each of an inbox's completed events took since it became available."""
-    for project_id in {row.project_id for row in rows}:
-        available = [row.available_at for row in rows if row.project_id == project_id]
-        record_metric(
-            session,
-            EngineMetric.DELIVERED_MS,
-            durations=_elapsed_since(available, now, timedelta(milliseconds=1)),
-            source=MetricSource(recipient_id, project_id, now),
-        )
-
-
-def release(
-    session: Session, locked: LockedEvents, settlement: Release, row: LockedEvent
-) -> SettleResult:
-    """Requeue an event, unless it must be quarantined, cancelled or expired.
-
-    Without an error, the claim does not count as an attempt.
-    """
-    failures.add_timeline_entry(
-        session,
-        row.event_id,
-        TimelineKind.RELEASED,
-        locked.now,
-        generation=row.claim_generation,
-        consumer=row.consumer,
-        reason=None if settlement.error is None else settlement.error.code,
-    )
-    delay = (
-        None if settlement.delay_seconds is None else timedelta(seconds=settlement.delay_seconds)
-    )
-    if settlement.error is not None:
-        return _transition_result(
-            row,
-            transitions.fail(session, row, settlement.error, locked.now, locked.keys, delay=delay),
-        )
-    return _transition_result(row, _release_without_error(session, locked, row, delay))
-
-
-def reject(
-    session: Session, agent: Principal, locked: LockedEvents, settlement: Reject, row: LockedEvent
-) -> SettleResult:
-    """Quarantine an event even if it has attempts left, or cancel it if that was requested."""
-    failures.add_timeline_entry(
-        session,
-        row.event_id,
-        TimelineKind.REJECTED,
-        locked.now,
-        generation=row.claim_generation,
-        consumer=row.consumer,
-        reason=settlement.reason,
-        actor=agent.public_id,
-    )
-    if row.cancel_requested:
-        return _transition_result(row, transitions.cancel(session, row, locked.now, locked.keys))
-    source = MetricSource(row.recipient_id, row.project_id, locked.now)
-    record_metric(session, EngineMetric.ATTEMPT_FAILED, "rejected", source=source)
-    failure = Failure("rejected", settlement.reason, FailureOutcome.FAILED)
-    return _transition_result(
-        row,
-        transitions.quarantine(session, row, failure, locked.now, locked.keys, reason="rejected"),
-    )
-
-
-def renew(
-    session: Session, locked: LockedEvents, settlement: Renew, row: LockedEvent
-) -> SettleResult:
+def _renew(session: Session, settlement: Renew, row: LockedEvent, now: datetime) -> SettleResult:
     """Set the lease to end `lease_seconds` from now, and save the progress.
 
     This can also shorten the lease. A claim lasts at most `MAX_CLAIM_SECONDS` in total.
     """
-    now = locked.now
     lease_seconds = settlement.lease_seconds or context(session).limits.lease_seconds
     latest_end = not_null(row.claimed_at) + timedelta(seconds=MAX_CLAIM_SECONDS)
     lease_end = min(now + timedelta(seconds=lease_seconds), latest_end)
-    update_event(session, row, {"claim_expires_at": lease_end, "due_at": lease_end})
+    where = {"recipient": row.recipient_id, "numbers": [row.sequence_number]}
+    _RENEW.defer(session, where | {"lease_end": lease_end})
+    indexes.move_entries(session, [(row, row.state, lease_end)])
     if settlement.progress is not None:
-        session.connection().execute(
-            _SAVE_PROGRESS,
-            {
-                "recipient": row.recipient_id,
-                "number": row.sequence_number,
-                "new_progress": settlement.progress,
-            },
-        )
+        _SAVE_PROGRESS.defer(session, where | {"progress": settlement.progress})
     return {
         "event_id": encode_id(Prefix.EVENT, row.event_id),
-        "status": STATUS_BY_STATE[State.CLAIMED],
+        "status": Status.CLAIMED,
         "claim_expires_at": format_timestamp(lease_end),
         "lease_remaining_ms": max(0, int((lease_end - now).total_seconds() * 1000)),
         "cancel_requested": bool(row.cancel_requested),
-        "deadline_passed": row.expires_at is not None and row.expires_at <= now,
+        "deadline_passed": lifecycle.has_passed(row.expires_at, now),
     }
 
 
-def _ack_result(row: AckedEventRow, completed_at: datetime) -> SettleResult:
-    result: SettleResult = {
-        "event_id": encode_id(Prefix.EVENT, row.event_id),
-        "status": _COMPLETED,
-        "completed_at": format_timestamp(completed_at),
-    }
-    if row.cancel_requested:
-        result["cancel_requested"] = True
-    return result
-
-
-def _replay_ack(
-    session: Session, agent: Principal, locked: LockedEvents, settlement: Ack
-) -> SettleResult | None:
-    """Return the original result if this generation already acked the event, even if it is archived."""
-    row = locked.rows.get(settlement.event_id) or find_archived(session, agent, settlement.event_id)
-    if row is None or State(row.state) is not State.COMPLETED:
-        return None
-    # A cursor commit completes events without a claim. That was not an ack.
-    if row.first_claimed_at is None or row.claim_generation != settlement.claim_generation:
-        return None
-    return _ack_result(row, not_null(row.finished_at))
-
-
-def _elapsed_since(
-    instants: Sequence[datetime | None], now: datetime, unit: timedelta
-) -> list[float]:
-    """Return the time since each instant, in `unit`. Compute each distinct timestamp once."""
-    elapsed = {moment: (now - not_null(moment)) / unit for moment in set(instants)}
-    return [elapsed[moment] for moment in instants]
-
-
-def _release_without_error(
-    session: Session, locked: LockedEvents, row: LockedEvent, delay: timedelta | None
-) -> TransitionResult:
-    """Requeue an event, or quarantine it after more than `max_releases` undelayed releases in a row."""
-    now, max_releases = locked.now, context(session).limits.max_releases
-    if (ended := transitions.end_if_unwanted(session, row, now, locked.keys)) is not None:
-        return ended
-    releases = 0 if delay else row.releases + 1
-    if releases > max_releases:
-        failure = Failure(
-            "release_loop",
-            f"The event was released {releases} times in a row.",
-            FailureOutcome.NONE,
+def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
+    """Release all events that one consumer has claimed, and return how many there were."""
+    projects = [p.id for p in agent.require_any(ScopeAction.CLAIM)]
+    held = session.connection().execute(
+        indexes.select_events(
+            lease_entry, agent_inbox.c.event_id, agent_inbox.c.claim_generation
+        ).where(
+            lease_entry.c.recipient_id == agent.id,
+            lease_entry.c.project_id.in_(projects),
+            claimed_by(consumer),
         )
-        return transitions.quarantine(
-            session, row, failure, now, locked.keys, reason="release_loop"
-        )
-    return transitions.requeue(
-        session,
-        row,
-        now,
-        until=now + delay if delay else None,
-        attempts=row.attempts - 1,
-        releases=releases,
-        claim_ended_by=ClaimEnd.RELEASED,
     )
+    outcomes = settle_many(session, agent, [Release(*row) for row in held])
+    return sum(not isinstance(outcome, RestanteError) for outcome in outcomes)
 
 
-def _transition_result(row: LockedEvent, transition: TransitionResult) -> SettleResult:
-    return {
-        "event_id": encode_id(Prefix.EVENT, row.event_id),
-        "status": STATUS_BY_STATE[transition.state],
-        "not_before": format_timestamp(transition.not_before),
-    }
-
-
-COMPLETE = CompiledStatement(
-    update_by_pk()
-    .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-    )
-    .values(
-        state=State.COMPLETED.value,
-        finished_at=bindparam("now"),
-        claim_expires_at=None,
-        consumer=None,
-        due_at=None,
-        not_before=None,
-    )
+_RENEW = CompiledStatement(
+    rows.update_by_pk()
+    .where(*rows.IS_LISTED)
+    .values(claim_expires_at=bindparam("lease_end"), due_at=bindparam("lease_end"))
 )
-SAVE_RESULT = CompiledStatement(
+_SAVE_PROGRESS = CompiledStatement(
     update(event_content)
-    .where(
-        event_content.c.recipient_id == bindparam("recipient"),
-        event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-    )
-    .values(payload=None, result=bindparam("new_result"))
-)
-_SAVE_PROGRESS = (
-    update(event_content)
-    .where(
-        event_content.c.recipient_id == bindparam("recipient"),
-        event_content.c.sequence_number == bindparam("number"),
-    )
-    .values(progress=bindparam("new_progress"))
+    .where(*rows.is_listed(event_content))
+    .values(progress=bindparam("progress"))
 )

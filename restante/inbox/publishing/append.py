@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from typing import Any, NamedTuple
+from operator import attrgetter
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
@@ -25,12 +26,35 @@ from restante.storage.transaction import may_wait
 
 
 class LockedInboxRow(NamedTuple):
-    """The counters of a locked inbox."""
+    """The counters of a locked inbox. It is `closed` once its agent has been removed."""
 
     recipient_id: bytes
     head: int
     unsettled_bound: int
     scheduled_total: int
+    closed: bool
+
+
+class _EventRow(NamedTuple):
+    """The columns of a new row of `agent_inbox`. Most events need only those without a default."""
+
+    recipient_id: bytes
+    sequence_number: int
+    event_id: bytes
+    project_id: bytes
+    state: State
+    rank: int
+    payload_bytes: int
+    max_attempts: int
+    available_at: datetime
+    expires_at: datetime | None = None
+    due_at: datetime | None = None
+    key_hash: bytes | None = None
+    ordering_sequence: int | None = None
+    claim_only: bool = False
+    has_task: bool = False
+    claim_generation: int = 0
+    fence_base: int | None = None
 
 
 def lock_inboxes(
@@ -65,80 +89,70 @@ def append(
         heads: The last sequence number before these events, by recipient id.
         now: The database's time.
     """
-    key_ids = {(e.recipient_id, e.project_id, e.key_hash) for e in events if e.key_hash}
+    key_ids = ordering.key_ids(events)
     keys = ordering.lock_or_create_keys(session, key_ids) if key_ids else {}
-    new_heads = dict(heads)
-    basic_rows: list[tuple[Any, ...]] = []
-    extended_rows: list[tuple[Any, ...]] = []
-    content_rows: list[tuple[Any, ...]] = []
-    indexed: list[indexes.IndexedValues] = []
-    blocked: list[tuple[ordering.OrderingKey, int]] = []
+    new_heads, rows, contents = dict(heads), [], []
     for event in cooperative(events):
-        recipient_id = event.recipient_id
-        number = new_heads[recipient_id] = new_heads[recipient_id] + 1
-        state, fence_base, ordering_sequence = State.CLAIMABLE, None, None
-        due_at = event.expires_at
-        if event.quarantined:
-            state, due_at = State.QUARANTINED, None
+        number = new_heads[event.recipient_id] = new_heads[event.recipient_id] + 1
+        row = _build_row(event, number)
         if event.key_hash is not None:
-            key = keys[recipient_id, event.project_id, event.key_hash]
-            key.ordering_sequence += 1
-            ordering_sequence = key.ordering_sequence
-            if event.quarantined:
-                pass  # It keeps its position in the key for a redrive.
-            elif key.head_sequence is None:
-                key.head_sequence, fence_base = number, key.fence
-            else:
-                state = State.WAITING
-                blocked.append((key, number))
-        row = (
-            recipient_id,
-            number,
-            event.event_id,
-            event.project_id,
-            state,
-            event.rank,
-            len(event.payload),
-            event.max_attempts,
-            event.available_at,
-        )
-        claim_only = event.claim_only
-        # An event that has a task also has an ordering key.
-        if not (event.key_hash or event.expires_at or claim_only or event.claim_generation):
-            basic_rows.append(row)
-        else:
-            extended_rows.append(
-                (
-                    *row,
-                    event.key_hash,
-                    ordering_sequence,
-                    fence_base,
-                    event.expires_at,
-                    due_at,
-                    claim_only,
-                    event.has_task,
-                    event.claim_generation,
-                )
-            )
-        content_rows.append((recipient_id, number, event.envelope, event.options, event.payload))
-        indexed.append(
-            indexes.IndexedValues(recipient_id, number, event.project_id, event.rank, state, due_at)
-        )
+            row = _join_key(row, keys[ordering.key_id(event)])
+        rows.append(row)
+        contents.append((event.recipient_id, number, event.envelope, event.options, event.payload))
         if event.published is not None:
-            event.published.sequence_number = number
-            event.published.state = state
-    _INSERT_BASIC.defer(session, basic_rows)
-    _INSERT_EXTENDED.defer(session, extended_rows)
-    _INSERT_CONTENT.defer(session, content_rows)
+            event.published.sequence_number, event.published.state = number, row.state
+    _insert_rows(session, rows)
+    _INSERT_CONTENT.defer(session, contents)
     _INSERT_COPIES.defer(session, [(e.event_id, e.original_id) for e in events if e.original_id])
-    indexes.add_entries(session, indexed)
+    indexes.add_entries(session, rows)
     if keys:
-        ordering.block_events(session, blocked)
+        ordering.block_events(session, [row for row in rows if row.state is State.WAITING])
         ordering.save_keys(session, keys.values())
     _advance_heads(session, heads, new_heads, now)
     changed = {(e.recipient_id, NO_PROJECT if e.quarantined else e.project_id) for e in events}
     for recipient_id, project_id in changed:
         notify(session, recipient_id, project_id, head=new_heads[recipient_id])
+
+
+def _build_row(event: NewEvent, sequence_number: int) -> _EventRow:
+    return _EventRow(
+        event.recipient_id,
+        sequence_number,
+        event.event_id,
+        event.project_id,
+        State.QUARANTINED if event.quarantined else State.CLAIMABLE,
+        event.rank,
+        len(event.payload),
+        event.max_attempts,
+        event.available_at,
+        event.expires_at,
+        None if event.quarantined else event.expires_at,
+        event.key_hash,
+        event.ordering_sequence,
+        event.claim_only,
+        event.has_task,
+        event.claim_generation,
+    )
+
+
+def _join_key(row: _EventRow, key: ordering.OrderingKey) -> _EventRow:
+    """Give a new event its position in its key, and make it the head or let it wait."""
+    position = row.ordering_sequence or key.ordering_sequence + 1
+    key.ordering_sequence = max(key.ordering_sequence, position)
+    if row.state is State.QUARANTINED:  # It only keeps its position, for a redrive.
+        return row._replace(ordering_sequence=position)
+    if key.head_sequence is not None:
+        return row._replace(ordering_sequence=position, state=State.WAITING)
+    key.head_sequence = row.sequence_number
+    return row._replace(ordering_sequence=position, fence_base=key.fence)
+
+
+def _insert_rows(session: Session, rows: Sequence[_EventRow]) -> None:
+    """Insert the rows. The optional columns are left out if no event uses them, which is faster."""
+    if any(any(_get_optional(row)) for row in rows):
+        _INSERT_ALL_COLUMNS.defer(session, rows)
+    else:
+        _INSERT_REQUIRED.defer(session, list(map(_get_required, rows)))
 
 
 def _advance_heads(
@@ -153,30 +167,10 @@ def _advance_heads(
             _ADVANCE.defer(session, {"recipients": sorted(recipient_ids), "step": step, "now": now})
 
 
-_COLUMNS = (
-    "recipient_id",
-    "sequence_number",
-    "event_id",
-    "project_id",
-    "state",
-    "rank",
-    "payload_bytes",
-    "max_attempts",
-    "available_at",
-)
-_INSERT_BASIC = BulkInsert(agent_inbox, *_COLUMNS)
-_INSERT_EXTENDED = BulkInsert(
-    agent_inbox,
-    *_COLUMNS,
-    "key_hash",
-    "ordering_sequence",
-    "fence_base",
-    "expires_at",
-    "due_at",
-    "claim_only",
-    "has_task",
-    "claim_generation",
-)
+_REQUIRED = [name for name in _EventRow._fields if name not in _EventRow._field_defaults]
+_get_required, _get_optional = attrgetter(*_REQUIRED), attrgetter(*_EventRow._field_defaults)
+_INSERT_REQUIRED = BulkInsert(agent_inbox, *_REQUIRED)
+_INSERT_ALL_COLUMNS = BulkInsert(agent_inbox, *_EventRow._fields)
 _INSERT_CONTENT = BulkInsert(
     event_content, "recipient_id", "sequence_number", "envelope", "options", "payload"
 )
@@ -191,7 +185,7 @@ _ADVANCE = CompiledStatement(
     )
 )
 _SELECT_INBOXES = (
-    select(inbox.c.recipient_id, inbox.c.head, inbox.c.unsettled_bound, inbox.c.scheduled_total)
+    select(*(inbox.c[name] for name in LockedInboxRow._fields))
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .order_by(inbox.c.recipient_id)
 )

@@ -268,5 +268,7 @@ class NewEvent:
     # True for a message of an A2A task.
     has_task: bool = False
     claim_generation: int = 0
+    # The position in its ordering key, if the event takes over that of another.
+    ordering_sequence: int | None = None
     # The event whose data this one copies, if the server built it from another.
     original_id: bytes | None = None

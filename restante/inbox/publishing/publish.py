@@ -29,7 +29,7 @@ from restante.permissions.principal import Principal
 from restante.storage.application import join_transaction
 from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.inbox import event_correlation, scheduled_event
-from restante.storage.transaction import TransactionLocal, before_commit
+from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit
 
 _BUFFER: TransactionLocal[list[EventBatch]] = TransactionLocal()
 
@@ -116,6 +116,8 @@ def write_batches(
     """
     now = max(batch.now for batch in batches)
     events = [event for batch in batches for event in batch.events]
+    if any(inboxes[recipient_id].closed for recipient_id in {e.recipient_id for e in events}):
+        raise RetryTransaction  # A recipient has just been removed, so the retry is refused.
     if superseding := [e for e in events if e.supersedes is not None]:
         supersede.cancel_older(session, superseding, now)  # First, because this frees capacity.
     for tenant_id in {batch.tenant_id for batch in batches}:
@@ -128,7 +130,7 @@ def write_batches(
     supersede.cancel_within_transaction(session, superseding)
     for batch in batches:
         if batch.loops:
-            failures.record_quarantined(session, batch.tenant_id, batch.loops, now, LOOP_REASON)
+            failures.record_quarantined(session, batch.loops, now, LOOP_REASON)
 
 
 def _check_capacity(

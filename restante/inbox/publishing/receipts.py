@@ -18,15 +18,15 @@ from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
-from restante.inbox import failures, rows, waiting
+from restante.inbox import failures, rows, timeline, waiting
 from restante.inbox.answers import load_answered_by
 from restante.inbox.cancel import check_producer, check_visible
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.publishing.publication import hash_key
-from restante.inbox.read import effective_row_state, expiry_reason
+from restante.inbox.read import expiry_reason
 from restante.inbox.read_marks import read_times
 from restante.inbox.waiting import NoOutcome
-from restante.lifecycle import STATUS_BY_STATE, State
+from restante.lifecycle import STATUS_BY_STATE, State, effective_state
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage import pagination
@@ -322,7 +322,7 @@ def _require_scope(producer: Principal) -> None:
 def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) -> Receipt:
     row = event.row
     envelope = orjson.loads(row.envelope)
-    state = effective_row_state(row, event.state, now)
+    state = effective_state(row, now)
     result = getattr(row, "result", None)
     progress = getattr(row, "progress", None)
     read_at = _read_at(session, event)
@@ -351,7 +351,7 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
         "completed_at": format_timestamp(finished_at) if state is State.COMPLETED else None,
         "cancelled_at": format_timestamp(finished_at) if state is State.CANCELLED else None,
         "cancel_reason": (
-            failures.load_cancel_reason(session, event.event_id)
+            timeline.load_cancel_reason(session, event.event_id)
             if state is State.CANCELLED
             else None
         ),

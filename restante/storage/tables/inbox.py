@@ -74,6 +74,8 @@ agent_inbox = Table(
     # When the event was completed, was cancelled or expired.
     Column("finished_at", Instant, nullable=True),
     Column("cancel_requested", Boolean, nullable=False, server_default="0"),
+    # A newer event with the same supersedes_key was published during the lease.
+    Column("superseded", Boolean, nullable=False, server_default="0"),
     Column("redriven", Boolean, nullable=False, server_default="0"),
     # Set for assignments, which need an ack. Committing a cursor does not complete them.
     Column("claim_only", Boolean, nullable=False, server_default="0"),
@@ -288,6 +290,8 @@ inbox = Table(
     Column("fence_floor", Number, nullable=False, server_default="0"),
     # Increases when events are erased, so that the inbox's size is measured again.
     Column("erasures", Number, nullable=False, server_default="0"),
+    # Set when the agent is removed. Publishers see it under their lock, so no event arrives later.
+    Column("closed", Boolean, nullable=False, server_default="0"),
     CheckConstraint("oldest_cursor <= head", name="oldest_cursor_in_range"),
     # Lists a tenant's inboxes.
     Index(None, "tenant_id"),
@@ -325,7 +329,8 @@ blocked_event = Table(
     Column("recipient_id", Id, primary_key=True),
     Column("project_id", Id, primary_key=True),
     Column("key_hash", Hash, primary_key=True),
-    Column("sequence_number", Number, primary_key=True),
+    Column("ordering_sequence", Number, primary_key=True),
+    Column("sequence_number", Number, nullable=False),
     **TABLE_OPTIONS,
 )
 

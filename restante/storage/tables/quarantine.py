@@ -94,25 +94,25 @@ triage_job = Table(
     Column("actor_kind", ascii_text(16), nullable=False),
     Column("actor_id", String(190), nullable=True),
     # Also include the events counted in later_settled and beyond_dedup_horizon.
-    Column("forced", Boolean, nullable=False),
+    Column("forced", Boolean, nullable=False, default=0),
     # The pause between two events.
-    Column("stagger_ms", Number, nullable=False),
+    Column("stagger_ms", Number, nullable=False, default=0),
     # For amend: the payload of the corrected event.
     Column("amended_payload", Blob, nullable=True),
     # For patch: the JSON merge patch (RFC 7396) to apply to each payload.
     Column("merge_patch", Blob, nullable=True),
     # The next four columns describe the selection when the job was created.
-    Column("matched", Integer, nullable=False),
+    Column("matched", Integer, nullable=False, default=0),
     # Events whose ordering key has later events that are already settled.
-    Column("later_settled", Integer, nullable=False),
+    Column("later_settled", Integer, nullable=False, default=0),
     # Events so old that their agent may no longer recognise them as duplicates.
-    Column("beyond_dedup_horizon", Integer, nullable=False),
+    Column("beyond_dedup_horizon", Integer, nullable=False, default=0),
     # More events matched than one job can take.
-    Column("capped", Boolean, nullable=False),
-    Column("total", Integer, nullable=False),
-    Column("done", Integer, nullable=False),
+    Column("capped", Boolean, nullable=False, default=0),
+    Column("total", Integer, nullable=False, default=0),
+    Column("done", Integer, nullable=False, default=0),
     # Events to which the action could no longer be applied.
-    Column("skipped", Integer, nullable=False),
+    Column("skipped", Integer, nullable=False, default=0),
     # The skipped events that the patch did not fit or would not have changed.
     Column("unpatched", Integer, nullable=False, server_default="0"),
     Column("created_at", Instant, nullable=False),
@@ -134,7 +134,7 @@ triage_job = Table(
     Column("needs_attention", Boolean, nullable=False, server_default="0"),
     # The job that took over the remaining events.
     Column("continued_as", Id, nullable=True),
-    # For erase, which has no rows in triage_item: the agent, and how far the search has come.
+    # For a job on a removed agent, which has no rows in triage_item: the agent, and its progress.
     Column("agent_id", Id, nullable=True),
     Column("position", ascii_text(128), nullable=True),
     CheckConstraint("(state = 'running') = (finished_at IS NULL)", name="finished_has_time"),

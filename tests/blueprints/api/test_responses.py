@@ -186,7 +186,7 @@ def test_internal_error_exposes_only_the_request_id(
     def fail(session: Session, *_: object) -> None:
         raise RuntimeError("the secret is swordfish")
 
-    monkeypatch.setattr("restante.inbox.leasing.exchange.claim_many", fail)
+    monkeypatch.setattr("restante.inbox.leasing.exchange.serve_claims", fail)
     response = alice.post("A/inbox/claim", {}, headers={"X-Request-Id": "r500"})
     assert (response.status_code, response.json["type"]) == (500, "/problems/internal-error")
     assert "swordfish" not in response.text
@@ -204,7 +204,7 @@ def test_unmapped_error_returns_500(
     def fail(*_: object) -> None:
         raise Unforeseen
 
-    monkeypatch.setattr("restante.inbox.leasing.exchange.claim_many", fail)
+    monkeypatch.setattr("restante.inbox.leasing.exchange.serve_claims", fail)
     response = alice.post("A/inbox/claim", {})
     assert (response.status_code, response.json["type"]) == (500, "/problems/internal-error")
     assert "thought" not in response.text
@@ -216,7 +216,7 @@ def test_overload_returns_503_with_retry_after(
     def fail(*_: object) -> None:
         raise Overloaded
 
-    monkeypatch.setattr("restante.inbox.leasing.exchange.claim_many", fail)
+    monkeypatch.setattr("restante.inbox.leasing.exchange.serve_claims", fail)
     response = alice.post("A/inbox/claim", {})
     assert (response.status_code, response.json["type"]) == (503, "/problems/overloaded")
     assert 1 <= int(response.headers["Retry-After"]) <= 4

@@ -12,7 +12,7 @@ import select
 import sys
 import time
 from copy import copy
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 WINDOW_SECONDS = 0.3
@@ -49,21 +49,14 @@ def commit_before_event(requests: Any) -> None:
 
 def expire_without_recheck(timers: Any) -> None:
     """Expire events that were due earlier, without checking them again."""
-    lock_due = timers._lock_due
+    lock_rows = timers.locks.lock_rows
 
-    class AsItWas:
-        def __init__(self, row: Any, due_at: Any) -> None:
-            self._row, self.due_at = row, due_at
-
-        def __getattr__(self, name: str) -> Any:
-            return getattr(self._row, name)
-
-    def blind(session: Any, recipient_id: bytes, numbers: Any) -> list[Any]:
+    def lock_late(session: Any, events: Any, *, skip_locked: bool = False) -> Any:
         time.sleep(WINDOW_SECONDS)
-        then = timers.datetime(1970, 1, 1)
-        return [AsItWas(row, then) for row in lock_due(session, recipient_id, numbers)]
+        return lock_rows(session, events, skip_locked=skip_locked)
 
-    timers._lock_due = blind
+    timers.locks = SimpleNamespace(**vars(timers.locks) | {"lock_rows": lock_late})
+    timers.has_passed = lambda *_: True
 
 
 def late_oldest_cursor(retention: Any) -> None:

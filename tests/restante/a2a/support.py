@@ -11,10 +11,11 @@ from sqlalchemy.orm import Session
 from restante.a2a import views
 from restante.a2a.agents import Channel
 from restante.a2a.models import CallerMessage
-from restante.a2a.progress import cancel_task, handle_task_events
+from restante.a2a.progress import cancel_task
 from restante.a2a.send import send_message
 from restante.a2a.tasks import Task, find_open_events, find_task
 from restante.permissions.principal import Principal
+from restante_server.engine_context import FOLLOWERS
 from tests.blueprints.support.a2a import Json, build_message, get_state
 from tests.factories import Mailbox
 
@@ -25,7 +26,7 @@ class A2ATasks:
     """One caller's tasks with one agent. A method that ends in -ing returns uncommitted work."""
 
     def __init__(self, mail: Mailbox, caller: Principal | None = None) -> None:
-        mail.database.context.on_task_events = handle_task_events
+        mail.database.context.followers = FOLLOWERS
         caller = caller or mail.tenant.service
         self.mail = mail
         self.channel = Channel(caller, mail.id, (caller.projects["p"],))

@@ -125,10 +125,10 @@ def test_rolled_back_ack_leaves_the_task_unchanged(mail: Mailbox, tasks: A2ATask
     event = mail.take_one()
 
     def fail_afterwards(*arguments: object) -> None:
-        progress.handle_task_events(*arguments)
+        progress.update_tasks(*arguments)
         raise ZeroDivisionError
 
-    mail.database.context.on_task_events = fail_afterwards
+    mail.database.context.followers = [fail_afterwards]
     with pytest.raises(ZeroDivisionError):
         mail.ack(event)
     assert (mail.state(event.id), get_state(tasks.get(task))) == (State.CLAIMED, "WORKING")
@@ -138,7 +138,7 @@ def test_plain_events_do_not_reach_the_listener(mail: Mailbox, tasks: A2ATasks) 
     task = tasks.send()
     (event_id,) = tasks.list_open_events(task)
     mail.take_one()
-    mail.database.context.on_task_events = lambda *_: pytest.fail("The listener was called.")
+    mail.database.context.followers = [lambda *_: pytest.fail("The listener was called.")]
     payload = orjson.dumps({"task_id": task.public_id})
     for _ in range(2):
         mail.publish(payload=payload, supersedes_key=task.public_id)

@@ -114,18 +114,10 @@ def test_cancelled_scheduled_event_gets_no_sequence_number(mail: Mailbox) -> Non
     assert mail.inbox_row().head == 0
 
 
-def test_withdraw_only_unclaimed_skips_events_once_claimed(mail: Mailbox) -> None:
-    read, unread = (mail.publish().event_id for _ in range(2))
-    mail.release(mail.take_one())
+def test_withdraw_cancels_only_its_event_and_only_once(mail: Mailbox) -> None:
+    event_id, _ = (mail.publish().event_id for _ in range(2))
     withdrawn = {"actor": "restante", "reason": "unread_timeout"}
-    with unchanged(mail.database):
-        taken = mail.run(lambda s: withdraw(s, read, only_unclaimed=True, **withdrawn))
-    assert taken is None
-    with only_changing(mail.database, unread):
-        assert (
-            mail.run(lambda s: withdraw(s, unread, only_unclaimed=True, **withdrawn)) == "cancelled"
-        )
-    assert mail.state(unread) is State.CANCELLED
-    assert mail.run(lambda s: withdraw(s, read, **withdrawn)) == "cancelled"
+    with only_changing(mail.database, event_id):
+        assert mail.run(lambda s: withdraw(s, event_id, **withdrawn)) == "cancelled"
     with unchanged(mail.database), pytest.raises(EventFinal):
-        mail.run(lambda s: withdraw(s, read, only_unclaimed=True, **withdrawn))
+        mail.run(lambda s: withdraw(s, event_id, **withdrawn))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from types import SimpleNamespace
 
 import pytest
 from sqlalchemy import func, select, text
@@ -28,8 +29,11 @@ def count_entries(database: TestDatabase) -> list[int]:
 
 def make_events(
     recipient: bytes, numbers: range | list[int], state: State
-) -> list[indexes.IndexedValues]:
-    return [indexes.IndexedValues(recipient * 16, n, bytes(16), 0, state, DUE_AT) for n in numbers]
+) -> list[SimpleNamespace]:
+    shared = {"project_id": bytes(16), "rank": 0, "state": state, "due_at": DUE_AT}
+    return [
+        SimpleNamespace(recipient_id=recipient * 16, sequence_number=n, **shared) for n in numbers
+    ]
 
 
 def test_plain_event_has_no_timer_and_leaves_no_entries(

@@ -66,7 +66,7 @@ def test_timers_skip_a_lease_renewed_or_settled_concurrently(
         settle_one(session, mail.agent, Ack(acked.id, 1))
         settle_one(session, mail.agent, Release(released.id, 1, 5000.0))
 
-    just_before(monkeypatch, timers, "_lock_due", change)
+    just_before(monkeypatch, timers.locks, "lock_rows", change)
     pass_time(mail.database, 100)
     assert mail.run_due() == 0
     states = [mail.state(e.id) for e in (renewed, acked, released)]

@@ -77,7 +77,7 @@ def test_only_requested_outcomes_are_reported_to_agents(mail: Mailbox, producer:
 
 def test_removed_producer_gets_no_report(mail: Mailbox, producer: Mailbox) -> None:
     event = mail.publish(producer=producer.agent, report=ALL).event_id
-    producer.set_limits(status="removed")
+    producer.run(producer.removing())
     mail.cancel(event)
     assert producer.inbox_row().head == 0
     assert mail.state(event) is State.CANCELLED

@@ -1,123 +1,269 @@
-"""Check that the engine performs exactly the transitions in the lifecycle table."""
+"""Run every entry of the transition table on every kind of event, and check what follows from it.
+
+A new feature adds its kind of event to `KINDS`. A new trigger needs a case in `fire`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
 from typing import Any
 
+import pytest
+from sqlalchemy import select, update
+
+from restante.accounts.clients import find_client
+from restante.coordination.assignments import AssignmentRequest, assign
+from restante.erasure.events import erase_event
 from restante.errors import RestanteError
+from restante.inbox import locks, rows, search_index, transitions, waiting
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.operator_release import release_leases
 from restante.inbox.leasing.settle import Ack, Reject, Release
-from restante.lifecycle import STATUS_BY_STATE, TRANSITIONS, Status, Trigger
-from tests.factories import Mailbox, Tenant, pass_time, set_rules
-from tests.restante.event_states import create_event_in_every_state
+from restante.lifecycle import FINAL_STATUSES, STATUS_BY_STATE, State, Status, Trigger
+from restante.permissions.principal import PrincipalKind
+from restante.storage.clock import database_now
+from restante.storage.tables.coordination import assignment
+from restante.storage.tables.inbox import agent_inbox
+from restante.storage.tables.notifications import notification
+from restante.storage.tables.quarantine import event_failure
+from restante.storage.tables.search import search_entry
+from tests.factories import Mailbox, Tenant, pass_time
+from tests.restante.a2a.support import A2ATasks
+from tests.restante.event_states import STATUS_CHANGES, create_event_in_every_state
+from tests.restante.quarantine.factories import work_off
+from tests.support.entries import find_wrong_entries
 
-Steps = set[tuple[Status, Trigger, Status]]
 BOOM = Failure("boom", "it broke")
+ENDED = FINAL_STATUSES | {Status.QUARANTINED}
+
+
+class PlainEvent:
+    """One event, in an inbox of its own. Subclasses add a feature and check its consequences."""
+
+    def __init__(self, tenant: Tenant, source: Status, trigger: Trigger) -> None:
+        self.inbox, self.producer = tenant.agent("p"), tenant.agent("p")
+        self.tasks = A2ATasks(self.inbox)
+        self.source, self.trigger = source, trigger
+        self.id = self.publish()
+
+    @staticmethod
+    def supports(source: Status, trigger: Trigger) -> bool:
+        return True
+
+    def publish(self, **fields: Any) -> bytes:
+        delay = 50 if self.source is Status.SCHEDULED else None
+        by = self.producer.agent
+        return self.inbox.publish(
+            producer=by, supersedes_key="s", delay_seconds=delay, **fields
+        ).event_id
+
+    def read(self, query: Any) -> list[Any]:
+        return self.inbox.run(lambda session: session.connection().scalars(query).all())
+
+    def set_columns(self, **columns: Any) -> None:
+        statement = update(agent_inbox).filter_by(event_id=self.id).values(columns)
+        self.inbox.run(lambda session: session.connection().execute(statement))
+
+    def check(self, target: Status) -> None:
+        """Check the consequences of the feature."""
+
+
+class KeyedEvent(PlainEvent):
+    def publish(self) -> bytes:
+        event_id = super().publish(ordering_key="k")
+        pass_time(self.inbox.database, 20)
+        self.next_id = self.inbox.publish(ordering_key="k").event_id
+        return event_id
+
+    def check(self, target: Status) -> None:
+        holds_key = self.source in (Status.PENDING, Status.CLAIMED) and target not in ENDED
+        expected = State.WAITING if holds_key else State.CLAIMABLE
+        removed = self.trigger is Trigger.REMOVE
+        assert self.inbox.state(self.next_id) is (State.CANCELLED if removed else expected)
+
+
+class ReportedEvent(PlainEvent):
+    def publish(self) -> bytes:
+        return super().publish(report=frozenset(ENDED))
+
+    def check(self, target: Status) -> None:
+        reported = [report.told["payload"]["status"] for report in self.producer.take()]
+        assert reported == [status for status in (self.source, target) if status in ENDED]
+
+
+class AwaitedEvent(PlainEvent):
+    def publish(self) -> bytes:
+        event_id = super().publish()
+        self.inbox.run(lambda s: waiting.mark_awaited(s, rows.find_event(s, event_id)))
+        return event_id
+
+    def check(self, target: Status) -> None:
+        woken = self.read(select(notification.c.recipient_id).filter_by(recipient_id=self.id))
+        assert len(woken) == (self.source in ENDED) + (target in ENDED)
+
+
+class TaskEvent(PlainEvent):
+    @staticmethod
+    def supports(source: Status, trigger: Trigger) -> bool:
+        return source is not Status.SCHEDULED and trigger is not Trigger.SUPERSEDE
+
+    def publish(self) -> bytes:
+        self.task = self.tasks.send()
+        return self.tasks.list_open_events(self.task)[0]
+
+    def check(self, target: Status) -> None:
+        expected = {
+            Status.PENDING: "SUBMITTED",
+            Status.CLAIMED: "WORKING",
+            Status.COMPLETED: "COMPLETED",
+            Status.CANCELLED: "CANCELED",
+            Status.EXPIRED: "FAILED",
+            Status.QUARANTINED: "REJECTED" if self.trigger is Trigger.REJECT else "FAILED",
+        }
+        state = "REJECTED" if self.source is Status.QUARANTINED else expected[target]
+        assert self.tasks.load(self.task).state == f"TASK_STATE_{state}"
+
+
+class AssignmentEvent(PlainEvent):
+    @staticmethod
+    def supports(source: Status, trigger: Trigger) -> bool:
+        return TaskEvent.supports(source, trigger) and trigger is not Trigger.COMMIT
+
+    def publish(self) -> bytes:
+        request = AssignmentRequest(project="p", payload=b"{}", candidates=(self.inbox.id,))
+        self.assignment_id = self.inbox.run(lambda s: assign(s, self.producer.agent, request))
+        return self.read(select(assignment.c.event_id).filter_by(assignment_id=self.assignment_id))[
+            0
+        ]
+
+    def check(self, target: Status) -> None:
+        expected = target if target in FINAL_STATUSES else "assigned"
+        has_failed = (
+            Status.QUARANTINED in (self.source, target) and self.trigger is not Trigger.ERASE
+        )
+        if has_failed or self.trigger is Trigger.REMOVE:
+            expected = "unroutable"
+        query = select(assignment.c.state).filter_by(assignment_id=self.assignment_id)
+        assert self.read(query) == [expected]
+
+
+KINDS = (PlainEvent, KeyedEvent, ReportedEvent, AwaitedEvent, TaskEvent, AssignmentEvent)
+
+
+def prepare(event: PlainEvent, target: Status) -> None:
+    """Bring an event into its source status, in such a way that its trigger leads to `target`."""
+    inbox, source, trigger = event.inbox, event.source, event.trigger
+    was_claimed = trigger in (Trigger.RETRY, Trigger.EXPIRE)
+    if source in (Status.SCHEDULED, Status.PENDING) and not was_claimed:
+        return
+    claimed = inbox.take_one(lease_seconds=60)
+    if target is Status.EXPIRED:
+        event.set_columns(expires_at=inbox.run(database_now) + timedelta(seconds=50 * was_claimed))
+    if target is Status.QUARANTINED:
+        event.set_columns(max_attempts=1, releases=100)
+    if source is Status.PENDING:
+        inbox.release(claimed, delay=50)
+    elif source is Status.QUARANTINED:
+        inbox.reject(claimed)
+    elif trigger in (Trigger.CANCEL, Trigger.SUPERSEDE):
+        pass_time(inbox.database, 60)
+    elif target is Status.CANCELLED and trigger not in (Trigger.REMOVE, Trigger.ERASE):
+        inbox.cancel(event.id)
+
+
+def fire(event: PlainEvent) -> None:
+    """Cause the event's trigger through the operation that users call."""
+    inbox, admin = event.inbox, event.inbox.tenant.admin
+
+    def run_timers() -> None:
+        pass_time(inbox.database, 60)
+        inbox.run_due()
+
+    def revoke(session: Any) -> None:
+        agent = find_client(session, admin.tenant_id, PrincipalKind.AGENT, inbox.agent.public_id)
+        release_leases(session, admin, agent, {event.id: 1})
+
+    def retain() -> None:
+        age = inbox.run(database_now) - inbox.row(event.id).available_at
+        pass_time(inbox.database, 1 - age.total_seconds(), days=30)
+        inbox.retain()
+
+    actions: dict[Trigger, Callable[[], object]] = {
+        **dict.fromkeys(
+            (Trigger.DUE, Trigger.RETRY, Trigger.LEASE_END, Trigger.EXPIRE), run_timers
+        ),
+        Trigger.CLAIM: inbox.take_one,
+        Trigger.ACK: lambda: inbox.order(Ack(event.id, 1)),
+        Trigger.COMMIT: lambda: inbox.run(lambda s: commit_through(s, inbox.agent, 1, None)),
+        Trigger.RELEASE: lambda: inbox.order(Release(event.id, 1)),
+        Trigger.FAIL: lambda: inbox.order(Release(event.id, 1, error=BOOM)),
+        Trigger.REVOKE: lambda: inbox.run(revoke),
+        Trigger.REJECT: lambda: inbox.order(Reject(event.id, 1, "never")),
+        Trigger.CANCEL: lambda: inbox.cancel(event.id),
+        Trigger.SUPERSEDE: lambda: PlainEvent.publish(event),
+        Trigger.REMOVE: lambda: (inbox.run(inbox.removing()), work_off(inbox)),
+        Trigger.ERASE: lambda: inbox.run(lambda s: erase_event(s, admin, event.id, "asked")),
+        Trigger.RETENTION: retain,
+        Trigger.REDRIVE: lambda: inbox.redrive(event.id),
+        Trigger.DISCARD: lambda: inbox.discard(event.id),
+    }
+    actions[event.trigger]()
+
+
+def index_all(session: Any) -> None:
+    for unindexed in search_index.list_unindexed(session, limit=100):
+        search_index.index_events(session, unindexed, limit=100)
+
+
+@pytest.mark.parametrize(("source", "trigger", "target"), sorted(STATUS_CHANGES))
+def test_transition_has_all_its_consequences(
+    tenant: Tenant, source: Status, trigger: Trigger, target: Status
+) -> None:
+    for kind in (kind for kind in KINDS if kind.supports(source, trigger)):
+        event = kind(tenant, source, trigger)
+        prepare(event, target)
+        assert STATUS_BY_STATE[event.inbox.state(event.id)] is source
+        tenant.database.run(index_all)
+        fire(event)
+        check_derived_rows(event, target)
+        event.check(target)
+
+
+def check_derived_rows(event: PlainEvent, target: Status) -> None:
+    stored = event.inbox.run(lambda session: rows.find_event(session, event.id))
+    assert STATUS_BY_STATE[stored.state] is target
+    assert event.inbox.run(lambda session: find_wrong_entries(session.connection())) == []
+    since = event.read(select(event_failure.c.quarantined_at).filter_by(event_id=event.id))
+    assert any(since) is (target is Status.QUARANTINED)
+    is_rare = target in ENDED - {Status.COMPLETED} or event.trigger is Trigger.REDRIVE
+    if not is_rare or event.trigger is Trigger.SUPERSEDE:
+        event.inbox.run(lambda session: search_index.refresh_states(session, None, limit=100))
+    indexed = event.read(select(search_entry.c.state).filter_by(event_id=event.id))
+    has_entry = event.source is not Status.SCHEDULED and event.trigger is not Trigger.RETENTION
+    assert [STATUS_BY_STATE[state] for state in indexed] == [target] * has_entry
+
+
+def test_change_outside_the_table_is_refused(mail: Mailbox) -> None:
+    event_id = mail.publish().event_id
+
+    def ack_without_claim(session: Any) -> None:
+        locked = locks.lock_by_id(session, [event_id])
+        change = transitions.Change(locked.rows[event_id], Trigger.ACK, State.COMPLETED)
+        transitions.change_states(session, [change], locked.keys, locked.now)
+
+    with pytest.raises(ValueError, match="cannot change CLAIMABLE to COMPLETED"):
+        mail.run(ack_without_claim)
 
 
 def status(mail: Mailbox, event: bytes) -> Status:
     return Status(mail.read(event)["status"])
 
 
-class TransitionRecorder:
-    """Drive events through transitions and record each one."""
-
-    def __init__(self, mail: Mailbox) -> None:
-        self.mail = mail
-        self.steps: Steps = set()
-        self._priority = 100
-
-    def step(self, verb: Trigger, event: bytes, act: Callable[[], Any]) -> None:
-        row = self.mail.state(event)
-        assert row is not None
-        before = STATUS_BY_STATE[row]
-        act()
-        after = self.mail.state(event)
-        self.steps.add((before, verb, Status.EXPIRED if after is None else STATUS_BY_STATE[after]))
-
-    def pending(self, **members: Any) -> bytes:
-        return self.mail.publish(backoff=(0.0, 0.0), **members).event_id
-
-    def claimed(self, seconds: int = 10, *, asked: bool = False, **members: Any) -> bytes:
-        self._priority += 1  # Outrank the events that were released earlier.
-        event = self.pending(priority=self._priority, **members)
-        self.step(Trigger.CLAIM, event, lambda: self.mail.take(limit=1, lease_seconds=seconds))
-        if asked:
-            self.mail.cancel(event)
-        return event
-
-    def quarantined(self) -> bytes:
-        event = self.claimed()
-        self.step(Trigger.REJECT, event, lambda: self.mail.settle(Reject(event, 1, "never")))
-        return event
-
-    def late(self, seconds: float) -> None:
-        pass_time(self.mail.database, seconds)
-
-
-def test_observed_transitions_match_the_table(mail: Mailbox) -> None:
-    set_rules(mail.database, max_releases=0)
-    walk = TransitionRecorder(mail)
-    scheduled = mail.publish(delay_seconds=5, priority=-9).event_id
-    walk.late(5)
-    walk.step(Trigger.DUE, scheduled, mail.run_due)
-    unscheduled = mail.publish(delay_seconds=5).event_id
-    walk.step(Trigger.CANCEL, unscheduled, lambda: mail.cancel(unscheduled))
-    for event in (walk.pending(), walk.quarantined()):
-        walk.step(Trigger.CANCEL, event, lambda e=event: mail.cancel(e))
-    expiring = walk.pending(expires_in_seconds=5)
-    walk.late(5)
-    walk.step(Trigger.EXPIRE, expiring, mail.run_due)
-    acked = walk.claimed()
-    walk.step(Trigger.ACK, acked, lambda: mail.settle(Ack(acked, 1)))
-    redriven, discarded = walk.quarantined(), walk.quarantined()
-    walk.step(Trigger.REDRIVE, redriven, lambda: mail.redrive(redriven))
-    walk.step(Trigger.DISCARD, discarded, lambda: mail.discard(discarded))
-    rejected = walk.claimed(asked=True)
-    walk.step(Trigger.REJECT, rejected, lambda: mail.settle(Reject(rejected, 1, "never")))
-    over = walk.claimed(5)
-    walk.late(5)
-    walk.step(Trigger.CANCEL, over, lambda: mail.cancel(over))
-    releases = [
-        (walk.claimed(), Release, (None, BOOM)),
-        (walk.claimed(max_attempts=1), Release, (None, BOOM)),
-        (walk.claimed(), Release, (None, None)),
-        (walk.claimed(asked=True), Release, (None, None)),
-    ]
-    for event, order, rest in releases:
-        settlement = order(event, 1, *rest)
-        walk.step(Trigger.RELEASE, event, lambda o=settlement: mail.settle(o))
-    tardy = walk.claimed(60, expires_in_seconds=5)
-    walk.late(6)
-    walk.step(Trigger.RELEASE, tardy, lambda: mail.settle(Release(tardy, 1)))
-    for members in (
-        {},
-        {"max_attempts": 1},
-        {"asked": True},
-        {"expires_in_seconds": 5},
-    ):
-        event = walk.claimed(7, **members)
-        walk.late(8)
-        walk.step(Trigger.LEASE_END, event, mail.run_due)
-    committed = walk.pending(priority=-50)
-    through = mail.inbox_row().head
-    walk.step(
-        Trigger.COMMIT,
-        committed,
-        lambda: mail.run(lambda s: commit_through(s, mail.agent, through, None)),
-    )
-    old = walk.pending(priority=-50)
-    walk.late(31 * 86_400)
-    walk.step(Trigger.RETENTION, old, lambda: (mail.run_due(), mail.retain()))
-    coded = {(before, verb, end) for (before, verb), ends in TRANSITIONS.items() for end in ends}
-    assert walk.steps == coded
-
-
 def test_triggers_outside_the_table_change_no_status(tenant: Tenant) -> None:
-    starts = {verb: {s for s, v in TRANSITIONS if v is verb} for verb in Trigger}
+    starts = {verb: {s for s, v, _ in STATUS_CHANGES if v is verb} for verb in Trigger}
     mail = tenant.agent()
     events = create_event_in_every_state(mail)
     acts: dict[Trigger, Callable[[bytes], Any]] = {

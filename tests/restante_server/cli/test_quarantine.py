@@ -106,5 +106,5 @@ def test_interrupt_cancels_the_job(
 def test_commands_have_the_limits_and_listeners_of_the_server(cli: Cli) -> None:
     server = cli.world.state.database.context
     with open_database() as database:
-        for name in ("limits", "on_finished", "on_task_events"):
+        for name in ("limits", "followers"):
             assert getattr(database.context, name) == getattr(server, name) is not None

@@ -132,7 +132,7 @@ def test_settlements_stand_although_their_claim_fails(mail: Mailbox, tenant: Ten
     event = mail.take_one()
     group = [exchange_request(mail, ack(event), after_cursor=99), exchange_request(other)]
     gone, served = run_group(mail, settle_and_claim, *group)
-    assert (type(gone.claimed), mail.state(event.id)) == (CursorGone, State.COMPLETED)
+    assert (type(gone.claimed.error), mail.state(event.id)) == (CursorGone, State.COMPLETED)
     assert ids_of([served]) == [[waiting]]
 
 

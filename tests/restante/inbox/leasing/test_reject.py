@@ -56,19 +56,3 @@ def test_reject_quarantines_an_expired_event(mail: Mailbox) -> None:
     event = mail.take_one()
     pass_time(mail.database, 10)
     assert mail.reject(event)["status"] == "quarantined"
-
-
-@pytest.mark.parametrize(("reason", "expected"), [("loop: Too far.", "loop"), ("no", "rejected")])
-def test_rejected_assignment_says_whether_a_loop_was_the_cause(
-    mail: Mailbox, reason: str, expected: str
-) -> None:
-    reasons: list[str | None] = []
-    context = mail.database.context
-    previous = context.on_finished
-    context.on_finished = lambda _, events: reasons.extend(event.reason for event in events)
-    try:
-        mail.publish(type="work_assignment")
-        mail.reject(mail.take_one(), reason)
-    finally:
-        context.on_finished = previous
-    assert reasons == [expected]

@@ -1,0 +1,111 @@
+"""Keep an event's timeline: its last 50 departures from the normal path of publish, claim and ack."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+from sqlalchemy import bindparam, delete, func, select
+from sqlalchemy.orm import Session
+
+from restante.storage.clock import format_timestamp
+from restante.storage.ids import new_id
+from restante.storage.mysql.statements import BulkInsert, CompiledStatement
+from restante.storage.tables.quarantine import event_history
+
+MAX_TIMELINE_ENTRIES = 50
+
+
+class TimelineKind(StrEnum):
+    """The kind of a timeline entry."""
+
+    CLAIMED = "claimed"  # Only for a traced claim. The reason is its traceparent.
+    LEASE_EXPIRED = "lease_expired"
+    RELEASED = "released"
+    LEASE_RELEASED = "lease_released"  # By an operator.
+    DELIVERED_EARLY = "delivered_early"
+    REJECTED = "rejected"
+    QUARANTINED = "quarantined"
+    REDRIVEN = "redriven"
+    DISCARDED = "discarded"
+    CANCEL_REQUESTED = "cancel_requested"
+    CANCELLED = "cancelled"
+    EXPIRED = "expired"
+    REPUBLISHED = "republished"
+    DELIVERY_FAILED = "delivery_failed"
+    ERASED = "erased"
+
+
+class TimelineEntry(NamedTuple):
+    """A new entry. `generation` is the event's `claim_generation` at that time."""
+
+    event_id: bytes
+    kind: TimelineKind
+    generation: int
+    consumer: str | None = None
+    reason: str | None = None
+    actor: str | None = None
+
+
+def add_entries(session: Session, entries: Sequence[TimelineEntry], now: datetime) -> None:
+    """Add entries to their events' timelines, and delete the oldest entries of full timelines."""
+    _INSERT.defer(session, [(*entry, new_id(), now) for entry in entries])
+    if repeatable := {entry.event_id for entry in entries if entry.kind not in _NOT_TRIMMED}:
+        for (event_id,) in _OVERFULL.rows(session, {"events": sorted(repeatable)}):
+            _trim(session, event_id)
+
+
+def _trim(session: Session, event_id: bytes) -> None:
+    connection, entry_id = session.connection(), event_history.c.entry_id
+    newest = select(entry_id).filter_by(event_id=event_id).order_by(entry_id.desc())
+    too_old = connection.scalar(newest.offset(MAX_TIMELINE_ENTRIES).limit(1))
+    connection.execute(
+        delete(event_history).filter_by(event_id=event_id).where(entry_id <= too_old)
+    )
+
+
+def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
+    """Return an event's last timeline entries as JSON objects, oldest first."""
+    rows = session.connection().execute(
+        select(event_history)
+        .where(event_history.c.event_id == event_id)
+        .order_by(event_history.c.entry_id.desc())
+        .limit(MAX_TIMELINE_ENTRIES)
+    )
+    return [
+        {
+            "at": format_timestamp(row.at),
+            "kind": row.kind,
+            "generation": row.generation,
+            "consumer": row.consumer,
+            "reason": row.reason,
+            **({"actor": row.actor} if row.actor else {}),
+        }
+        for row in reversed(rows.all())
+    ]
+
+
+def is_erased(session: Session, event_id: bytes) -> bool:
+    """Return whether an event was erased. Nothing is added to its timeline after that."""
+    query = select(event_history.c.entry_id).filter_by(event_id=event_id, kind=TimelineKind.ERASED)
+    return session.connection().execute(query).first() is not None
+
+
+def load_cancel_reason(session: Session, event_id: bytes) -> str | None:
+    """Return why a cancelled event was cancelled, superseded or discarded, if its timeline says."""
+    kinds = (TimelineKind.CANCELLED, TimelineKind.CANCEL_REQUESTED, TimelineKind.DISCARDED)
+    entries = reversed(load_timeline(session, event_id))
+    return next((entry["reason"] for entry in entries if entry["kind"] in kinds), None)
+
+
+# These repeat only together with other kinds, so claims and publishes need not count entries.
+_NOT_TRIMMED = (TimelineKind.CLAIMED, TimelineKind.CANCELLED, TimelineKind.QUARANTINED)
+_INSERT = BulkInsert(event_history, *TimelineEntry._fields, "entry_id", "at")
+_OVERFULL = CompiledStatement(
+    select(event_history.c.event_id)
+    .where(event_history.c.event_id.in_(bindparam("events", expanding=True)))
+    .group_by(event_history.c.event_id)
+    .having(func.count() > MAX_TIMELINE_ENTRIES)
+)

@@ -1,0 +1,76 @@
+"""Check that only three places write an event's state: schedule, append and change."""
+
+from __future__ import annotations
+
+import ast
+import re
+
+import pytest
+
+from tests.architecture.sources import SERVER, files, name, tree
+
+_TABLE = r"(?:\w+\.)*(?:agent_inbox|scheduled_event)"
+WRITE = re.compile(
+    rf"(?:update|insert)\w*\({_TABLE}\b|{_TABLE}\.(?:update|insert)\(|update_by_pk\(\)"
+    r"|(?:update|into) `?restante_(?:agent_inbox|scheduled_event)",
+    re.IGNORECASE,
+)
+OWNERS = {
+    "restante/inbox/transitions.py",
+    "restante/inbox/publishing/append.py",
+    "restante/inbox/publishing/publish.py",
+    # It tries invalid rows, to prove that the schema rejects them.
+    "restante_server/leak_test/schema_checks.py",
+}
+OTHER_COLUMNS = {
+    "restante/erasure/agents.py": "the ordering key",
+    "restante/erasure/events.py": "the content and the ordering key",
+    "restante/inbox/cancel.py": "cancel_requested",
+    "restante/inbox/deliver_now.py": "the time of a scheduled event",
+    "restante/inbox/leasing/settle.py": "the end of a renewed lease",
+    "restante/inbox/publishing/supersede.py": "superseded",
+    "restante/inbox/rows.py": "none: it defines update_by_pk",
+    "restante/inbox/waiting.py": "the options of a scheduled event",
+    "restante/operations/restore.py": "generations and the ends of leases",
+}
+"""The other modules that write to the event tables, and what they write."""
+
+
+def find_state_writes(module: ast.Module) -> list[int]:
+    """Return the lines that set `state` in a definition that builds or uses a write of events."""
+    writes = [node for node in module.body if WRITE.search(ast.unparse(node))]
+    statements = {ast.unparse(node.targets[0]) for node in writes if isinstance(node, ast.Assign)}
+    writes += [n for n in module.body if statements & set(re.findall(r"\w+", ast.unparse(n)))]
+    return [child.lineno for node in writes for child in ast.walk(node) if _sets_state(child)]
+
+
+def _sets_state(node: ast.AST) -> bool:
+    if isinstance(node, ast.Dict):
+        return any(isinstance(key, ast.Attribute) and key.attr == "state" for key in node.keys)
+    if isinstance(node, ast.Constant):
+        return re.search(r"^state$|\bstate ?=", str(node.value)) is not None
+    return isinstance(node, ast.keyword) and node.arg == "state"
+
+
+def test_only_the_owners_write_the_state_of_events() -> None:
+    writers = {
+        name(path): path
+        for path in files(".py", *SERVER)
+        if WRITE.search(re.sub(r"\(\s+", "(", path.read_text()))
+    }
+    assert writers.keys() == OWNERS | OTHER_COLUMNS.keys(), "Use transitions.change_states."
+    assert not {module for module in OTHER_COLUMNS if find_state_writes(tree(writers[module]))}
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "update(agent_inbox).values(state=7)",
+        "scheduled_event.update().values({scheduled_event.c.state: 7})",
+        "_MARK = rows.update_by_pk()\ndef f(): execute(_MARK, {'state': 7})",
+        "BulkInsert(agent_inbox, 'state')",
+        "text('UPDATE restante_agent_inbox SET state = 7')",
+    ],
+)
+def test_each_way_to_write_the_state_is_found(source: str) -> None:
+    assert find_state_writes(ast.parse(source))

@@ -1,0 +1,289 @@
+"""Test features in the combinations in which they once failed. tests/model searches for others."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from sqlalchemy import select, update
+
+from restante.coordination import assignments
+from restante.coordination.routing import RoutingPolicy
+from restante.erasure.agents import start_agent_erasure
+from restante.erasure.events import erase_event
+from restante.errors import EventFinal, RecipientRefused, StaleClaim, ValidationFailed
+from restante.inbox.leasing.exchange import settle_and_claim
+from restante.inbox.leasing.settle import Ack, Reject
+from restante.lifecycle import State
+from restante.quarantine import jobs, runner
+from restante.quarantine.amend import amend
+from restante.quarantine.redrive import LaterSettled
+from restante.storage.tables.accounts import project
+from restante.storage.tables.coordination import assignment
+from restante.storage.transaction import Database
+from tests.factories import Event, Mailbox, Tenant, make_tenant, pass_time, set_rules
+from tests.restante.a2a.support import A2ATasks
+from tests.restante.quarantine.factories import order, work_off
+from tests.support.groups import exchange_request, run_group
+
+ALL_OUTCOMES = frozenset({"completed", "quarantined", "cancelled", "expired"})
+
+
+def list_reports(producer: Mailbox) -> list[tuple[str, str]]:
+    payloads = [event.told["payload"] for event in producer.take(limit=100)]
+    return [(payload["status"], payload["reason"]) for payload in payloads]
+
+
+# A claim sees all consequences of the settlements and timers before it.
+
+
+@pytest.mark.parametrize("is_one_request", [True, False])
+@pytest.mark.parametrize("is_ack", [True, False])
+def test_claim_omits_messages_of_a_task_that_its_transaction_ends(
+    mail: Mailbox, is_ack: bool, is_one_request: bool
+) -> None:
+    tasks = A2ATasks(mail)
+    first, second = tasks.list_open_events(tasks.send(tasks.send()))
+    mail.take_one()
+    settlement = Ack(first, 1) if is_ack else Reject(first, 1, "no")
+    separate = [exchange_request(mail, settlement, limit=0), exchange_request(mail)]
+    requests = [exchange_request(mail, settlement)] if is_one_request else separate
+    assert run_group(mail, settle_and_claim, *requests)[-1].claimed.events == []
+    assert (mail.state(second), mail.row(second).attempts) == (State.CANCELLED, 0)
+
+
+def test_claim_omits_messages_of_a_task_that_its_timers_end(mail: Mailbox) -> None:
+    set_rules(mail.database, max_attempts=1)
+    tasks = A2ATasks(mail)
+    tasks.send(tasks.send())
+    mail.take_one(lease_seconds=60)
+    pass_time(mail.database, 60)
+    assert mail.take() == []
+
+
+# The work of a removed agent ends.
+
+
+def assign(tenant: Tenant, *candidates: Mailbox, **options: Any) -> bytes:
+    A2ATasks(candidates[0])  # This registers the followers.
+    request = assignments.AssignmentRequest(
+        project="p",
+        payload=b"{}",
+        candidates=tuple(inbox.id for inbox in candidates),
+        policy=RoutingPolicy.IN_ORDER,
+        **options,
+    )
+    return tenant.database.run(lambda s: assignments.assign(s, tenant.service, request))
+
+
+def load_assignment(tenant: Tenant) -> Any:
+    return tenant.database.run(lambda s: s.connection().execute(select(assignment)).one())
+
+
+def remove(inbox: Mailbox) -> None:
+    inbox.run(inbox.removing())
+    work_off(inbox)
+
+
+def test_removal_cancels_all_but_quarantined_events_in_batches(
+    mail: Mailbox, tenant: Tenant
+) -> None:
+    producer = tenant.agent()
+    mail.publish()
+    mail.reject(quarantined := mail.take_one())
+    for fields in ({}, {"ordering_key": "k"}, {"project": "q"}, {"delay_seconds": 500}):
+        publications = [mail.publication(report=ALL_OUTCOMES, **fields) for _ in range(12)]
+        mail.publish_many(publications, producer=producer.agent)
+    held, delayed = mail.take(limit=2)
+    mail.release(delayed, delay=500)
+    mail.run(mail.removing())
+    job_id = mail.run(runner.lease_job)
+    mail.run(lambda session: runner.run_batch(session, job_id))
+    job = mail.run(lambda session: jobs.read_job(session, tenant.admin, job_id))
+    assert (job.done, job.total) == (runner.JOB_BATCH_SIZE, 48)
+    with pytest.raises(ValidationFailed):
+        mail.run(lambda session: jobs.cancel_job(session, tenant.admin, job_id))
+    pass_time(mail.database, runner.JOB_LEASE.total_seconds())  # Its worker has crashed.
+    work_off(mail)
+    assert list_reports(producer) == [("cancelled", "recipient_removed")] * 48
+    assert mail.state(quarantined.id) is State.QUARANTINED
+    with pytest.raises(StaleClaim):
+        mail.ack(held)
+    with pytest.raises(RecipientRefused):
+        mail.publish()
+
+
+def test_removal_reroutes_an_assignment_without_using_up_candidates(tenant: Tenant) -> None:
+    first, second = tenant.agent(), tenant.agent()
+    assign(tenant, first, second, max_candidates=1)
+    remove(first)
+    assert load_assignment(tenant).event_id == second.take_one().id
+    remove(second)
+    assert (load_assignment(tenant).state, load_assignment(tenant).failed) == ("unroutable", 0)
+
+
+def test_removal_does_not_reroute_an_assignment_that_was_cancelled(tenant: Tenant) -> None:
+    first, second = tenant.agent(), tenant.agent()
+    assignment_id = assign(tenant, first, second)
+    first.take_one()
+    first.run(lambda s: assignments.cancel(s, tenant.service, assignment_id, "Not needed."))
+    remove(first)
+    assert (load_assignment(tenant).state, second.take()) == ("cancelled", [])
+
+
+def test_cancel_reason_cannot_imitate_a_removal(tenant: Tenant) -> None:
+    first, second = tenant.agent(), tenant.agent()
+    assign(tenant, first, second)
+    first.cancel(load_assignment(tenant).event_id, "recipient_removed")
+    assert (load_assignment(tenant).state, second.take()) == ("cancelled", [])
+
+
+@pytest.mark.parametrize(("reason", "state"), [("loop: Far.", "unroutable"), ("no", "assigned")])
+def test_assignment_rejected_for_a_loop_is_not_rerouted(
+    tenant: Tenant, reason: str, state: str
+) -> None:
+    first = tenant.agent()
+    assign(tenant, first, tenant.agent())
+    first.reject(first.take_one(), reason)
+    assert load_assignment(tenant).state == state
+
+
+def test_erasing_an_agent_starts_while_its_events_are_being_cancelled(mail: Mailbox) -> None:
+    event_id = mail.publish().event_id
+    mail.run(mail.removing())
+    mail.run(lambda s: start_agent_erasure(s, mail.tenant.admin, mail.agent.public_id, "Asked."))
+    work_off(mail)
+    assert (mail.state(event_id), mail.row(event_id).payload_bytes) == (State.CANCELLED, 0)
+
+
+# An amended copy takes over the position of the head of its key.
+
+
+def hold_key(database: Database, count: int = 3) -> tuple[Mailbox, Event]:
+    """Publish events with one ordering key, and reject the first, which then holds the key."""
+    inbox = make_tenant(database, on_quarantine="hold").agent()
+    inbox.publish_many(inbox.publication(ordering_key="k") for _ in range(count))
+    inbox.reject(head := inbox.take_one())
+    return inbox, head
+
+
+def correct(inbox: Mailbox, event_id: bytes) -> bytes:
+    by = inbox.tenant.admin.audit.actor
+    return inbox.run(lambda s: amend(s, inbox.tenant.id, event_id, b"{}", by=by, reason="Fixed."))
+
+
+def drain(inbox: Mailbox) -> list[Event]:
+    events: list[Event] = []
+    while taken := inbox.take():
+        (event,) = taken
+        inbox.ack(event)
+        events.append(event)
+    return events
+
+
+def count_late(inbox: Mailbox, event_id: bytes) -> int:
+    return inbox.run(
+        lambda s: jobs.preview_job(s, inbox.tenant.admin, order([event_id]))
+    ).later_settled
+
+
+def test_amended_head_stays_first_even_if_it_fails_again(database: Database) -> None:
+    inbox, original = hold_key(database)
+    copy_id = correct(inbox, original.id)
+    inbox.reject(copy := inbox.take_one())
+    assert (copy.id, count_late(inbox, copy_id)) == (copy_id, 0)
+    correct(inbox, copy_id)
+    inbox.publish(ordering_key="k")
+    claims = [event.told for event in (original, copy, *drain(inbox))]
+    assert [claim["ordering_sequence"] for claim in claims] == [1, 1, 1, 2, 3, 4]
+    assert [claim["sequence_number"] for claim in claims] == [1, 4, 5, 2, 3, 6]
+    assert [claim["fence"] for claim in claims] == [1, 2, 3, 4, 5, 6]
+
+
+def test_amended_copy_keeps_its_position_among_waiting_events(database: Database) -> None:
+    inbox, original = hold_key(database, 4)
+    copy_id = correct(inbox, original.id)
+    inbox.run(lambda s: s.connection().execute(update(project).values(on_quarantine="skip")))
+    inbox.reject(inbox.take_one())
+    inbox.ack(inbox.take_one())
+    assert count_late(inbox, copy_id) == 1
+    with pytest.raises(LaterSettled):
+        inbox.redrive(copy_id)
+    inbox.redrive(copy_id, force=True)
+    assert [event.told["ordering_sequence"] for event in drain(inbox)] == [3, 1, 4]
+
+
+def test_erasing_an_amended_head_keeps_its_key_for_the_next_event(database: Database) -> None:
+    inbox, original = hold_key(database, 2)
+    correct(inbox, original.id)
+    inbox.run(lambda s: erase_event(s, inbox.tenant.admin, original.id, "Asked."))
+    inbox.publish(ordering_key="k")
+    assert [event.told["ordering_sequence"] for event in drain(inbox)] == [2, 3]
+
+
+# An event that is superseded under a lease may finish, but is not retried.
+
+
+def supersede_under_lease(inbox: Mailbox, producer: Mailbox, **fields: Any) -> Event:
+    inbox.publish(producer=producer.agent, supersedes_key="price", report=ALL_OUTCOMES, **fields)
+    old = inbox.take_one(lease_seconds=60)
+    inbox.publish(producer=producer.agent, supersedes_key="price")
+    inbox.ack(inbox.take_one())
+    return old
+
+
+@pytest.mark.parametrize("ending", ["fail", "release", "lease_end"])
+def test_superseded_event_is_not_retried(mail: Mailbox, tenant: Tenant, ending: str) -> None:
+    producer = tenant.agent()
+    old = supersede_under_lease(mail, producer)
+    assert mail.renew(old, lease_seconds=60)["cancel_requested"] is False
+    if ending != "lease_end":
+        assert getattr(mail, ending)(old)["status"] == "cancelled"
+    pass_time(mail.database, 600)
+    assert (mail.take(), list_reports(producer)) == ([], [("cancelled", "superseded")])
+    last = mail.read(old.id)["timeline"][-1]
+    assert (last["kind"], last["reason"]) == ("cancelled", "superseded")
+
+
+def test_superseded_event_can_finish(mail: Mailbox, tenant: Tenant) -> None:
+    assert "cancel_requested" not in mail.ack(supersede_under_lease(mail, tenant.agent()))
+
+
+def test_redrive_clears_the_superseded_mark(mail: Mailbox, tenant: Tenant) -> None:
+    old = supersede_under_lease(mail, tenant.agent(), max_attempts=1)
+    assert mail.fail(old)["status"] == "quarantined"
+    mail.redrive(old.id)
+    assert mail.release(mail.take_one())["status"] == "pending"
+
+
+# An event that readers see as expired stays expired.
+
+
+@pytest.mark.parametrize("delay", [None, 30])
+@pytest.mark.parametrize("action", ["cancel", "supersede", "erase", "remove"])
+def test_expired_event_stays_expired_before_its_timer_runs(
+    mail: Mailbox, tenant: Tenant, action: str, delay: float | None
+) -> None:
+    producer = tenant.agent()
+    fields = {"producer": producer.agent, "supersedes_key": "s"}
+    event_id = mail.publish(
+        expires_in_seconds=60, delay_seconds=delay, report=ALL_OUTCOMES, **fields
+    ).event_id
+    pass_time(mail.database, 100)
+    if action == "cancel":
+        with pytest.raises(EventFinal) as error:
+            mail.cancel(event_id)
+        assert error.value.members == {"event_status": "expired"}
+    elif action == "erase":
+        assert (
+            mail.run(lambda s: erase_event(s, tenant.admin, event_id, "Asked.")).status == "expired"
+        )
+    elif action == "supersede":
+        mail.publish(**fields)
+    else:
+        remove(mail)
+    mail.run_due()
+    assert (mail.state(event_id), list_reports(producer)) == (
+        State.EXPIRED,
+        [("expired", "expires_at")],
+    )
