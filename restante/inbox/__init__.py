@@ -9,8 +9,8 @@ An application that shares the database can publish in its own transaction
 Event ids are known at once. The rows are written just before the commit, and sequence numbers are
 known after it. A rollback leaves no events and sends no notifications.
 
-To learn the code, read `restante.lifecycle`, then `publishing.publish`, `leasing.claim` and
-`leasing.settle`.
+To learn the code, read `restante.lifecycle`, then `publishing.publish`, `leasing.claim`,
+`leasing.settle` and `transitions`.
 """
 
 from restante.inbox.publishing.library import Message, message, producer_of, publish

@@ -10,28 +10,31 @@ from restante.lifecycle import (
     FINAL_STATES,
     FINAL_STATUSES,
     STATUS_BY_STATE,
-    TRANSITIONS,
     State,
     Status,
-    Trigger,
 )
 from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event
+from tests.docs import state_diagram
 from tests.docs.pages import ROOT
+from tests.restante.event_states import STATUS_CHANGES
 
 PAGE = ROOT / "docs/reference/event-statuses.md"
 
 
-def documented_transitions() -> list[tuple[str, str, set[str]]]:
-    """Return the status, trigger and possible new statuses in each row of the transition table."""
-    rows = re.findall(r"^\| `(\w+)` \| `(\w+)` \| (.+?) \|", PAGE.read_text(), re.MULTILINE)
-    return [(before, trigger, set(re.findall(r"\w+", after))) for before, trigger, after in rows]
-
-
 def test_documented_transitions_match_code() -> None:
-    assert documented_transitions() == [
-        (before.value, trigger.value, {status.value for status in after})
-        for (before, trigger), after in TRANSITIONS.items()
-    ]
+    rows = re.findall(r"^\| `(\w+)` \| (`.+?) \| (`.+?) \|", PAGE.read_text(), re.MULTILINE)
+    documented = {
+        (source, trigger, target)
+        for trigger, sources, targets in rows
+        for source in re.findall(r"\w+", sources)
+        for target in re.findall(r"\w+", targets)
+    }
+    assert documented == STATUS_CHANGES
+
+
+def test_diagram_matches_code() -> None:
+    hint = "Run `python -m tests.docs.state_diagram`."
+    assert state_diagram.IMAGE.read_text() == state_diagram.draw(), hint
 
 
 def test_documented_statuses_say_which_are_final() -> None:
@@ -39,12 +42,6 @@ def test_documented_statuses_say_which_are_final() -> None:
     assert dict(rows) == {
         status.value: "Yes" if status in FINAL_STATUSES else "No" for status in Status
     }
-    assert not {before for before, _ in TRANSITIONS} & FINAL_STATUSES
-
-
-def test_every_trigger_is_documented() -> None:
-    documented = {trigger for _, trigger, _ in documented_transitions()}
-    assert documented == {trigger.value for trigger in Trigger}
 
 
 def test_documented_states_match_code() -> None:

@@ -40,7 +40,7 @@ def list_reports(producer: Mailbox) -> list[tuple[str, str]]:
 @pytest.mark.parametrize("is_one_request", [True, False])
 @pytest.mark.parametrize("is_ack", [True, False])
 def test_claim_omits_messages_of_a_task_that_its_transaction_ends(
-    mail: Mailbox, is_ack: bool, is_one_request: bool
+    mail: Mailbox, *, is_ack: bool, is_one_request: bool
 ) -> None:
     tasks = A2ATasks(mail)
     first, second = tasks.list_open_events(tasks.send(tasks.send()))

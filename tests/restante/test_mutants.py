@@ -20,6 +20,7 @@ from restante.inbox import cancel, ordering, retention, timers, transitions
 from restante.inbox.leasing import claim, commit, fence, settle
 from restante.quarantine import redrive
 from tests.factories import make_tenant
+from tests.restante import test_combined_features
 from tests.restante.event_states import create_event_in_every_state
 from tests.restante.inbox import (
     test_cancel,
@@ -28,6 +29,7 @@ from tests.restante.inbox import (
     test_reports,
     test_retention,
     test_timers,
+    test_transitions,
 )
 from tests.restante.inbox.leasing import (
     test_ack,
@@ -76,24 +78,23 @@ def expand_parameters(test: Scenario) -> list[Scenario]:
 
 GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     lifecycle.check_fence: (test_ack, test_timers, test_release, test_renew),
+    lifecycle.next_state: (test_release, test_cancel, test_redrive, test_combined_features),
+    lifecycle._is_exempt: (test_rechecks_under_lock, test_cancel, test_commit),
+    lifecycle._find_ending: (test_release, test_reject, test_combined_features),
     fence.lock_for_settle: (test_ack, test_settle_many, test_exchange),
-    fence.check_claim: (test_ack, test_settle_many),
-    fence._missing_event_error: (test_ack,),
-    fence.find_archived: (test_ack,),
-    settle._replay_ack: (test_ack,),
-    settle._release_without_error: (test_release,),
-    settle.reject: (test_reject,),
-    transitions.fail: (test_release, test_timers),
-    transitions.quarantine: (test_redrive, test_ordering_key, test_reject),
-    transitions.leave_ordering_keys: (test_ordering_key, test_ack),
-    ordering.leave: (test_ordering_key, test_redrive),
+    fence.find_own_event: (test_ack,),
+    fence._own: (test_ack, test_exchange),
+    settle._decide_batch: (test_ack, test_settle_many),
+    settle._decide: (test_release, test_reject),
+    settle._refuse: (test_ack,),
+    settle._was_acked_by: (test_ack,),
+    transitions.decide: (test_release, test_timers, test_reject, test_reports),
+    transitions._build_columns: (test_release, test_redrive, test_transitions),
+    transitions._advance_keys: (test_ordering_key, test_redrive),
+    ordering.advance_keys: (test_ordering_key, test_redrive),
     timers._run_batch: (test_rechecks_under_lock, test_timers),
-    timers._fire_timer: (test_timers, test_release),
-    cancel._cancel_scheduled: (test_cancel, test_rechecks_under_lock),
-    cancel._cancel_in_inbox: (test_cancel, test_rechecks_under_lock),
-    transitions.lock_event: (test_cancel, test_rechecks_under_lock),
-    transitions.end_if_unwanted: (test_release,),
-    cancel._cancel_locked: (test_cancel,),
+    timers._decide_timer: (test_rechecks_under_lock, test_timers),
+    cancel.withdraw: (test_cancel, test_rechecks_under_lock),
     cancel.check_visible: (test_cancel,),
     cancel.check_producer: (test_cancel,),
     claim._fit_page: (test_claim,),
@@ -109,26 +110,12 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
 
 # Mutants that SQLite tests cannot distinguish from the original, with the reason.
 EQUIVALENT_MUTANTS: dict[tuple[str, str], str] = {
-    ("check_fence", "without `lease.claim_expires_at is None`"): "the schema has no such row",
-    ("lock_for_settle", "never `retry_count(session) == 0`"): "how rows are locked: tests/races",
-    ("lock_for_settle", "turned `retry_count(session) == 0`"): "how rows are locked: tests/races",
-    ("lock_for_settle", "without `len(requests) > 1`"): "one request names each event once",
-    ("lock_for_settle", "never `rows`"): "only changes which clock is read",
-    ("lock_for_settle", "never `ack_only`"): "fewer columns",
-    ("fail", "never `failure is failures.LEASE_EXPIRED`"): "only affects metrics",
-    ("fail", "turned `failure is failures.LEASE_EXPIRED`"): "only affects metrics",
-    (
-        "quarantine",
-        "without `row.key_hash is not None`",
-    ): "leave_ordering_keys checks it again",
-    ("leave", "without `0`"): "False is 0",
-    ("leave_ordering_keys", "never `departures`"): "saves time",
+    ("lock_for_settle", "never `retry_count(session)`"): "how rows are locked: tests/races",
+    ("lock_for_settle", "never `found`"): "only changes which clock is read",
+    ("lock_for_settle", "never `only_acks`"): "fewer columns",
+    ("_advance_keys", "never `not keyed`"): "saves time",
     ("_run_batch", "never `not candidates`"): "saves statements",
-    ("complete_unclaimed", "never `completed`"): "saves statements",
-    ("complete_unclaimed", "never `key_ids`"): "saves statements",
     ("archive", "never `not candidates`"): "saves statements",
-    ("redrive", "without `key is not None`"): "what waits has a key",
-    ("lock_quarantined", "without `row is None`"): "what is in quarantine is never deleted",
 }
 
 

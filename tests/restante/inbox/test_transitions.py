@@ -50,7 +50,7 @@ class PlainEvent:
         self.id = self.publish()
 
     @staticmethod
-    def supports(source: Status, trigger: Trigger) -> bool:
+    def supports(_source: Status, _trigger: Trigger) -> bool:
         return True
 
     def publish(self, **fields: Any) -> bytes:
