@@ -177,7 +177,8 @@ class AgentPublication(RequestModel):
     supersedes_key: ShortText | None = Field(
         None,
         description="Cancels your earlier events that have the same key, recipient and project, "
-        "with the reason `superseded`. Only pending and scheduled events are cancelled.",
+        "with the reason `superseded`. A claimed event may finish, but is cancelled instead of "
+        "being retried. Quarantined events stay.",
     )
     report: (
         Annotated[

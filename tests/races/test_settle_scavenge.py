@@ -109,7 +109,7 @@ def test_renewal_between_timer_scan_and_lock_is_kept(
 ) -> None:
     event = claimed(mail, None)
     after = later(mail, 20)
-    with stop_before(monkeypatch, timers, "_lock_due") as stop:
+    with stop_before(monkeypatch, timers.locks, "lock_rows") as stop:
         scavenger = Player(after.database, scavenging(after))
         stop.wait_until_reached()
         mail.renew(event, lease_seconds=500)
@@ -124,7 +124,7 @@ def test_ack_between_timer_scan_and_lock_is_kept(
 ) -> None:
     event = claimed(mail, None)
     after = later(mail, 20)
-    with stop_before(monkeypatch, timers, "_lock_due") as stop:
+    with stop_before(monkeypatch, timers.locks, "lock_rows") as stop:
         scavenger = Player(after.database, scavenging(after))
         stop.wait_until_reached()
         mail.ack(event)

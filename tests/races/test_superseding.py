@@ -51,10 +51,10 @@ def test_event_is_superseded_after_claim_rolls_back(mail: Mailbox) -> None:
 
 @pytest.mark.parametrize("key", [None, "o"])
 @pytest.mark.parametrize("first_is", ["publication", "end"])
-def test_only_an_event_released_first_is_superseded(
+def test_released_event_is_superseded_whichever_commits_first(
     mail: Mailbox, key: str | None, first_is: str
 ) -> None:
-    for ends, left in ((acking, State.COMPLETED), (releasing, State.CLAIMABLE)):
+    for ends, left in ((acking, State.COMPLETED), (releasing, State.CANCELLED)):
         old = mail.publish(ordering_key=key, **KEY)
         held = mail.take_one()
         assert held.id == old.event_id
@@ -66,9 +66,7 @@ def test_only_an_event_released_first_is_superseded(
         second.wait_until_blocked()
         first.commit()
         second.answer()
-        # An event that was released before the publish is no longer leased.
-        superseded = ends is releasing and first_is == "end"
-        assert mail.state(old.event_id) is (State.CANCELLED if superseded else left)
+        assert mail.state(old.event_id) is left
         settle_all(mail)
 
 

@@ -24,12 +24,12 @@ from tests.restante import test_combined_features
 from tests.restante.event_states import create_event_in_every_state
 from tests.restante.inbox import (
     test_cancel,
+    test_operator_actions,
     test_ordering_key,
     test_rechecks_under_lock,
     test_reports,
     test_retention,
     test_timers,
-    test_transitions,
 )
 from tests.restante.inbox.leasing import (
     test_ack,
@@ -89,7 +89,7 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     settle._refuse: (test_ack,),
     settle._was_acked_by: (test_ack,),
     transitions.decide: (test_release, test_timers, test_reject, test_reports),
-    transitions._build_columns: (test_release, test_redrive, test_transitions),
+    transitions._build_columns: (test_release, test_redrive, test_operator_actions),
     transitions._advance_keys: (test_ordering_key, test_redrive),
     ordering.advance_keys: (test_ordering_key, test_redrive),
     timers._run_batch: (test_rechecks_under_lock, test_timers),
@@ -113,6 +113,9 @@ EQUIVALENT_MUTANTS: dict[tuple[str, str], str] = {
     ("lock_for_settle", "never `retry_count(session)`"): "how rows are locked: tests/races",
     ("lock_for_settle", "never `found`"): "only changes which clock is read",
     ("lock_for_settle", "never `only_acks`"): "fewer columns",
+    ("_refuse", "without `locked.rows.get(event_id)`"): "saves statements",
+    ("withdraw", "without `locked.rows.get(event_id)`"): "saves statements",
+    ("_fit_page", "without `0`"): "False is 0",
     ("_advance_keys", "never `not keyed`"): "saves time",
     ("_run_batch", "never `not candidates`"): "saves statements",
     ("archive", "never `not candidates`"): "saves statements",

@@ -1,17 +1,20 @@
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from sqlalchemy import select
 
-from restante.errors import NotFound, StaleClaim
+from restante.errors import NotFound, PayloadTooLarge, StaleClaim
+from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.leasing.commit import commit_through
-from restante.inbox.leasing.settle import Ack
+from restante.inbox.leasing.settle import Ack, Release, settle_many
 from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.inbox import event_content
 from restante.storage.tables.quarantine import event_failure, event_history
-from tests.factories import Event, Mailbox, Tenant, pass_time
+from tests.factories import PAYLOAD, Event, Mailbox, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
 
@@ -177,3 +180,21 @@ def test_ack_of_an_inaccessible_event_raises_not_found(mail: Mailbox, tenant: Te
         with pytest.raises(NotFound):
             holder.ack(event)
     assert mail.ack(mine)["status"] == "completed"
+
+
+def test_only_an_ack_is_replayed_and_only_on_request(mail: Mailbox) -> None:
+    mail.publish()
+    mail.ack(event := mail.take_one())
+    repeated = mail.run(lambda s: settle_many(s, mail.agent, [Ack(event.id, 1)], replay_acks=False))
+    assert [type(o) for o in (*repeated, *mail.settle(Release(event.id, 1)))] == [StaleClaim] * 2
+
+
+def test_batch_keeps_only_the_payloads_of_accepted_acks(mail: Mailbox) -> None:
+    mail.tenant.projects["p"] = replace(mail.tenant.projects["p"], keep_payload_seconds=60)
+    inbox = mail.tenant.agent()
+    ids = [inbox.publish().event_id for _ in range(3)]
+    inbox.take()
+    set_rules(inbox.database, max_payload_bytes=3)
+    outcomes = inbox.settle(Ack(ids[0], 1), Ack(ids[1], 1, b"1234"), Release(ids[2], 1))
+    assert isinstance(outcomes[1], PayloadTooLarge)
+    assert inbox.run(lambda s: [load_kept_payload(s, id_) for id_ in ids]) == [PAYLOAD, None, None]

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from restante.errors import CursorGone, InsufficientScope, ValidationFailed
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.commit import commit_through, complete_unclaimed
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
 from tests.factories import Mailbox, Tenant, pass_time
@@ -89,3 +89,8 @@ def test_commit_is_limited_to_projects_with_claim_scope(tenant: Tenant) -> None:
     mail.publish()
     assert commit(mail.only("p"), 2) == (1, False)
     assert mail.state(other) is State.CLAIMABLE
+
+
+def test_assignment_is_not_completed_even_as_a_candidate(mail: Mailbox) -> None:
+    row = mail.row(mail.publish(type="work_assignment").event_id)
+    assert mail.run(lambda session: complete_unclaimed(session, mail.agent, [row])) == 0

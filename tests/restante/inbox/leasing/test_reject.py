@@ -56,3 +56,10 @@ def test_reject_quarantines_an_expired_event(mail: Mailbox) -> None:
     event = mail.take_one()
     pass_time(mail.database, 10)
     assert mail.reject(event)["status"] == "quarantined"
+
+
+def test_event_that_was_asked_to_stop_keeps_no_error(mail: Mailbox) -> None:
+    mail.publish()
+    mail.cancel((event := mail.take_one()).id)
+    mail.reject(event)
+    assert mail.read(event.id)["last_error"] is None
