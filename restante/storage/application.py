@@ -12,7 +12,6 @@ from __future__ import annotations
 import re
 import sqlite3
 import weakref
-from collections.abc import Callable
 from typing import Any
 
 from pymysql.constants import COMMAND, SERVER_STATUS
@@ -35,7 +34,8 @@ from restante.storage.transaction import (
 )
 
 _GUARD = "_restante_transaction"
-_ON_COMMITTED: TransactionLocal[Callable[[], None]] = TransactionLocal()
+_ON_COMMITTED = "_restante_on_committed"
+_NEEDS_MARK: TransactionLocal[bool] = TransactionLocal()
 _MARKED_EARLY: TransactionLocal[bool] = TransactionLocal()
 _SAVEPOINT = re.compile(
     r"(?>\s|/\*.*?\*/|--[^\n]*\n)*+"
@@ -75,27 +75,23 @@ class JoinedTransaction(Session):
             raise UnsupportedSession("The session's connection was closed: use an open session.")
         return connection
 
-    def write(self, *, commits: bool = True) -> None:
-        """Write the recorded work, or raise the error of an earlier write that failed.
-
-        Args:
-            commits: Whether the commit follows. If not, the server may still undo the writes
-                unnoticed, as in a deadlock, so the commit gets a mark of its own. A mark that is
-                remembered but was never committed would look like a lost commit.
-        """
+    def write(self) -> None:
+        """Write the recorded work, or raise the error of an earlier write that failed."""
         if self._writing or self._connection() is None:
             return
+        if transaction_state(self).has_writes and self.connection().dialect.name != "sqlite":
+            _NEEDS_MARK.setdefault(self, default=True)
         self._writing = True
         try:
-            needs_mark = (commits and _MARKED_EARLY.pop(self)) or transaction_state(self).has_writes
             run_before_commit(self)
-            if needs_mark and self.connection().dialect.name != "sqlite":
-                before_commit(self, _mark_commit)
-                run_before_commit(self)
-                if not commits:
-                    _MARKED_EARLY.setdefault(self, default=True)
         finally:
             self._writing = False
+
+    def prepare_commit(self) -> None:
+        """Write the recorded work and a new commit mark. A deadlock may have undone an earlier mark."""
+        self.write()
+        if _MARKED_EARLY.pop(self) or _NEEDS_MARK.get(self):
+            self._mark()
 
     def before_statement(self, statement: str) -> None:
         """Follow savepoints, and write the recorded work before a statement that may commit."""
@@ -106,7 +102,10 @@ class JoinedTransaction(Session):
         elif _ROLLBACK.match(statement):
             self.restore(None)
         else:
-            self.write(commits=False)
+            self.write()
+            if _NEEDS_MARK.get(self):
+                self._mark()
+                _MARKED_EARLY.setdefault(self, default=True)
 
     def restore(self, state: TransactionState | None) -> None:
         """Replace the recorded work with a copy of `state`, or discard it if that is None."""
@@ -151,6 +150,11 @@ class JoinedTransaction(Session):
             pooled: Any = connection.connection
             vars(pooled).pop("commit", None)
             pooled.dbapi_connection.set_authorizer(None)
+
+    def _mark(self) -> None:
+        before_commit(self, _write_mark)
+        self.write()
+        _NEEDS_MARK.pop(self)
 
     def _follow_savepoint(self, verb: str, name: str) -> None:
         savepoints, is_sqlite = self._savepoints, self.connection().dialect.name == "sqlite"
@@ -219,9 +223,14 @@ def join_transaction(session: Any, *, writes: bool = True) -> Session:
     return joined
 
 
-def _mark_commit(session: Session) -> None:
-    _ON_COMMITTED.pop(session)
-    _ON_COMMITTED.setdefault(session, write_mark(session.connection()))
+def _write_mark(session: Session) -> None:
+    """Write a commit mark. The process remembers it only if the driver's next command is COMMIT.
+
+    Any other statement can undo the mark unnoticed, as in a deadlock. A mark that is remembered but
+    was never committed would look like a lost commit.
+    """
+    connection = session.connection()
+    vars(connection.connection.dbapi_connection)[_ON_COMMITTED] = write_mark(connection)
 
 
 def _connection_of(session: Any) -> Connection:
@@ -278,13 +287,14 @@ def _intercept_pymysql(driver: Any, joined: JoinedTransaction) -> None:
     def execute_command(command: int, statement: str | bytes) -> Any:
         if command == COMMAND.COM_QUERY:
             notify(statement)
+        attributes.pop(_ON_COMMITTED, None)
         return execute(command, statement)
 
     def write_and_commit() -> None:
         current = attributes[_GUARD]()
         if current is not None and not current.committed:
-            current.write()
-        on_committed = None if current is None else _ON_COMMITTED.pop(current)
+            current.prepare_commit()
+        on_committed = attributes.get(_ON_COMMITTED)
         commit()
         if on_committed is not None:
             on_committed()
@@ -299,7 +309,7 @@ def _before_statement(connection: Connection, cursor: Any, statement: str, *_: A
 
 def _before_prepare(connection: Connection, *_: Any) -> None:
     if (joined := _transactions.get(connection)) is not None:
-        joined.write()
+        joined.prepare_commit()
 
 
 def _before_commit(connection: Connection, *_: Any) -> None:
@@ -307,7 +317,7 @@ def _before_commit(connection: Connection, *_: Any) -> None:
     if joined is None:
         return
     try:
-        joined.write()
+        joined.prepare_commit()
     except BaseException:
         # After a failed commit SQLAlchemy sends no ROLLBACK and would pool the open transaction.
         _before_rollback(connection)

@@ -6,14 +6,16 @@ The connections stay open, as they do behind a proxy that switches to another se
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
 import pymysql
 import pytest
-from sqlalchemy import create_engine, delete, insert, select, text, update
+from sqlalchemy import Connection, create_engine, delete, insert, select, text, update
 from sqlalchemy.event import listen
+from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from restante.errors import DatabaseRewound, OutcomeUnknown, Overloaded
@@ -255,3 +257,47 @@ def test_application_that_commits_after_an_unnoticed_rollback_raises_no_alarm(
     engine.connect().close()
     engine.dispose()
     assert mail.run(incarnation.rewound_at) is None
+
+
+def lose_deadlock(connection: Connection, locked_inbox_id: bytes) -> None:
+    """Make a connection that has locked an inbox the victim of a real deadlock."""
+    keys = new_ids(200)  # The server rolls back the transaction that has changed fewer rows.
+    marks = [{"connection_id": key, "commit_number": 1} for key in keys]
+    lock_inbox = select(inbox).where(inbox.c.recipient_id == locked_inbox_id).with_for_update()
+    with connection.engine.connect() as winner, ThreadPoolExecutor(1) as pool:
+        winner.execute(insert(commit_mark).values(marked_at=text("NOW()")), marks)
+        waiting = pool.submit(winner.execute, lock_inbox)
+        with pytest.raises(OperationalError, match="1213"):
+            connection.execute(delete(commit_mark).where(commit_mark.c.connection_id == keys[0]))
+        waiting.result()
+
+
+@pytest.mark.parametrize("commits_through", ["connection", "driver"])
+def test_deadlock_after_the_commit_of_an_inner_session_raises_no_alarm(
+    database: TestDatabase, mail: Mailbox, commits_through: str
+) -> None:
+    engine = create_engine(database.url, connect_args={"ssl_disabled": True})
+    with engine.begin() as connection, Session(bind=connection) as session:
+        publish(session, mail.tenant.service, [mail.publication()])
+        session.commit()  # The connection's transaction stays open.
+        lose_deadlock(connection, mail.id)
+        if commits_through == "driver":
+            connection.connection.commit()
+    engine.dispose()
+    engine.connect().close()
+    engine.dispose()
+    assert mail.run(incarnation.rewound_at) is None
+    assert mail.inbox_row().head == 0
+
+
+def test_application_reports_a_lost_commit_that_outlived_its_session(
+    database: TestDatabase, mail: Mailbox
+) -> None:
+    engine = create_engine(database.url, connect_args={"ssl_disabled": True})
+    with lost(mail), engine.begin() as connection, Session(bind=connection) as session:
+        publish(session, mail.tenant.service, [mail.publication()])
+        session.commit()
+    engine.dispose()
+    engine.connect().close()
+    engine.dispose()
+    assert mail.run(incarnation.rewound_at) is not None
