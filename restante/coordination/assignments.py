@@ -40,7 +40,7 @@ from restante.lifecycle import CANCEL_REQUESTED, State
 from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.quotas.volume import load_quotas
+from restante.quotas.volume import Growth
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.coordination import assignment, assignment_event, assignment_routing
@@ -152,7 +152,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         event_id, is_loop = event.event_id, event.state is State.QUARANTINED
         write_events(session)  # Lock order: inbox rows first.
     else:
-        load_quotas(session, producer.tenant_id).check_room(size=len(work.payload))
+        Growth(producer.tenant_id, size=len(work.payload)).check(session)
     is_routed = chosen is not None and not is_loop
     row: dict[str, Any] = {
         "assignment_id": assignment_id,

@@ -37,7 +37,7 @@ from restante.inbox.publishing.recipients import check_recipients
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.quarantine.amend import apply_merge_patch
-from restante.quotas.volume import load_quotas
+from restante.quotas.volume import Growth
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.tables.coordination import agent_memory, memory_entry
 from restante.storage.transaction import RetryTransaction
@@ -338,10 +338,12 @@ def write_many(
     writes: Sequence[KeyWrite],
     *,
     notify: bool = False,
+    growth: Growth | None = None,
 ) -> list[StoredEntry | RestanteError]:
     """Write several distinct keys.
 
     The agent receives an event for each write, unless it is the writer and `notify` is false.
+    A turn passes its `growth` for the writes to be added to, and checks the quotas itself.
 
     Returns:
         For each write, the new entry or one of VersionConflict, NotFound, TooManyMemoryKeys and
@@ -389,33 +391,26 @@ def write_many(
         entry = StoredEntry(write.project.slug, write.key, value, revision, now)
         written.append((write, entry))
         outcomes.append(entry)
-    if written:
-        entry_ids = [(write.entry_id, entry) for write, entry in written]
-        _check_growth(session, writer.tenant_id, entry_ids, rows)
-        save_entries(session, agent_id, entry_ids, rows, writer=writer.public_id)
-        if must_notify:
-            notices = [_build_notification(agent_id, write, entry) for write, entry in written]
-            publish(
-                session,
-                _as_publisher(writer, written),
-                notices,
-                server_type=EVENT_TYPE,
-                ignore_quotas=all(entry.value is None for _, entry in written),
-            )
+    if not written:
+        return outcomes
+    entries = [(write.entry_id, entry) for write, entry in written]
+    added_bytes = sum(len(entry.value or b"") for _, entry in entries)
+    added_bytes -= sum(rows[entry_id].value_bytes for entry_id, _ in entries if entry_id in rows)
+    if must_notify:
+        publish(
+            session,
+            _as_publisher(writer, written),
+            [_build_notification(agent_id, write, entry) for write, entry in written],
+            server_type=EVENT_TYPE,
+            other_bytes=added_bytes,
+            ignore_quotas=all(entry.value is None for _, entry in written),
+        )
+    elif growth is None:
+        Growth(writer.tenant_id, size=added_bytes).check(session)
+    else:
+        growth.size += added_bytes
+    save_entries(session, agent_id, entries, rows, writer=writer.public_id)
     return outcomes
-
-
-def _check_growth(
-    session: Session,
-    tenant_id: bytes,
-    written: Sequence[tuple[EntryId, StoredEntry]],
-    rows: Mapping[EntryId, MemoryEntryRow],
-) -> None:
-    """Raise QuotaExceeded if the writes make the memory larger and the tenant has no room."""
-    growth = sum(len(entry.value or b"") for _, entry in written)
-    growth -= sum(rows[entry_id].value_bytes for entry_id, _ in written if entry_id in rows)
-    if growth > 0:
-        load_quotas(session, tenant_id).check_room(size=growth)
 
 
 def _compute_value(

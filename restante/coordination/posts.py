@@ -6,7 +6,6 @@ that reach the same inbox both wait for its row, so inbox order matches post ord
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -27,7 +26,7 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
-from restante.quotas.volume import load_quotas
+from restante.quotas.volume import Growth
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.coordination import room, room_member, room_post
@@ -98,8 +97,14 @@ def add_post(
             f"the limit is {MAX_FANOUT_BYTES} bytes in total. Send less content.",
             limit_bytes=MAX_FANOUT_BYTES,
         )
-    if not _publish_post(session, author, target_room, recipients, payload, causation_id):
-        load_quotas(session, author.tenant_id).check_room(size=len(content))
+    message = Publication(
+        recipients=tuple(recipients),
+        project=target_room.project.slug,
+        type=EVENT_TYPE,
+        payload=payload,
+        causation_id=causation_id,
+    )
+    _publish_post(session, author, message, len(content))
     return _insert_post(session, target_room, post_id, author, content)
 
 
@@ -179,31 +184,18 @@ def list_posts(
     return posts, has_more
 
 
-def _publish_post(
-    session: Session,
-    author: Principal,
-    target_room: Room,
-    recipients: Sequence[bytes],
-    payload: bytes,
-    causation_id: str | None,
-) -> bool:
-    """Publish the post to the recipients that can still receive it. Return whether there are any."""
-    while recipients:
-        message = Publication(
-            recipients=tuple(recipients),
-            project=target_room.project.slug,
-            type=EVENT_TYPE,
-            payload=payload,
-            causation_id=causation_id,
-        )
+def _publish_post(session: Session, author: Principal, message: Publication, size: int) -> None:
+    """Check the quotas for a post of `size` bytes, and publish it to the members that can receive it."""
+    while message.recipients:
         try:
-            publish(session, author, [message], server_type=EVENT_TYPE)
-            break
+            publish(session, author, [message], server_type=EVENT_TYPE, other_bytes=size)
         except RecipientRefused as error:
             gone = {decode_id(Prefix.AGENT, public_id) for public_id in error.members["recipients"]}
-            recipients = [agent for agent in recipients if agent not in gone]
-    write_events(session)
-    return bool(recipients)
+            message.recipients = tuple(agent for agent in message.recipients if agent not in gone)
+        else:
+            write_events(session)
+            return
+    Growth(author.tenant_id, size=size).check(session)
 
 
 def _insert_post(

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 from typing import TypeVar
 
@@ -35,11 +36,13 @@ from restante.inbox.leasing.settle import (
     result_size_error,
     settle_many,
 )
+from restante.inbox.publishing.growth import measure_growth, sum_dropped_payloads
 from restante.inbox.publishing.publication import Publication, Published, enumerate_publications
-from restante.inbox.publishing.publish import publish, write_events
+from restante.inbox.publishing.publish import buffer_batch, prepare_batch, write_events
 from restante.inbox.publishing.recipients import check_recipients
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
+from restante.quotas.volume import Growth
 from restante.storage.ids import Prefix, encode_id
 
 T = TypeVar("T")
@@ -96,6 +99,7 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
 
     Raises:
         TurnConflict: At least one item failed. The caller must roll back.
+        QuotaExceeded: The turn adds more than its acks free, and the tenant has no room for that.
         RestanteError: A size or delay limit was exceeded, or publishing failed.
     """
     for index, settlement in enumerate(turn.ack):
@@ -104,10 +108,10 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
     for index, delay in enumerate(item.delay_seconds for item in turn.release):
         if too_long := delay_error(session, delay, f"/release/{index}/delay_seconds"):
             raise too_long
+    ack_ids = [ack.event_id for ack in turn.ack]
     errors: TurnErrors = list(_recipient_errors(session, agent, turn.publish))
     if turn.publish and not errors:
         recipient_ids = {r for p in turn.publish for r in p.recipients}
-        ack_ids = [ack.event_id for ack in turn.ack]
         lock_inboxes_first(session, [agent.id], ack_ids, others=recipient_ids)
     settlements: list[Settlement] = [*turn.ack, *turn.release, *turn.reject]
     only_settles = not turn.memory and not turn.publish
@@ -119,18 +123,26 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
         _collect_results(part, [next(settled) for _ in items], errors)
         for part, items in (("ack", turn.ack), ("release", turn.release), ("reject", turn.reject))
     )
-    published = []
+    published, growth = [], Growth(agent.tenant_id)
     if turn.publish and not errors:
         parent_ids = [settlement.event_id for settlement in settlements]
-        published = publish(session, agent, turn.publish, settled=parent_ids)
+        batch = prepare_batch(session, agent, turn.publish, settled=parent_ids)
+        published, growth = batch.published, measure_growth(batch)
+        growth.events -= len(ack_ids)
+        growth.check_events(session)
+        buffer_batch(session, batch)
         write_events(session)
-    written = write_many(session, agent, agent.id, turn.memory) if turn.memory else []
+    written = (
+        write_many(session, agent, agent.id, turn.memory, growth=growth) if turn.memory else []
+    )
     for outcome in written:
         if isinstance(outcome, PayloadTooLarge):
             raise outcome
     memory = _collect_results("memory", written, errors)
     if errors:
         raise TurnConflict(sorted(errors, key=lambda item: (_PARTS.index(item[0]), item[1])))
+    growth.count_freed_bytes = partial(sum_dropped_payloads, agent=agent, acked_ids=ack_ids)
+    growth.check_bytes(session)
     return TurnResult(ack=ack, release=release, reject=reject, memory=memory, publish=published)
 
 

@@ -33,7 +33,7 @@ from restante.quarantine.selection import (
     select_by_ids,
 )
 from restante.quarantine.waiting_events import WaitingFilter, select_waiting
-from restante.quotas.volume import load_quotas
+from restante.quotas.volume import Growth
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -246,7 +246,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
             "dry run and use its count.",
         )
     if payload := request.amended_payload or request.merge_patch:
-        load_quotas(session, administrator.tenant_id).check_room(size=len(payload))
+        Growth(administrator.tenant_id, size=len(payload)).check(session)
     canary = request.canary and request.action is not TriageAction.DISCARD
     job_id = insert_job(
         session,

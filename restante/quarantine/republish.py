@@ -22,7 +22,7 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction
-from restante.quotas.volume import load_quotas
+from restante.quotas.volume import Growth
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import principal
@@ -74,7 +74,7 @@ def republish(
     # Read it again under the lock, which a concurrent republish holds until it commits.
     found = rows.find_tenant_event(session, tenant_id, event_id)
     _check_eligible(session, tenant_id, found)
-    load_quotas(session, tenant_id).check_room(events=1, size=len(found.row.payload))
+    Growth(tenant_id, events=1, size=len(found.row.payload)).check(session)
     copy_id, now = new_id(), database_now(session)
     publish_correction(
         session, tenant_id, found, found.row.payload, event_id=copy_id, by=actor, head=head, now=now

@@ -1,8 +1,8 @@
 """Enforce the quotas on pending events and stored bytes.
 
 A check compares the limit with the usage that a background job has stored in the tenant's row (see
-`stats.usage`), plus what the request adds. Publishing reads that row anyway, so the check costs it
-no query.
+`stats.usage`), plus the request's net `Growth`. Publishing reads that row anyway, so the check costs
+it no query. `storage.tables.policies` defines which bytes count.
 
 No quota refuses a settlement, although it can store a result, progress or an error. A tenant whose
 output of this kind is far beyond `stored_bytes` gets no new claims instead. Payloads never stop
@@ -11,6 +11,8 @@ claims, because completing their events frees them.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select
@@ -40,13 +42,50 @@ class TenantQuotas(NamedTuple):
     quota_limits: str | None = None
     quota_usage: str | None = None
 
-    def check_room(self, *, events: int = 0, size: int = 0) -> None:
-        """Raise QuotaExceeded unless the tenant has room for `events` more events and `size` bytes."""
-        limits, usage = decode_limits(self.quota_limits), decode_amounts(self.quota_usage)
-        for quota, added in ((Quota.PENDING_EVENTS, events), (Quota.STORED_BYTES, size)):
-            limit = limits[quota]
-            if added > 0 and limit is not None and usage.get(quota, 0) + added > limit:
-                raise build_error(quota, limit, MEASURE_SECONDS)
+
+CountFreed = Callable[[Session], int]
+
+
+@dataclass(slots=True)
+class Growth:
+    """The pending events and stored bytes that one request adds, minus those that it frees.
+
+    Attributes:
+        quotas: The tenant's quotas, if the request has already read them.
+        count_freed_events: A query for further events that the request frees. It runs only if the
+            request would otherwise be refused.
+        count_freed_bytes: The same for bytes.
+    """
+
+    tenant_id: bytes
+    events: int = 0
+    size: int = 0
+    quotas: TenantQuotas | None = None
+    count_freed_events: CountFreed | None = None
+    count_freed_bytes: CountFreed | None = None
+
+    def check(self, session: Session) -> None:
+        """Raise QuotaExceeded if the request raises the tenant's usage to more than a quota."""
+        self.check_events(session)
+        self.check_bytes(session)
+
+    def check_events(self, session: Session) -> None:
+        """Check only `pending_events`. Call it before the events are written."""
+        self._check(session, Quota.PENDING_EVENTS, self.events, self.count_freed_events)
+
+    def check_bytes(self, session: Session) -> None:
+        """Check only `stored_bytes`."""
+        self._check(session, Quota.STORED_BYTES, self.size, self.count_freed_bytes)
+
+    def _check(self, session: Session, quota: Quota, added: int, freed: CountFreed | None) -> None:
+        if added <= 0:
+            return
+        self.quotas = self.quotas or load_quotas(session, self.tenant_id)
+        if (limit := decode_limits(self.quotas.quota_limits)[quota]) is None:
+            return
+        room = max(limit - decode_amounts(self.quotas.quota_usage).get(quota, 0), 0)
+        if added > room and (freed is None or added - freed(session) > room):
+            raise build_error(quota, limit, MEASURE_SECONDS)
 
 
 def is_output_excessive(output_bytes: int, limits: QuotaLimits) -> bool:

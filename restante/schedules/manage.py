@@ -30,6 +30,7 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.quotas.counts import reserve_object
 from restante.quotas.limits import Quota
+from restante.quotas.volume import Growth
 from restante.schedules.cron import Recurrence, parse_recurrence
 from restante.schedules.template import dump_template, load_template
 from restante.storage import pagination
@@ -113,7 +114,8 @@ def create_schedule(
     batch = prepare_batch(session, creator, [publication])
     now = batch.now
     recurrence, next_at = parse_recurrence(cron, timezone, now)
-    batch.recipients.quotas.check_room(size=len(publication.payload))
+    size = len(publication.payload)
+    Growth(creator.tenant_id, size=size, quotas=batch.recipients.quotas).check(session)
     reserve_object(session, creator.tenant_id, Quota.SCHEDULES)
     _lock_active_creator(session, creator)
     schedule_id = new_id()

@@ -52,11 +52,6 @@ class EventBatch:
     correlation_rows: list[tuple[bytes, bytes, bytes, bytes | None]] = field(default_factory=list)
     loops: list[tuple[NewEvent, Failure]] = field(default_factory=list)
 
-    def check_quotas(self) -> None:
-        """Raise QuotaExceeded unless the tenant has room for the new events. Duplicates need none."""
-        size = sum([len(event.payload) for event in self.events])
-        self.recipients.quotas.check_room(events=len(self.events), size=size)
-
 
 def check_publications(
     producer: Principal, publications: Sequence[Publication], server_type: str | None = None

@@ -20,6 +20,7 @@ from sqlalchemy.orm import Session
 from restante.inbox import failures
 from restante.inbox.publishing import capacity, idempotency, supersede
 from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
+from restante.inbox.publishing.growth import measure_growth
 from restante.inbox.publishing.hops import LOOP_REASON
 from restante.inbox.publishing.prepare import EventBatch, build_batch, check_publications
 from restante.inbox.publishing.publication import NewEvent, Publication, Published
@@ -40,7 +41,7 @@ def publish(
     publications: Sequence[Publication],
     *,
     server_type: str | None = None,
-    settled: Collection[bytes] = (),
+    other_bytes: int = 0,
     ignore_quotas: bool = False,
 ) -> list[Published]:
     """Publish events as part of the session's transaction.
@@ -54,7 +55,7 @@ def publish(
         producer: The service or agent that publishes.
         publications: The messages to publish. Applications use `library.publish` instead.
         server_type: For the server's own use. Permits this one reserved event type.
-        settled: The ids of the events that the same turn settles. They are parents of the new ones.
+        other_bytes: What the same request stores besides the events. Negative if it frees bytes.
         ignore_quotas: For the server's own use. Publishes even if the tenant is over a quota.
 
     Returns:
@@ -71,12 +72,10 @@ def publish(
         UnsupportedSession: Events cannot be written in this session.
     """
     session = join_transaction(session)
-    batch = prepare_batch(session, producer, publications, server_type=server_type, settled=settled)
+    batch = prepare_batch(session, producer, publications, server_type=server_type)
     if not ignore_quotas:
-        batch.check_quotas()
-    if batch.events:
-        _BUFFER.setdefault(session, []).append(batch)
-        before_commit(session, write_events)
+        measure_growth(batch, other_bytes).check(session)
+    buffer_batch(session, batch)
     return batch.published
 
 
@@ -88,11 +87,21 @@ def prepare_batch(
     server_type: str | None = None,
     settled: Collection[bytes] = (),
 ) -> EventBatch:
-    """Run the checks of `publish`, with its arguments and errors, but publish nothing."""
+    """Run the checks of `publish`, except the quotas, and build the events without publishing them.
+
+    `settled` has the ids of the events that the same turn settles. They are parents of the new ones.
+    """
     check_publications(producer, publications, server_type)
     recipients = check_recipients(session, producer, publications)
     earlier = _BUFFER.get(session) or ()
     return build_batch(session, producer, publications, recipients, earlier, settled)
+
+
+def buffer_batch(session: Session, batch: EventBatch) -> None:
+    """Keep a batch in the transaction until `write_events`."""
+    if batch.events:
+        _BUFFER.setdefault(session, []).append(batch)
+        before_commit(session, write_events)
 
 
 def write_events(session: Session) -> None:

@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 from restante.errors import RecipientRefused, RestanteError
 from restante.inbox.publishing import capacity, idempotency
 from restante.inbox.publishing.append import LockedInboxRow, lock_inboxes
+from restante.inbox.publishing.growth import measure_growth
 from restante.inbox.publishing.idempotency import RequestKey
 from restante.inbox.publishing.prepare import EventBatch, build_batch, check_publications
 from restante.inbox.publishing.publication import Publication, serialize_published
@@ -133,7 +134,7 @@ def _prepare(
     except RecipientRefused as error:
         raise restate_addresses(error, agent_ids) from None
     batch = build_batch(session, request.producer, publications, recipients)
-    batch.check_quotas()
+    measure_growth(batch).check(session)
     return batch
 
 

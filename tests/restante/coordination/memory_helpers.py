@@ -25,6 +25,7 @@ from restante.coordination.memory_changes import (
     read_changes,
 )
 from restante.coordination.state import AgentStatePage, read_state
+from restante.coordination.turn import Turn, TurnResult, take_turn
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from tests.factories import Mailbox, Tenant
@@ -113,3 +114,12 @@ def prune_tombstones(mail: Mailbox) -> int:
 
 def entry_tuples(entries: list[StoredEntry]) -> list[tuple[str, bytes | None, int]]:
     return [(entry.key, entry.value, entry.version) for entry in entries]
+
+
+def run_turn(mail: Mailbox, **parts: Any) -> TurnResult:
+    return mail.run(lambda session: take_turn(session, mail.agent, Turn(**parts)))
+
+
+def key_write(mail: Mailbox, key: str, value: Any = 1, **values: Any) -> KeyWrite:
+    change = Delete(must_exist=False) if value is None else Put(orjson.dumps(value))
+    return KeyWrite(project=mail.tenant.projects["p"], key=key, change=change, **values)

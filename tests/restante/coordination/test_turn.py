@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-import orjson
 import pytest
 
 from restante.coordination import memory
-from restante.coordination.memory import Delete, KeyWrite, Precondition, Put
-from restante.coordination.turn import Turn, TurnResult, require_scopes, take_turn
+from restante.coordination.memory import Precondition
+from restante.coordination.turn import require_scopes
 from restante.errors import (
     InboxFull,
     InsufficientScope,
@@ -26,22 +25,21 @@ from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import new_id
 from tests.factories import Event, Mailbox, Tenant, make_tenant, pass_time
-from tests.restante.coordination.memory_helpers import get, make_memory_agent, put, since, version
+from tests.restante.coordination.memory_helpers import (
+    get,
+    key_write,
+    make_memory_agent,
+    put,
+    run_turn,
+    since,
+    version,
+)
 from tests.restante.snapshot import snapshot
 
 
 @pytest.fixture
 def mail(tenant: Tenant) -> Mailbox:
     return make_memory_agent(tenant)
-
-
-def run_turn(mail: Mailbox, **parts: Any) -> TurnResult:
-    return mail.run(lambda session: take_turn(session, mail.agent, Turn(**parts)))
-
-
-def key_write(mail: Mailbox, key: str, value: Any = 1, **values: Any) -> KeyWrite:
-    change = Delete(must_exist=False) if value is None else Put(orjson.dumps(value))
-    return KeyWrite(project=mail.tenant.projects["p"], key=key, change=change, **values)
 
 
 def publish_and_claim(mail: Mailbox, events: int = 1, **fields: Any) -> list[Event]:
