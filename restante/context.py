@@ -8,7 +8,7 @@ Caches and listeners are declared as protocols here, so that this module imports
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Protocol
@@ -85,10 +85,10 @@ class InFlightEstimates(Protocol):
 class PendingCounts(Protocol):
     """Recent counts of an inbox's events, which let most publishes skip the count."""
 
-    def get(self, key: tuple[str, bytes]) -> tuple[int, datetime] | None:
+    def get(self, key: Hashable) -> tuple[int, datetime] | None:
         """Return how many events had left the inbox and when that count expires, or None."""
 
-    def put(self, key: tuple[str, bytes], value: tuple[int, datetime]) -> None:
+    def put(self, key: Hashable, value: tuple[int, datetime]) -> None:
         """Store a count and its expiry."""
 
 

@@ -7,7 +7,7 @@ the payloads of completed events are kept.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -153,11 +153,14 @@ def load_escalation_policies(session: Session) -> list[EscalationPolicy]:
     ]
 
 
+def map_receiving_scopes(slugs: Iterable[str]) -> dict[str, str]:
+    """Return the grants that let an agent receive events in these projects, each with its slug or `*`."""
+    actions = (ScopeAction.READ, ScopeAction.CLAIM)
+    return {f"agent:{slug}:{action}": slug for slug in (*slugs, "*") for action in actions}
+
+
 def can_receive(session: Session, tenant_id: bytes, agent_id: bytes, slug: str) -> bool:
     """Return whether the agent is in the tenant, is not removed, and may read or claim in the project."""
-    accepted_scopes = [
-        f"agent:{s}:{verb}" for s in (slug, "*") for verb in (ScopeAction.READ, ScopeAction.CLAIM)
-    ]
     result = session.connection().execute(
         select(principal.c.principal_id)
         .join(granted_scope, granted_scope.c.principal_id == principal.c.principal_id)
@@ -166,7 +169,7 @@ def can_receive(session: Session, tenant_id: bytes, agent_id: bytes, slug: str) 
             principal.c.tenant_id == tenant_id,
             principal.c.kind == "agent",
             principal.c.status != "removed",
-            granted_scope.c.scope.in_(accepted_scopes),
+            granted_scope.c.scope.in_(list(map_receiving_scopes([slug]))),
         )
         .limit(1)
     )

@@ -263,7 +263,7 @@ class TenantSettings:
 
     Attributes:
         allowed_origins: The browser origins allowed for CORS, sorted.
-        max_pending: The limit on unsettled events across all inboxes, or None for no limit.
+        max_pending: The limit on pending events in all inboxes and projects, or None for no limit.
         redacted_paths: The payload paths that are hidden from operators, sorted. See `redaction`.
         protocols: The agent protocols that are turned on.
     """

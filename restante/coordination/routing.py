@@ -19,7 +19,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.capacity import count_pending, get_inbox_limit
+from restante.inbox.publishing.capacity import Backlog, BacklogKind, get_inbox_limit, has_room
 from restante.inbox.publishing.reachability import get_reachabilities
 from restante.inbox.reports import count_follow_ups
 from restante.permissions.scopes import ScopeAction
@@ -122,9 +122,10 @@ def find_candidates(
         # Include the follow-up events that this transaction has not written yet.
         pending = reachability[agent_id]["pending"] + unwritten[agent_id]
         bound = row.unsettled_bound if "capped" in reachability[agent_id] else pending
-        room = get_inbox_limit(session, row.max_pending) - unwritten_here[agent_id]
-        full = room <= 0 or (
-            bound >= room and count_pending(session, (agent_id, project_id), room) == room
+        backlog = Backlog(BacklogKind.PENDING, agent_id, project_id)
+        limit = get_inbox_limit(session, row.max_pending)
+        full = not has_room(
+            session, backlog, unwritten_here[agent_id] + 1, limit=limit, bound=bound
         )
         why = _ineligibility_reason(row, capability, full=full)
         if agent_id in tried:

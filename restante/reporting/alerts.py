@@ -23,7 +23,7 @@ from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_events
 from restante.inbox.leasing.claim_order import select_claimable
-from restante.inbox.publishing.capacity import get_inbox_limit
+from restante.inbox.publishing.capacity import select_inbox_limit
 from restante.lifecycle import ClaimEnd, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -49,7 +49,6 @@ from restante.stats.tenant_history import load_fresh_total
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, timer_entry
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.stats import inbox_depth, sample
@@ -72,33 +71,27 @@ def list_nearly_full_inboxes(
 ) -> list[NearlyFullInbox]:
     """Return up to 20 inboxes that were at least 80% full at the last sample, fullest first."""
     administrator.require(Permission.EVENTS_READ)
-    default_limit, custom_limit = context(session).limits.max_pending, principal.c.max_pending
+    default_limit = context(session).limits.max_pending
     inboxes = InboxFilter(
         tenant_id=administrator.tenant_id, now=database_now(session), default_limit=default_limit
     )
+    limit = select_inbox_limit(default_limit)
+    # Two queries, so that the many inboxes with the default limit are found through an index.
     with_default_limit = inboxes.select_by_index(DEPTH.unsettled).where(
-        func.coalesce(custom_limit, default_limit) >= default_limit,
-        DEPTH.unsettled >= NEARLY_FULL * default_limit,
+        limit == default_limit, DEPTH.unsettled >= NEARLY_FULL * default_limit
     )
     with_custom_limit = inboxes.select_with_custom_limit().where(
-        custom_limit < default_limit, DEPTH.unsettled >= NEARLY_FULL * custom_limit
+        limit < default_limit, DEPTH.unsettled >= NEARLY_FULL * limit
     )
     found = []
-    for query, share in (
-        (with_default_limit, DEPTH.unsettled),
-        (with_custom_limit, DEPTH.unsettled / custom_limit),
+    for query in (
+        with_default_limit.order_by(DEPTH.unsettled.desc()),
+        with_custom_limit.order_by((DEPTH.unsettled / limit).desc()),
     ):
         rows = session.connection().execute(
-            query.add_columns(DEPTH.unsettled).order_by(share.desc()).limit(MAX_NEARLY_FULL)
+            query.add_columns(DEPTH.unsettled, limit.label("limit")).limit(MAX_NEARLY_FULL)
         )
-        found += [
-            NearlyFullInbox(
-                client_from_row(row),
-                row.unsettled,
-                get_inbox_limit(session, row.max_pending),
-            )
-            for row in rows
-        ]
+        found += [NearlyFullInbox(client_from_row(row), row.unsettled, row.limit) for row in rows]
     found.sort(key=lambda item: (-item.unsettled / item.limit, item.agent.name))
     return found[:MAX_NEARLY_FULL]
 

@@ -20,7 +20,6 @@ from sqlalchemy import (
     Select,
     and_,
     bindparam,
-    case,
     exists,
     func,
     literal,
@@ -48,6 +47,7 @@ from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_in_states
+from restante.inbox.publishing.capacity import select_inbox_limit
 from restante.inbox.publishing.reachability import has_active_callback
 from restante.inbox.summary import STREAM_TIMEOUT
 from restante.lifecycle import PENDING_STATES, State, Status
@@ -337,8 +337,7 @@ class InboxFilter:
             case InboxCategory.PAUSED:
                 return and_(active, principal.c.paused == true())
             case InboxCategory.FULL:
-                own = principal.c.max_pending
-                limit = case((own < self.default_limit, own), else_=self.default_limit)
+                limit = select_inbox_limit(self.default_limit)
                 return and_(not_removed, NEARLY_FULL * limit <= DEPTH.unsettled)
             case InboxCategory.AWAY:
                 since = presence.c.last_seen_at

@@ -1,7 +1,8 @@
 """Enforce `max_pending` for inboxes and tenants without counting the backlog at every publish.
 
 An inbox's limit applies to each project separately, because rights are granted by project: events
-that an agent may not settle must not block those that it may.
+that an agent may not settle must not block those that it may. A tenant's limit applies to all of
+its inboxes and projects together.
 
 `max_pending` limits pending events and scheduled events separately. A scheduled event becomes
 pending without a check, so new ones are also refused while the pending events exceed the limit.
@@ -21,12 +22,23 @@ do not wait for each other, so together they can exceed a tenant's limit.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from functools import partial
-from typing import NamedTuple
+from enum import IntEnum, auto
+from typing import TYPE_CHECKING, NamedTuple
 
-from sqlalchemy import Select, bindparam, func, literal, select, update
+from sqlalchemy import (
+    ColumnElement,
+    Executable,
+    Select,
+    bindparam,
+    case,
+    func,
+    literal,
+    select,
+    update,
+)
 from sqlalchemy.orm import Session
 
 from restante.context import context
@@ -38,23 +50,41 @@ from restante.lifecycle import PENDING_STATES
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.session import FastSession
-from restante.storage.tables.accounts import project
+from restante.storage.tables.accounts import principal, project
 from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event
+from restante.storage.tables.stats import ALL_PROJECTS_ID
+
+if TYPE_CHECKING:
+    from restante.inbox.publishing.prepare import EventBatch
 
 COUNT_LIFETIME = timedelta(seconds=60)
 """How long a count is used. A redrive adds a pending event that only a new count finds."""
 
 MAX_CACHED_COUNTS = 10_000
 
-InboxProject = tuple[bytes, bytes]
-"""A recipient id and a project id."""
+
+class BacklogKind(IntEnum):
+    """What `max_pending` limits, in the order of the checks."""
+
+    PENDING = auto()
+    SCHEDULED = auto()
+    TENANT_PENDING = auto()
+    TENANT_SCHEDULED = auto()
+
+
+class Backlog(NamedTuple):
+    """The events that share one limit. The owner is a recipient or a tenant."""
+
+    kind: BacklogKind
+    owner_id: bytes
+    project_id: bytes = ALL_PROJECTS_ID
 
 
 class TenantTotalsRow(NamedTuple):
     """The numbers of events ever appended and scheduled in a tenant's inboxes."""
 
     head: int
-    scheduled: int
+    scheduled_total: int
 
 
 def get_inbox_limit(session: Session, own_limit: int | None) -> int:
@@ -63,201 +93,187 @@ def get_inbox_limit(session: Session, own_limit: int | None) -> int:
     return server_limit if own_limit is None else min(own_limit, server_limit)
 
 
-def count_pending(session: Session, key: InboxProject, cap: int) -> int:
-    """Count the pending events that `max_pending` applies to, up to `cap`."""
-    return _count(session, _PENDING, key, cap)
+def select_inbox_limit(server_limit: int) -> ColumnElement[int]:
+    """Return `get_inbox_limit` as an SQL expression for a row of `principal`."""
+    own_limit = principal.c.max_pending
+    return case((own_limit < server_limit, own_limit), else_=server_limit)
 
 
-def get_pending_bound(
-    session: Session, row: LockedInboxRow, project_id: bytes, now: datetime
-) -> int:
-    """Return an upper bound of `count_pending` without a query."""
-    key = ("pending", row.recipient_id + project_id)
-    return min(row.unsettled_bound, _get_bound(session, key, row.head, now))
+def has_room(session: Session, backlog: Backlog, added: int, *, limit: int, bound: int) -> bool:
+    """Return whether `added` more events fit. The backlog is counted only if `bound` is too high."""
+    return bound + added <= limit or _count(session, backlog, limit) + added <= limit
 
 
-def check_inboxes(
-    session: Session,
-    rows: Mapping[bytes, LockedInboxRow],
-    limits: Mapping[bytes, int],
-    *,
-    due: Mapping[InboxProject, int],
-    scheduled: Mapping[InboxProject, int],
-    now: datetime,
-) -> None:
-    """Check that each inbox has room for its new events.
+class Capacity:
+    """The room in some locked inboxes and in their tenants. Use it before their heads move."""
 
-    Args:
-        session: The open transaction.
-        rows: The locked inbox rows by recipient id, from `lock_inboxes`.
-        limits: `max_pending` by recipient id.
-        due: The number of new events that are due now.
-        scheduled: The number of new scheduled events.
-        now: The database's time.
+    def __init__(
+        self, session: Session, inboxes: Mapping[bytes, LockedInboxRow], now: datetime
+    ) -> None:
+        self._session, self._inboxes, self._now = session, inboxes, now
+        self._last_counts = context(session).pending_counts
+        self._totals: dict[bytes, LockedInboxRow | TenantTotalsRow] = dict(inboxes)
+        self._limits: dict[bytes, int] = {}
+        self._reserved: Counter[Backlog] = Counter()
 
-    Raises:
-        InboxFull: Names the recipients that have no room.
+    def check(self, batches: Sequence[EventBatch]) -> None:
+        """Raise InboxFull unless the events of all batches fit."""
+        added: Counter[Backlog] = Counter()
+        for batch in batches:
+            added.update(self._count_new_events(batch))
+        uncertain = self._list_possibly_full(added)
+        if full := [backlog for backlog in uncertain if not self._fits(backlog, added[backlog])]:
+            raise self._build_error(full)
 
-    """
-    full = set()
-    for key in sorted({*due, *scheduled}):
-        recipient_id, project_id = key
-        room = limits[recipient_id] - due.get(key, 0)
-        if not _pending_fits(session, rows[recipient_id], project_id, room, now):
-            full.add(encode_id(Prefix.AGENT, recipient_id))
-    if full:
-        raise InboxFull(
-            "A recipient's inbox is full in this project, so no events were published. Retry "
-            "later, or raise max_pending for the recipients listed.",
-            recipients=sorted(full),
+    def reserve_without_counting(self, batch: EventBatch) -> Backlog | None:
+        """Set room aside for a batch, or else return a backlog that `check` would have to count."""
+        added = self._count_new_events(batch)
+        if possibly_full := self._list_possibly_full(added):
+            return min(possibly_full)
+        self._reserved.update(added)
+        return None
+
+    def _count_new_events(self, batch: EventBatch) -> Counter[Backlog]:
+        """Return what a batch adds to each backlog, and note the limits. An entry of 0 is checked too."""
+        self._limits |= batch.recipients.limits
+        groups = Counter(
+            (event.recipient_id, event.project_id, event.available_at > self._now)
+            for event in batch.events
+            if not event.quarantined
         )
-    for key, added in sorted(scheduled.items()):
-        recipient_id, project_id = key
-        count = partial(_count, session, _SCHEDULED, key, limits[recipient_id] + 1)
-        if not _fits(
-            session,
-            ("scheduled", recipient_id + project_id),
-            rows[recipient_id].scheduled_total,
-            limits[recipient_id] - added,
-            now,
-            count,
-        ):
-            full.add(encode_id(Prefix.AGENT, recipient_id))
-    if full:
-        raise InboxFull(
-            "The request would exceed a recipient's limit of scheduled events (max_pending), so "
-            "no events were published. Cancel some scheduled events of the listed "
-            "recipients, or retry the whole request later.",
-            recipients=sorted(full),
+        added: Counter[Backlog] = Counter()
+        for (recipient_id, project_id, is_scheduled), count in groups.items():
+            due = 0 if is_scheduled else count
+            added[Backlog(BacklogKind.PENDING, recipient_id, project_id)] += due
+            if is_scheduled:
+                added[Backlog(BacklogKind.SCHEDULED, recipient_id, project_id)] += count
+        if batch.recipients.tenant_limit is not None:
+            self._limits[batch.tenant_id] = batch.recipients.tenant_limit
+            for backlog, count in list(added.items()):
+                added[Backlog(_TENANT_KINDS[backlog.kind], batch.tenant_id)] += count
+        return added
+
+    def _list_possibly_full(self, added: Mapping[Backlog, int]) -> list[Backlog]:
+        return [
+            backlog
+            for backlog, count in added.items()
+            if self._get_bound(backlog) + count > self._limits[backlog.owner_id]
+        ]
+
+    def _get_bound(self, backlog: Backlog) -> int:
+        """Return an upper bound of a backlog and the room reserved in it, without counting rows."""
+        bound = self._get_arrivals(backlog)
+        if self._last_counts is not None and (last := self._last_counts.get(backlog)):
+            departures, valid_until = last
+            bound -= departures if self._now < valid_until else 0
+        if backlog.kind is BacklogKind.PENDING:
+            bound = min(bound, self._inboxes[backlog.owner_id].unsettled_bound)
+        return bound + self._reserved.get(backlog, 0)
+
+    def _get_arrivals(self, backlog: Backlog) -> int:
+        """Return how many events have ever arrived.
+
+        A tenant's totals are read once, before any count. An event that arrives in between is then
+        counted twice instead of being missed.
+        """
+        owner_id = backlog.owner_id
+        if owner_id not in self._totals:
+            (self._totals[owner_id],) = _TENANT_TOTALS.rows(self._session, {"owner": owner_id})
+        totals = self._totals[owner_id]
+        return int(totals.head if backlog.kind in _PENDING_KINDS else totals.scheduled_total)
+
+    def _fits(self, backlog: Backlog, added: int) -> bool:
+        """Count a backlog. If `added` more events fit, lower its bounds for the next publishes.
+
+        The bounds include claimed events, because those can become pending again without a check.
+        """
+        session, limit = self._session, self._limits[backlog.owner_id]
+        if backlog.kind is BacklogKind.TENANT_PENDING:
+            count, claimed = _query(session, _TENANT_PENDING_AND_CLAIMED, backlog, limit + 1)
+        else:
+            count, claimed = _count(session, backlog, limit), 0
+        if count + claimed + added <= limit:
+            if backlog.kind is BacklogKind.PENDING:
+                self._lower_inbox_bounds(backlog, count)
+            else:
+                self._remember(backlog, count + claimed)
+        return count + added <= limit
+
+    def _lower_inbox_bounds(self, backlog: Backlog, pending: int) -> None:
+        if not isinstance(self._session, FastSession):
+            return  # An application's session may have counted in an old snapshot.
+        claimed, elsewhere = _query(self._session, _CLAIMED_AND_ELSEWHERE, backlog, IN_FLIGHT_CAP)
+        if elsewhere < IN_FLIGHT_CAP:
+            values = {"owner": backlog.owner_id, "bound": pending + claimed + elsewhere}
+            self._session.connection().execute(_SET_BOUND, values)
+        if elsewhere:  # Otherwise another project's backlog would cause a count at every publish.
+            self._remember(backlog, pending + claimed)
+
+    def _remember(self, backlog: Backlog, count: int) -> None:
+        if self._last_counts is not None:
+            departures = self._get_arrivals(backlog) - count
+            self._last_counts.put(backlog, (departures, self._now + COUNT_LIFETIME))
+
+    def _build_error(self, full: Sequence[Backlog]) -> InboxFull:
+        first = min(full)
+        if message := _INBOX_FULL_MESSAGES.get(first.kind):
+            owner_ids = {backlog.owner_id for backlog in full if backlog.kind is first.kind}
+            public_ids = sorted(encode_id(Prefix.AGENT, owner_id) for owner_id in owner_ids)
+            return InboxFull(message, recipients=public_ids)
+        limit = self._limits[first.owner_id]
+        status = "pending" if first.kind in _PENDING_KINDS else "scheduled"
+        return InboxFull(
+            f"The tenant would have more than {limit} {status} events, so no events were "
+            "published. Retry later, or raise the tenant's max_pending.",
+            recipients=[],
+            tenant_max_pending=limit,
         )
-
-
-def check_tenant(
-    session: Session, tenant_id: bytes, limit: int, *, due: int, scheduled: int, now: datetime
-) -> None:
-    """Check that a tenant has room for new events. Call it before their inboxes' heads move.
-
-    Raises:
-        InboxFull: The pending or the scheduled events of all its inboxes would exceed `limit`.
-
-    """
-    # Read the totals before counting: an event that arrives in between is then counted twice
-    # instead of being missed.
-    (totals,) = _TENANT_TOTALS.rows(session, {"tenant": tenant_id})
-
-    def count(statement: Select[int]) -> int:
-        values = {"tenant": tenant_id, "max_rows": limit + 1}
-        return session.connection().execute(statement, values).scalar_one()
-
-    for kind, applies, room, total, bound, exact in (
-        ("pending", due or scheduled, limit - due, totals.head, _TENANT_UNSETTLED, _TENANT_PENDING),
-        ("scheduled", scheduled, limit - scheduled, totals.scheduled, _TENANT_SCHEDULED, None),
-    ):
-        if not applies or _fits(
-            session, (kind, tenant_id), int(total), room, now, partial(count, bound)
-        ):
-            continue
-        # The bound includes claimed events, because they can return. The limit does not.
-        if exact is None or count(exact) > room:
-            raise InboxFull(
-                f"The tenant would have more than {limit} {kind} events, so no events were "
-                "published. Retry later, or raise the tenant's max_pending.",
-                recipients=[],
-                tenant_max_pending=limit,
-            )
-
-
-def estimate_tenant_room(session: Session, tenant_id: bytes, limit: int, now: datetime) -> int:
-    """Return a number of new events for which `check_tenant` certainly needs no count."""
-    (totals,) = _TENANT_TOTALS.rows(session, {"tenant": tenant_id})
-    return limit - max(
-        _get_bound(session, ("pending", tenant_id), int(totals.head), now),
-        _get_bound(session, ("scheduled", tenant_id), int(totals.scheduled), now),
-    )
 
 
 def add_pending(session: Session, counts: Mapping[bytes, int]) -> None:
     """Raise the pending bounds of locked inboxes for events that become pending again."""
-    session.connection().execute(
-        _ADD_PENDING, [{"recipient": r, "added": n} for r, n in sorted(counts.items())]
-    )
+    _add(session, inbox.c.unsettled_bound, counts)
 
 
 def add_scheduled(session: Session, counts: Mapping[bytes, int]) -> None:
     """Add new scheduled events to the totals of locked inboxes."""
+    _add(session, inbox.c.scheduled_total, counts)
+
+
+def _add(session: Session, counter: ColumnElement[int], counts: Mapping[bytes, int]) -> None:
     session.connection().execute(
-        _ADD_SCHEDULED, [{"recipient": r, "added": n} for r, n in sorted(counts.items())]
+        update(inbox).where(_IS_INBOX).values({counter: counter + bindparam("added")}),
+        [{"owner": owner_id, "added": added} for owner_id, added in sorted(counts.items())],
     )
 
 
-def _pending_fits(
-    session: Session, row: LockedInboxRow, project_id: bytes, room: int, now: datetime
-) -> bool:
-    """Return whether a project has at most `room` pending events. Tighten the bounds after a count."""
-    if get_pending_bound(session, row, project_id, now) <= room:
-        return True
-    if (
-        room < 0
-        or (pending := count_pending(session, (row.recipient_id, project_id), room + 1)) > room
-    ):
-        return False
-    # An application's session may count in an old snapshot, so it leaves the bounds as they are.
-    if isinstance(session, FastSession):
-        values = {"recipient": row.recipient_id, "project": project_id, "max_rows": IN_FLIGHT_CAP}
-        # Claimed events can become pending again without passing this check.
-        claimed, elsewhere = session.connection().execute(_CLAIMED_AND_ELSEWHERE, values).one()
-        if elsewhere < IN_FLIGHT_CAP:
-            session.connection().execute(
-                _SET_BOUND,
-                {"recipient": row.recipient_id, "waiting": pending + claimed + elsewhere},
-            )
-        if elsewhere:  # Otherwise another project's backlog would cause a count at every publish.
-            key = ("pending", row.recipient_id + project_id)
-            _save_departures(session, key, row.head - pending - claimed, now)
-    return True
+def _count(session: Session, backlog: Backlog, limit: int) -> int:
+    """Count a backlog's events, but stop at the first one beyond the limit."""
+    (count,) = _query(session, _COUNTS[backlog.kind], backlog, limit + 1)
+    return count
 
 
-def _fits(
-    session: Session,
-    key: tuple[str, bytes],
-    total: int,
-    room: int,
-    now: datetime,
-    count: Callable[[], int],
-) -> bool:
-    """Return whether at most `room` of the `total` events that ever arrived are still there."""
-    if _get_bound(session, key, total, now) <= room:
-        return True
-    remaining = count()
-    if remaining > room:
-        return False
-    _save_departures(session, key, total - remaining, now)
-    return True
-
-
-def _save_departures(
-    session: Session, key: tuple[str, bytes], departed: int, now: datetime
-) -> None:
-    if (counts := context(session).pending_counts) is not None:
-        counts.put(key, (departed, now + COUNT_LIFETIME))
-
-
-def _get_bound(session: Session, key: tuple[str, bytes], total: int, now: datetime) -> int:
-    """Return `total` minus the events that had left at the last count, if that is still valid."""
-    counts = context(session).pending_counts
-    departed, valid_until = (None if counts is None else counts.get(key)) or (0, now)
-    return total - (departed if now < valid_until else 0)
-
-
-def _count(session: Session, statement: Select[int], key: InboxProject, limit: int) -> int:
-    recipient_id, project_id = key
-    values = {"recipient": recipient_id, "project": project_id, "max_rows": limit}
-    return session.connection().execute(statement, values).scalar_one()
+def _query(session: Session, counts: Executable, backlog: Backlog, cap: int) -> Sequence[int]:
+    values = {"owner": backlog.owner_id, "project": backlog.project_id, "max_rows": cap}
+    return session.connection().execute(counts, values).one()
 
 
 def _capped_count(rows: Select[int]) -> Select[int]:
     return select(func.count()).select_from(rows.limit(bindparam("max_rows")).subquery())
 
+
+_PENDING_KINDS = (BacklogKind.PENDING, BacklogKind.TENANT_PENDING)
+_TENANT_KINDS = {
+    BacklogKind.PENDING: BacklogKind.TENANT_PENDING,
+    BacklogKind.SCHEDULED: BacklogKind.TENANT_SCHEDULED,
+}
+_INBOX_FULL_MESSAGES = {
+    BacklogKind.PENDING: "A recipient's inbox is full in this project, so no events were "
+    "published. Retry later, or raise max_pending for the recipients listed.",
+    BacklogKind.SCHEDULED: "The request would exceed a recipient's limit of scheduled events "
+    "(max_pending), so no events were published. Cancel some scheduled events of the listed "
+    "recipients, or retry the whole request later.",
+}
 
 _PENDING_ROWS = select_in_states(*PENDING_STATES)
 _CLAIMED_ROWS = select(lease_entry.c.sequence_number).join_from(
@@ -269,39 +285,26 @@ _SCHEDULED_ROWS = (
     .join(scheduled_event, scheduled_event.c.recipient_id == inbox.c.recipient_id)
     .where(scheduled_event.c.due_at.is_not(None))
 )
-_IS_INBOX = inbox.c.recipient_id == bindparam("recipient")
+_IS_INBOX = inbox.c.recipient_id == bindparam("owner")
+_IS_TENANT = inbox.c.tenant_id == bindparam("owner")
 _IS_PROJECT = project.c.project_id == bindparam("project")
-_PENDING = _capped_count(_PENDING_ROWS.where(_IS_INBOX, _IS_PROJECT))
+_COUNTS = {
+    BacklogKind.PENDING: _capped_count(_PENDING_ROWS.where(_IS_INBOX, _IS_PROJECT)),
+    BacklogKind.SCHEDULED: _capped_count(
+        _SCHEDULED_ROWS.where(_IS_INBOX, scheduled_event.c.project_id == bindparam("project"))
+    ),
+    BacklogKind.TENANT_PENDING: _capped_count(_PENDING_ROWS.where(_IS_TENANT)),
+    BacklogKind.TENANT_SCHEDULED: _capped_count(_SCHEDULED_ROWS.where(_IS_TENANT)),
+}
 _CLAIMED_AND_ELSEWHERE = select(
     _capped_count(_CLAIMED_ROWS.where(_IS_INBOX)).scalar_subquery(),
     _capped_count(_PENDING_ROWS.where(_IS_INBOX, ~_IS_PROJECT)).scalar_subquery(),
 )
-_SCHEDULED = _capped_count(
-    _SCHEDULED_ROWS.where(_IS_INBOX, scheduled_event.c.project_id == bindparam("project"))
-)
-_TENANT_PENDING = _capped_count(_PENDING_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
-_TENANT_CLAIMED = _capped_count(_CLAIMED_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
 # One statement, so that an event that is claimed or released meanwhile is counted exactly once.
-_TENANT_UNSETTLED = select(_TENANT_PENDING.scalar_subquery() + _TENANT_CLAIMED.scalar_subquery())
-_TENANT_SCHEDULED = _capped_count(_SCHEDULED_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
-_TENANT_TOTALS = CompiledStatement(
-    select(
-        func.sum(inbox.c.head).label("head"), func.sum(inbox.c.scheduled_total).label("scheduled")
-    ).where(inbox.c.tenant_id == bindparam("tenant")),
-    TenantTotalsRow,
+_TENANT_PENDING_AND_CLAIMED = select(
+    _COUNTS[BacklogKind.TENANT_PENDING].scalar_subquery(),
+    _capped_count(_CLAIMED_ROWS.where(_IS_TENANT)).scalar_subquery(),
 )
-_SET_BOUND = (
-    update(inbox)
-    .where(inbox.c.recipient_id == bindparam("recipient"))
-    .values(unsettled_bound=bindparam("waiting"))
-)
-_ADD_PENDING = (
-    update(inbox)
-    .where(inbox.c.recipient_id == bindparam("recipient"))
-    .values(unsettled_bound=inbox.c.unsettled_bound + bindparam("added"))
-)
-_ADD_SCHEDULED = (
-    update(inbox)
-    .where(inbox.c.recipient_id == bindparam("recipient"))
-    .values(scheduled_total=inbox.c.scheduled_total + bindparam("added"))
-)
+_TOTALS = [func.sum(inbox.c[name]).label(name) for name in TenantTotalsRow._fields]
+_TENANT_TOTALS = CompiledStatement(select(*_TOTALS).where(_IS_TENANT), TenantTotalsRow)
+_SET_BOUND = update(inbox).where(_IS_INBOX).values(unsettled_bound=bindparam("bound"))

@@ -17,10 +17,10 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus
+from restante.accounts.projects import map_receiving_scopes
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.publishing.reachability import get_presences
-from restante.inbox.publishing.recipients import list_receiving_scopes
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
@@ -113,12 +113,12 @@ def _load_granted_slugs(
     """Return those of `slugs` and `*` in which each agent may receive events."""
     granted: defaultdict[bytes, set[str]] = defaultdict(set)
     # With the scopes in the query, the database could start from every tenant's grants.
-    wanted = frozenset(list_receiving_scopes(slugs))
+    slug_by_scope = map_receiving_scopes(slugs)
     for agent_id, scope in session.connection().execute(
         select(granted_scope).where(granted_scope.c.principal_id.in_(agent_ids))
     ):
-        if scope in wanted:
-            granted[agent_id].add(scope.split(":")[1])
+        if scope in slug_by_scope:
+            granted[agent_id].add(slug_by_scope[scope])
     return granted
 
 

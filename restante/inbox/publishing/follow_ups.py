@@ -70,22 +70,15 @@ def find_conversations(
     session: Session, envelopes: Mapping[bytes, Mapping[str, Any]]
 ) -> dict[bytes, ConversationKey]:
     """Return each event's conversation, by event id. It takes at most one query."""
-    subjects = {event_id: _get_subject_id(event_id, e) for event_id, e in envelopes.items()}
-    followed = _load_followed(
-        session,
-        [
-            subjects[event_id]
-            for event_id, envelope in envelopes.items()
-            if envelope["hops"] and can_follow_up(envelope["correlation_id"])
-        ],
-    )
-    return {
-        event_id: followed.get(subjects[event_id])
-        or ConversationKey(
-            hash_key(_get_own_conversation_id(event_id, envelope)), subjects[event_id]
-        )
-        for event_id, envelope in envelopes.items()
-    }
+    own, possible_follow_ups = {}, []
+    for event_id, envelope in envelopes.items():
+        subject_id = _get_subject_id(event_id, envelope)
+        own_hash = hash_key(_get_own_conversation_id(event_id, envelope))
+        own[event_id] = ConversationKey(own_hash, subject_id)
+        if envelope["hops"] and can_follow_up(envelope["correlation_id"]):
+            possible_follow_ups.append(subject_id)
+    followed = _load_followed(session, possible_follow_ups)
+    return {event_id: followed.get(key.root_id, key) for event_id, key in own.items()}
 
 
 def find_conversation_id(session: Session, event_id: bytes, envelope: Mapping[str, Any]) -> str:

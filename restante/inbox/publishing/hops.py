@@ -18,7 +18,7 @@ from sqlalchemy.orm import Session
 from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.publishing.follow_ups import ConversationKey, can_follow_up, find_conversations
 from restante.inbox.publishing.publication import NewEvent, Publication, hash_key
-from restante.inbox.rows import select_by_event_id
+from restante.inbox.rows import join_content, select_by_event_id
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.mysql.statements import CompiledStatement
@@ -107,11 +107,11 @@ def find_parents(
         if event.recipient_id == producer.id
     }
     hops = {event_id: envelope["hops"] for event_id, envelope in envelopes.items()}
-    has_follow_up = any(can_follow_up(p.correlation_id) for p in publications)
+    has_follow_up = any(can_follow_up(each.correlation_id) for each in publications)
+    own_settled = [event_id for event_id in settled if event_id in hops]
+    settled_id = max(own_settled, key=lambda event_id: hops[event_id], default=None)
     return Parents(
-        hops,
-        max(filter(hops.__contains__, settled), key=hops.__getitem__, default=None),
-        find_conversations(session, envelopes) if has_follow_up else {},
+        hops, settled_id, find_conversations(session, envelopes) if has_follow_up else {}
     )
 
 
@@ -142,17 +142,9 @@ _ID_PARAMETERS = ("live", "scheduled", "archived")
 # recipient is compared afterwards, so that the optimiser cannot choose to scan the inbox.
 _PARENTS = CompiledStatement(
     union_all(
-        select_by_event_id(
-            agent_inbox.c.event_id, agent_inbox.c.recipient_id, event_content.c.envelope
-        )
-        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .join_from(
-            agent_inbox,
-            event_content,
-            (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-            & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
-        )
-        .where(agent_inbox.c.event_id.in_(bindparam("live", expanding=True))),
+        join_content(
+            select_by_event_id(*agent_inbox.c["event_id", "recipient_id"], event_content.c.envelope)
+        ).where(agent_inbox.c.event_id.in_(bindparam("live", expanding=True))),
         *(
             select(table.c.event_id, table.c.recipient_id, table.c.envelope).where(
                 table.c.event_id.in_(bindparam(name, expanding=True))

@@ -15,6 +15,7 @@ from __future__ import annotations
 import hashlib
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol
 
@@ -28,6 +29,7 @@ from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, NotFound,
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.publication import (
+    NewEvent,
     Publication,
     Published,
     enumerate_publications,
@@ -36,7 +38,6 @@ from restante.inbox.publishing.publication import (
 from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import idempotency_key, publication_key
 from restante.storage.transaction import RetryTransaction, is_lock_conflict, retry_count
@@ -44,8 +45,20 @@ from restante.storage.transaction import RetryTransaction, is_lock_conflict, ret
 KEY_GRACE_PERIOD = timedelta(days=30)
 """How long an idempotency key outlives the retention of its events."""
 
-Duplicates = dict[tuple[bytes, bytes], tuple[bytes, bytes]]
-"""The event id and body hash of earlier publications, by recipient id and key hash."""
+
+class PublicationKeyRow(NamedTuple):
+    """A publication's `idempotency_key` for one recipient, and the event that it created."""
+
+    producer_id: bytes
+    recipient_id: bytes
+    key_hash: bytes
+    body_hash: bytes
+    event_id: bytes
+    expires_at: datetime
+
+
+Duplicates = Mapping[tuple[bytes, bytes], PublicationKeyRow]
+"""The keys of earlier publications, by recipient id and key hash."""
 
 
 def find_duplicates(
@@ -56,7 +69,7 @@ def find_duplicates(
     Raises:
         ValidationFailed: Two publications use the same key for one recipient.
     """
-    seen_keys: set[tuple[bytes, bytes]] = set()
+    recipients_by_key: dict[bytes, set[bytes]] = defaultdict(set)
     for index, publication in enumerate_publications(publications):
         if publication.idempotency_key is None:
             continue
@@ -65,88 +78,67 @@ def find_duplicates(
                 "A publication with several payloads cannot have an idempotency_key. Publish "
                 "each payload separately, with its own key."
             )
+        seen = recipients_by_key[hash_key(publication.idempotency_key)]
         for recipient_id in publication.recipients:
-            key_id = (recipient_id, hash_key(publication.idempotency_key))
-            if key_id in seen_keys:
+            if recipient_id in seen:
                 raise ValidationFailed.at(
                     f"/events/{index}/idempotency_key",
                     "is used twice for the same recipient. Give each publication its own key.",
                 )
-            seen_keys.add(key_id)
-    if not seen_keys:
+            seen.add(recipient_id)
+    if not recipients_by_key:
         return {}
-    rows = session.connection().execute(
-        select(
-            publication_key.c.recipient_id,
-            publication_key.c.key_hash,
-            publication_key.c.event_id,
-            publication_key.c.body_hash,
-        ).where(
-            publication_key.c.producer_id == producer.id,
-            publication_key.c.recipient_id.in_(sorted({r for r, _ in seen_keys})),
-            publication_key.c.key_hash.in_(sorted({k for _, k in seen_keys})),
-        )
+    query = select(*publication_key.c[PublicationKeyRow._fields]).where(
+        publication_key.c.producer_id == producer.id,
+        publication_key.c.recipient_id.in_(sorted(set().union(*recipients_by_key.values()))),
+        publication_key.c.key_hash.in_(sorted(recipients_by_key)),
     )
-    return {(r.recipient_id, r.key_hash): (r.event_id, r.body_hash) for r in rows}
+    found = map(PublicationKeyRow._make, session.connection().execute(query))
+    return {(row.recipient_id, row.key_hash): row for row in found}
 
 
-def get_existing(
-    session: Session, duplicate: tuple[bytes, bytes], publication: Publication, recipient_id: bytes
-) -> Published:
-    """Return the earlier event. Raises IdempotencyKeyReused if the body is different."""
-    event_id, body_hash = duplicate
-    if body_hash != publication.body_hash():
-        raise IdempotencyKeyReused(
-            f"This idempotency_key was already used for {encode_id(Prefix.EVENT, event_id)}, "
-            "which has different content. Use a new key for a new event."
-        )
-    try:
-        event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
-    except NotFound:  # A key can outlive a short archive period. Answer as for a new event.
-        return Published(event_id, recipient_id, State.CLAIMABLE, existing=True)
-    return Published(
-        event_id=event_id,
-        recipient_id=recipient_id,
-        state=event.state,
-        sequence_number=event.sequence_number,
-        existing=True,
-    )
-
-
-def get_all_existing(
+def load_existing(
     session: Session, duplicates: Duplicates, publication: Publication
-) -> list[Published]:
-    """Return the earlier events if every recipient already has this publication, or else nothing."""
+) -> dict[bytes, Published]:
+    """Return the events that an earlier attempt of a publication created, by recipient id.
+
+    Raises:
+        IdempotencyKeyReused: The earlier publication had a different body.
+    """
     if publication.idempotency_key is None:
-        return []
-    key_hash = hash_key(publication.idempotency_key)
-    if any((r, key_hash) not in duplicates for r in publication.recipients):
-        return []
-    return [
-        get_existing(session, duplicates[r, key_hash], publication, r)
-        for r in publication.recipients
-    ]
+        return {}
+    key_hash, existing = hash_key(publication.idempotency_key), {}
+    for recipient_id in publication.recipients:
+        if (row := duplicates.get((recipient_id, key_hash))) is None:
+            continue
+        event = Published(row.event_id, recipient_id, State.CLAIMABLE, existing=True)
+        if row.body_hash != publication.body_hash():
+            raise IdempotencyKeyReused(
+                f"This idempotency_key was already used for {event.public_id}, "
+                "which has different content. Use a new key for a new event."
+            )
+        with suppress(NotFound):  # A key can outlive a short archive period.
+            stored = rows.find_event(session, row.event_id, without=CONTENT_COLUMNS)
+            event.state, event.sequence_number = stored.state, stored.sequence_number
+        existing[recipient_id] = event
+    return existing
 
 
 def build_key_row(
-    session: Session,
-    producer: Principal,
-    publication: Publication,
-    event: Published,
-    available_at: datetime,
-) -> tuple[Any, ...]:
+    session: Session, producer: Principal, publication: Publication, event: NewEvent
+) -> PublicationKeyRow:
     """Build the row for `insert_keys` that records a publication's idempotency key."""
-    return (
-        producer.id,
-        event.recipient_id,
-        hash_key(publication.idempotency_key or ""),
-        publication.body_hash(),
-        event.event_id,
-        available_at + _key_lifetime(session),
+    return PublicationKeyRow(
+        producer_id=producer.id,
+        recipient_id=event.recipient_id,
+        key_hash=hash_key(publication.idempotency_key or ""),
+        body_hash=publication.body_hash(),
+        event_id=event.event_id,
+        expires_at=event.available_at + _key_lifetime(session),
     )
 
 
-def insert_keys(session: Session, key_rows: Sequence[tuple[Any, ...]]) -> None:
+def insert_keys(session: Session, key_rows: Sequence[PublicationKeyRow]) -> None:
     """Record publications' keys. Raises RetryTransaction if a concurrent request has used one."""
     _INSERT_PUBLICATION_KEYS.run_or_retry(session, key_rows)
 
@@ -179,6 +171,15 @@ class StoredResultRow(NamedTuple):
     key_hash: bytes
     request_hash: bytes
     result_ids: bytes
+
+
+class KeyedResult(NamedTuple):
+    """A result to store under a key. See `store_result` for `value` and `latest_at`."""
+
+    key: RequestKey
+    value: Any
+    now: datetime
+    latest_at: datetime
 
 
 StoredResults = Mapping[tuple[bytes, bytes], StoredResultRow]
@@ -247,7 +248,8 @@ def find_stored(session: Session, keys: Sequence[RequestKey]) -> StoredResults:
     wanted = sum(map(len, hashes.values()))
 
     def find(statement: CompiledStatement[StoredResultRow]) -> StoredResults:
-        return {row[:2]: row for rows in statement.rows_for_each(session, queries) for row in rows}
+        found = statement.rows_for_each(session, queries)
+        return {(row.principal_id, row.key_hash): row for rows in found for row in rows}
 
     # A stored result never changes, so a retry can read it without the lock.
     if retry_count(session) and len(stored := find(_FIND)) == wanted:
@@ -265,7 +267,7 @@ def find_stored(session: Session, keys: Sequence[RequestKey]) -> StoredResults:
 
 def replay(stored: StoredResults, key: RequestKey) -> Any | None:
     """Return a key's stored result or None. Raises IdempotencyKeyReused for a different request."""
-    row = stored.get(key[:2])
+    row = stored.get((key.principal_id, key.key_hash))
     if row is not None and row.request_hash != key.request_hash:
         raise IdempotencyKeyReused
     return None if row is None else orjson.loads(row.result_ids)
@@ -275,28 +277,24 @@ def reserve(session: Session, keys: Sequence[RequestKey]) -> None:
     """Insert new keys without a result. Raises RetryTransaction if another request was first."""
     if keys:
         now = database_now(session)
-        store_results(session, [(key, None, now, now) for key in sorted(keys)], reserved=False)
+        _insert(session, [KeyedResult(key, None, now, now) for key in sorted(keys)])
 
 
-def store_results(
-    session: Session,
-    results: Sequence[tuple[RequestKey, Any, datetime, datetime]],
-    *,
-    reserved: bool,
-) -> None:
-    """Save results like `store_result`. Each item is (key, result, current time, `latest_at`).
-
-    Keys that are not `reserved` are inserted, which raises RetryTransaction like `reserve`.
-    """
+def store_results(session: Session, results: Sequence[KeyedResult], *, reserved: bool) -> None:
+    """Save results. Keys that are not `reserved` are inserted, which can fail like `reserve`."""
     if reserved:
-        for key, result, _, latest_at in results:
-            _update(session, key.principal_id, key.key_hash, result, latest_at)
-    elif results:
-        lifetime = _key_lifetime(session)
-        _INSERT_REQUEST_KEYS.run_or_retry(
-            session,
-            [(*key, orjson.dumps(result), now, at + lifetime) for key, result, now, at in results],
-        )
+        for key, value, _, latest_at in results:
+            _update(session, key.principal_id, key.key_hash, value, latest_at)
+    else:
+        _insert(session, results)
+
+
+def _insert(session: Session, results: Sequence[KeyedResult]) -> None:
+    key_rows = [
+        (*key, orjson.dumps(value), now, latest_at + _key_lifetime(session))
+        for key, value, now, latest_at in results
+    ]
+    _INSERT_REQUEST_KEYS.run_or_retry(session, key_rows)
 
 
 def _update(
@@ -331,12 +329,4 @@ _LOCK = CompiledStatement(_SELECT_KEYS.with_for_update(nowait=True), StoredResul
 _INSERT_REQUEST_KEYS = BulkInsert(
     idempotency_key, *StoredResultRow._fields, "created_at", "expires_at"
 )
-_INSERT_PUBLICATION_KEYS = BulkInsert(
-    publication_key,
-    "producer_id",
-    "recipient_id",
-    "key_hash",
-    "body_hash",
-    "event_id",
-    "expires_at",
-)
+_INSERT_PUBLICATION_KEYS = BulkInsert(publication_key, *PublicationKeyRow._fields)

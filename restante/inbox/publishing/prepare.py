@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import product
-from typing import Any
+from typing import NamedTuple
 
 from sqlalchemy.orm import Session
 
@@ -16,18 +16,26 @@ from restante.inbox import provenance
 from restante.inbox.delays import validate_times
 from restante.inbox.failures import Failure
 from restante.inbox.publishing import idempotency
-from restante.inbox.publishing.hops import check_hops, find_parents
+from restante.inbox.publishing.hops import Parents, check_hops, find_parents
 from restante.inbox.publishing.publication import (
     NewEvent,
     Publication,
     Published,
     enumerate_publications,
-    hash_key,
 )
 from restante.inbox.publishing.recipients import Recipients, authorize_project
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.storage.ids import new_ids
+
+
+class CorrelationRow(NamedTuple):
+    """An event's place in a conversation. Only a follow-up has a `root_id` (see `follow_ups`)."""
+
+    tenant_id: bytes
+    correlation_hash: bytes
+    event_id: bytes
+    root_id: bytes | None
 
 
 @dataclass(slots=True)
@@ -39,7 +47,7 @@ class EventBatch:
         published: One result for each message and recipient, including duplicates of earlier events.
         events: The new events.
         key_rows: The rows for `publication_key`.
-        correlation_rows: The rows for `event_correlation`.
+        correlations: The rows for `event_correlation`.
         loops: The new events that are beyond `max_hops`, each with its failure.
     """
 
@@ -48,8 +56,8 @@ class EventBatch:
     now: datetime
     published: list[Published] = field(default_factory=list)
     events: list[NewEvent] = field(default_factory=list)
-    key_rows: list[tuple[Any, ...]] = field(default_factory=list)
-    correlation_rows: list[tuple[bytes, bytes, bytes, bytes | None]] = field(default_factory=list)
+    key_rows: list[idempotency.PublicationKeyRow] = field(default_factory=list)
+    correlations: list[CorrelationRow] = field(default_factory=list)
     loops: list[tuple[NewEvent, Failure]] = field(default_factory=list)
 
 
@@ -93,81 +101,91 @@ def build_batch(
     unwritten = [event for batch in earlier for event in batch.events]
     provenance.check_corrections(session, producer, publications, unwritten)
     parents = find_parents(session, producer, publications, settled, unwritten)
-    batch = EventBatch(producer.tenant_id, recipients, (earlier[0] if earlier else recipients).now)
-    ids = iter(new_ids(sum(len(p.recipients) * (1 + len(p.extra_payloads)) for p in publications)))
-    now, default_max_attempts = batch.now, context(session).limits.max_attempts
-    published, events = batch.published, batch.events
-    previous_envelope_key: tuple[object, ...] = ()
-    envelope = b""
+    batch = EventBatch(
+        producer.tenant_id, recipients, earlier[0].now if earlier else recipients.now
+    )
+    event_ids = new_ids(sum(len(each.recipients) * len(each.payloads) for each in publications))
+    builder = _EventBuilder(session, producer, parents, batch, iter(event_ids))
     for index, publication in enumerate_publications(publications):
         checkpoint()
-        # Check for a retry first: its times were valid originally, but may have passed by now.
-        if duplicates and (
-            existing := idempotency.get_all_existing(session, duplicates, publication)
-        ):
-            published += existing
-            continue
-        available_at, expires_at = validate_times(session, publication, now, f"/events/{index}")
-        state = State.SCHEDULED if available_at > now else State.CLAIMABLE
-        project = producer.projects[publication.project]
-        hops, parent_id = parents.count_hops(publication)
-        if (loop := check_hops(hops, project)) is not None:
-            state, available_at = State.QUARANTINED, now
-        envelope_key = publication.envelope_key()
-        # Consecutive publications often share an envelope.
-        if envelope_key != previous_envelope_key:
-            previous_envelope_key = envelope_key
-            envelope = publication.envelope(producer, now, hops)
-        options = publication.options(parent_id)
-        key_hash, idempotency_key = publication.key_hash(), publication.idempotency_key
-        correlations = parents.list_correlations(publication)
-        supersedes_hash = publication.supersedes_hash(producer)
-        max_attempts = publication.max_attempts or default_max_attempts
-        claim_only = publication.type == provenance.WORK_ASSIGNMENT
-        has_task = publication.type == provenance.A2A_REQUEST
-        for payload, recipient_id in product(
-            (publication.payload, *publication.extra_payloads), publication.recipients
-        ):
-            duplicate = (
-                duplicates.get((recipient_id, hash_key(idempotency_key)))
-                if idempotency_key
-                else None
-            )
-            if duplicate is not None:
-                published.append(
-                    idempotency.get_existing(session, duplicate, publication, recipient_id)
-                )
-                continue
-            event = Published(next(ids), recipient_id, state)
-            published.append(event)
-            events.append(
-                NewEvent(  # Keyword arguments would take twice as long.
-                    event.event_id,
-                    recipient_id,
-                    project.id,
-                    -publication.priority,
-                    max_attempts,
-                    key_hash,
-                    available_at,
-                    expires_at,
-                    envelope,
-                    options,
-                    payload,
-                    event,
-                    supersedes_hash,
-                    claim_only,
-                    loop is not None,
-                    has_task,
-                )
-            )
-            if loop is not None:
-                batch.loops.append((events[-1], loop))
-            if idempotency_key:
-                batch.key_rows.append(
-                    idempotency.build_key_row(session, producer, publication, event, available_at)
-                )
-            for correlation_hash, root_id in correlations:
-                batch.correlation_rows.append(
-                    (producer.tenant_id, correlation_hash, event.event_id, root_id)
-                )
+        existing = idempotency.load_existing(session, duplicates, publication)
+        if existing and len(existing) == len(publication.recipients):
+            # Do not validate a retry: its times were valid originally, but may have passed by now.
+            batch.published += existing.values()
+        else:
+            builder.add(publication, existing, f"/events/{index}")
     return batch
+
+
+@dataclass(slots=True)
+class _EventBuilder:
+    """Adds the events of one producer's publications to a batch."""
+
+    session: Session
+    producer: Principal
+    parents: Parents
+    batch: EventBatch
+    event_ids: Iterator[bytes]
+    envelopes: dict[object, bytes] = field(default_factory=dict)
+
+    def add(
+        self, publication: Publication, existing: Mapping[bytes, Published], pointer: str
+    ) -> None:
+        """Add one event for each payload and recipient, unless the recipient has an `existing` one."""
+        batch, project = self.batch, self.producer.projects[publication.project]
+        available_at, expires_at = validate_times(self.session, publication, batch.now, pointer)
+        state = State.SCHEDULED if available_at > batch.now else State.CLAIMABLE
+        hops, parent_id = self.parents.count_hops(publication)
+        if loop := check_hops(hops, project):
+            state, available_at = State.QUARANTINED, batch.now
+        envelope, options = self._get_envelope(publication, hops), publication.options(parent_id)
+        key_hash, supersedes = publication.key_hash(), publication.supersedes_hash(self.producer)
+        max_attempts = publication.max_attempts or context(self.session).limits.max_attempts
+        events = []
+        for payload, recipient_id in product(publication.payloads, publication.recipients):
+            if recipient_id in existing:
+                batch.published.append(existing[recipient_id])
+                continue
+            published = Published(next(self.event_ids), recipient_id, state)
+            event = NewEvent(
+                event_id=published.event_id,
+                recipient_id=recipient_id,
+                project_id=project.id,
+                rank=-publication.priority,
+                max_attempts=max_attempts,
+                key_hash=key_hash,
+                available_at=available_at,
+                expires_at=expires_at,
+                envelope=envelope,
+                options=options,
+                payload=payload,
+                published=published,
+                supersedes=supersedes,
+                claim_only=publication.type == provenance.WORK_ASSIGNMENT,
+                quarantined=loop is not None,
+                has_task=publication.type == provenance.A2A_REQUEST,
+            )
+            batch.published.append(published)
+            events.append(event)
+        batch.events += events
+        if loop:
+            batch.loops += [(event, loop) for event in events]
+        self._add_lookup_rows(publication, events)
+
+    def _get_envelope(self, publication: Publication, hops: int) -> bytes:
+        """Serialise each distinct envelope once, because a batch's messages often share one."""
+        key = publication.envelope_key()
+        if key not in self.envelopes:
+            self.envelopes[key] = publication.envelope(self.producer, self.batch.now, hops)
+        return self.envelopes[key]
+
+    def _add_lookup_rows(self, publication: Publication, events: Sequence[NewEvent]) -> None:
+        """Add the rows that find the events by idempotency key and by conversation."""
+        if publication.idempotency_key:
+            for event in events:
+                key_row = idempotency.build_key_row(self.session, self.producer, publication, event)
+                self.batch.key_rows.append(key_row)
+        for key_hash, root_id in self.parents.list_correlations(publication):
+            for event in events:
+                row = CorrelationRow(self.batch.tenant_id, key_hash, event.event_id, root_id)
+                self.batch.correlations.append(row)

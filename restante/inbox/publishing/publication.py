@@ -60,6 +60,11 @@ class Publication:
     extra_payloads: tuple[bytes, ...] = ()
     occurrence: tuple[bytes, datetime] | None = None
 
+    @property
+    def payloads(self) -> tuple[bytes, ...]:
+        """The payloads of all its messages."""
+        return (self.payload, *self.extra_payloads)
+
     def resolve_times(self, now: datetime, pointer: str) -> tuple[datetime, datetime | None]:
         """Return the event's `available_at` and `expires_at`.
 
@@ -113,13 +118,10 @@ class Publication:
         """Serialise the event's `EventOptions`, or return None for the defaults."""
         if self.backoff is None and not self.report and parent_id is None:
             return None
-        base, maximum = self.backoff or (
-            DEFAULT_BACKOFF_BASE.total_seconds(),
-            DEFAULT_BACKOFF_MAX.total_seconds(),
-        )
-        return EventOptions(
-            timedelta(seconds=base), timedelta(seconds=maximum), self.report, parent_id
-        ).dump()
+        base, maximum = DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX
+        if self.backoff is not None:
+            base, maximum = (timedelta(seconds=seconds) for seconds in self.backoff)
+        return EventOptions(base, maximum, self.report, parent_id).dump()
 
     def envelope_key(self) -> tuple[object, ...]:
         """Return the fields of the envelope. Publications with equal keys can share one."""
@@ -227,12 +229,13 @@ class Published:
 
 def serialize_published(published: Sequence[Published]) -> list[dict[str, Any]]:
     """Return published events as the API shows them, without their recipients' reachability."""
-    names = {r: encode_id(Prefix.AGENT, r) for r in {event.recipient_id for event in published}}
+    agent_ids = {event.recipient_id for event in published}
+    public_ids = {agent_id: encode_id(Prefix.AGENT, agent_id) for agent_id in agent_ids}
     events: list[dict[str, Any]] = []
     for event in published:
         item = {
             "event_id": encode_id(Prefix.EVENT, event.event_id),
-            "recipient_id": names[event.recipient_id],
+            "recipient_id": public_ids[event.recipient_id],
             "sequence_number": event.sequence_number,
             "status": STATUS_BY_STATE[event.state],
         }

@@ -10,9 +10,8 @@ Lock order: the inbox rows of all recipients in ascending order, then the rows t
 
 from __future__ import annotations
 
-from collections import ChainMap, Counter
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from datetime import datetime
 
 from sqlalchemy import insert
 from sqlalchemy.orm import Session
@@ -22,7 +21,12 @@ from restante.inbox.publishing import capacity, idempotency, supersede
 from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
 from restante.inbox.publishing.growth import measure_growth
 from restante.inbox.publishing.hops import LOOP_REASON
-from restante.inbox.publishing.prepare import EventBatch, build_batch, check_publications
+from restante.inbox.publishing.prepare import (
+    CorrelationRow,
+    EventBatch,
+    build_batch,
+    check_publications,
+)
 from restante.inbox.publishing.publication import NewEvent, Publication, Published
 from restante.inbox.publishing.recipients import check_recipients
 from restante.lifecycle import State
@@ -125,71 +129,49 @@ def write_batches(
     """
     now = max(batch.now for batch in batches)
     events = [event for batch in batches for event in batch.events]
-    if any(inboxes[recipient_id].closed for recipient_id in {e.recipient_id for e in events}):
+    if any(inboxes[event.recipient_id].closed for event in events):
         raise RetryTransaction  # A recipient has just been removed, so the retry is refused.
-    if superseding := [e for e in events if e.supersedes is not None]:
+    if superseding := [event for event in events if event.supersedes]:
         supersede.cancel_older(session, superseding, now)  # First, because this frees capacity.
-    for tenant_id in {batch.tenant_id for batch in batches}:
-        _check_capacity(session, [b for b in batches if b.tenant_id == tenant_id], inboxes, now)
+    capacity.Capacity(session, inboxes, now).check(batches)
+
     idempotency.insert_keys(session, [row for batch in batches for row in batch.key_rows])
-    _INSERT_CORRELATIONS.defer(session, [row for b in batches for row in b.correlation_rows])
-    if due := [e for e in events if e.available_at <= now]:
-        append(session, due, {r: inbox.head for r, inbox in inboxes.items()}, now)
-    _schedule(session, [e for e in events if e.available_at > now])
+    _INSERT_CORRELATIONS.defer(session, [row for batch in batches for row in batch.correlations])
+    if due := [event for event in events if event.available_at <= now]:
+        append(session, due, {inbox.recipient_id: inbox.head for inbox in inboxes.values()}, now)
+    if scheduled := [event for event in events if event.available_at > now]:
+        _schedule(session, scheduled)
     supersede.cancel_within_transaction(session, superseding)
     for batch in batches:
         if batch.loops:
             failures.record_quarantined(session, batch.loops, now, LOOP_REASON)
 
 
-def _check_capacity(
-    session: Session,
-    batches: Sequence[EventBatch],
-    inboxes: Mapping[bytes, LockedInboxRow],
-    now: datetime,
-) -> None:
-    """Raise InboxFull if the batches of one tenant exceed the limit of an inbox or the tenant."""
-    events = [event for batch in batches for event in batch.events if not event.quarantined]
-    due = Counter([(e.recipient_id, e.project_id) for e in events if e.available_at <= now])
-    scheduled = Counter([(e.recipient_id, e.project_id) for e in events if e.available_at > now])
-    limits = ChainMap(*[batch.recipients.limits for batch in batches])
-    capacity.check_inboxes(session, inboxes, limits, due=due, scheduled=scheduled, now=now)
-    tenant_id, limit = batches[0].tenant_id, batches[0].recipients.tenant_limit
-    if limit is not None:
-        capacity.check_tenant(
-            session, tenant_id, limit, due=due.total(), scheduled=scheduled.total(), now=now
-        )
-
-
 def _schedule(session: Session, events: Sequence[NewEvent]) -> None:
     """Store events that are not due yet. `timers` appends them to their inboxes later."""
-    if not events:
-        return
     session.connection().execute(
         insert(scheduled_event),
         [
             {
-                "event_id": e.event_id,
-                "recipient_id": e.recipient_id,
-                "project_id": e.project_id,
+                "event_id": event.event_id,
+                "recipient_id": event.recipient_id,
+                "project_id": event.project_id,
                 "state": State.SCHEDULED,
-                "rank": e.rank,
-                "payload_bytes": len(e.payload),
-                "max_attempts": e.max_attempts,
-                "key_hash": e.key_hash,
-                "available_at": e.available_at,
-                "expires_at": e.expires_at,
-                "due_at": e.available_at,
-                "envelope": e.envelope,
-                "options": e.options,
-                "payload": e.payload,
+                "rank": event.rank,
+                "payload_bytes": len(event.payload),
+                "max_attempts": event.max_attempts,
+                "key_hash": event.key_hash,
+                "available_at": event.available_at,
+                "expires_at": event.expires_at,
+                "due_at": event.available_at,
+                "envelope": event.envelope,
+                "options": event.options,
+                "payload": event.payload,
             }
-            for e in events
+            for event in events
         ],
     )
-    capacity.add_scheduled(session, Counter(e.recipient_id for e in events))
+    capacity.add_scheduled(session, Counter(event.recipient_id for event in events))
 
 
-_INSERT_CORRELATIONS = BulkInsert(
-    event_correlation, "tenant_id", "correlation_hash", "event_id", "root_id"
-)
+_INSERT_CORRELATIONS = BulkInsert(event_correlation, *CorrelationRow._fields)

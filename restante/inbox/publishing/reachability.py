@@ -90,16 +90,17 @@ class ReachabilityCache:
             heads: The highest sequence number that the request assigned, or 0, by recipient id.
         """
         now = self._clock()
-        entries = {r: entry for r in heads if (entry := self._get_fresh(r, now)) is not None}
-        due = [r for r in heads if r not in entries or entries[r].may_query]
-        results = _SELECT_REACHABILITY.rows_for_each(session, [{"recipient": r} for r in due])
-        for recipient_id, (row,) in zip(due, results, strict=True):
-            entry = entries.setdefault(recipient_id, _CacheEntry(now, 0, row))
+        entries = {agent: entry for agent in heads if (entry := self._get_fresh(agent, now))}
+        due = [agent for agent in heads if agent not in entries or entries[agent].may_query]
+        for agent, row in _query(session, due).items():
+            entry = entries.setdefault(agent, _CacheEntry(now, 0, row))
             entry.query_count, entry.row, entry.arrived = entry.query_count + 1, row, 0
-            self._entries.put(recipient_id, entry)
-        for recipient_id, entry in entries.items():
-            entry.arrived = max(entry.arrived, heads[recipient_id] - entry.row.head)
-        return {r: _serialize(session, e.row, arrived=e.arrived) for r, e in entries.items()}
+            self._entries.put(agent, entry)
+        found = {}
+        for agent, entry in entries.items():
+            entry.arrived = max(entry.arrived, heads[agent] - entry.row.head)
+            found[agent] = _serialize(session, entry.row, arrived=entry.arrived)
+        return found
 
     def _get_fresh(self, recipient_id: bytes, now: float) -> _CacheEntry | None:
         entry = self._entries.get(recipient_id)
@@ -120,13 +121,14 @@ def get_reachabilities(
     session: Session, recipient_ids: Sequence[bytes]
 ) -> dict[bytes, dict[str, Any]]:
     """Query the reachability of several recipients in one round trip, by recipient id."""
-    results = _SELECT_REACHABILITY.rows_for_each(
-        session, [{"recipient": recipient_id} for recipient_id in recipient_ids]
-    )
-    return {
-        recipient_id: _serialize(session, row)
-        for recipient_id, (row,) in zip(recipient_ids, results, strict=True)
-    }
+    rows = _query(session, recipient_ids)
+    return {recipient_id: _serialize(session, row) for recipient_id, row in rows.items()}
+
+
+def _query(session: Session, agent_ids: Sequence[bytes]) -> dict[bytes, ReachabilityRow]:
+    values = [{"recipient": agent_id} for agent_id in agent_ids]
+    results = _SELECT_REACHABILITY.rows_for_each(session, values)
+    return {agent_id: row for agent_id, (row,) in zip(agent_ids, results, strict=True)}
 
 
 def get_presences(session: Session, recipient_ids: list[bytes]) -> dict[bytes, dict[str, Any]]:

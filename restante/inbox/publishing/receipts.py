@@ -6,14 +6,14 @@ events of other producers, unless the caller has the scope `tenant:events:read`.
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import bindparam, exists, select
+from sqlalchemy import ColumnElement, Table, and_, bindparam, exists, select
 from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
@@ -49,6 +49,7 @@ SCAN_BATCH_SIZE = 500
 
 
 Receipt = dict[str, Any]
+Position = int | str
 
 # The `read` scope covers receipts. So does `publish`, so that a producer can follow its own events.
 RECEIPT_ACTIONS = (ScopeAction.READ, ScopeAction.PUBLISH)
@@ -77,11 +78,10 @@ class ReceiptRow(NamedTuple):
     now: datetime
 
 
-@dataclass(frozen=True, slots=True)
-class ReceiptListEntry:
+class ReceiptListEntry(NamedTuple):
     """An event in a list. Its position is its sequence number, or else its id in hex."""
 
-    position: int | str
+    position: Position
     event_id: bytes
 
 
@@ -165,9 +165,7 @@ def list_receipts(
         else _recipient_source(session, producer.tenant_id, query.recipient_id)
     )
     after = pagination.decode(session, list_key, query.page_token)
-    page, position = _scan_page(
-        session, producer, source, verbs=RECEIPT_ACTIONS, after=after, limit=query.limit
-    )
+    page, position = _scan_page(session, producer, source, after, query.limit)
     receipts: list[Receipt] = []
     size = 0
     for index, entry in enumerate(page):
@@ -184,14 +182,8 @@ def list_receipts(
 
 
 def _scan_page(
-    session: Session,
-    producer: Principal,
-    source: EntrySource,
-    *,
-    verbs: tuple[ScopeAction, ...],
-    after: int | str | None,
-    limit: int,
-) -> tuple[list[ReceiptListEntry], int | str | None]:
+    session: Session, producer: Principal, source: EntrySource, after: Position | None, limit: int
+) -> tuple[list[ReceiptListEntry], Position | None]:
     """Return the next `limit` events that the producer may see, and the position to continue from.
 
     The position is None on the last page. Events of other producers are skipped, and at most
@@ -202,7 +194,7 @@ def _scan_page(
     while True:
         batch_size = min(batch_size, PAGE_EXAMINED - examined)
         batch = source(after, batch_size)
-        visible = _filter_visible(session, producer, [entry.event_id for entry in batch], verbs)
+        visible = _filter_visible(session, producer, [entry.event_id for entry in batch])
         found += [entry for entry in batch if entry.event_id in visible]
         if len(found) > limit:
             return found[:limit], found[limit - 1].position
@@ -215,95 +207,68 @@ def _scan_page(
 
 def _correlation_source(session: Session, tenant_id: bytes, correlation_id: str) -> EntrySource:
     """Return a source of the events with this correlation id, in order of creation."""
-
-    def entries(after: Any, limit: int) -> list[ReceiptListEntry]:
-        query = (
-            select(event_correlation.c.event_id)
-            .where(
-                event_correlation.c.tenant_id == tenant_id,
-                event_correlation.c.correlation_hash == hash_key(correlation_id),
-                event_correlation.c.root_id.is_(None),
-                event_correlation.c.event_id > bytes.fromhex(after or "00"),
-            )
-            .order_by(event_correlation.c.event_id)
-            .limit(limit)
-        )
-        ids = session.connection().execute(query).scalars()
-        return [ReceiptListEntry(event_id.hex(), event_id) for event_id in ids]
-
-    return entries
+    condition = and_(
+        event_correlation.c.tenant_id == tenant_id,
+        event_correlation.c.correlation_hash == hash_key(correlation_id),
+        event_correlation.c.root_id.is_(None),
+    )
+    return partial(_list_by_id, session, event_correlation, condition)
 
 
-def _recipient_source(
-    session: Session, tenant_id: bytes, recipient_id: bytes | None
-) -> EntrySource:
+def _recipient_source(session: Session, tenant_id: bytes, agent_id: bytes | None) -> EntrySource:
     """Return a source of one recipient's events, including archived ones.
 
     Events with a sequence number come first, in that order. The others follow in order of their
-    ids.
+    ids. The archive is read last, so an event that moves there meanwhile is not missed.
     """
-    connection = session.connection()
-    owner = connection.execute(
-        select(inbox.c.tenant_id).where(inbox.c.recipient_id == recipient_id)
-    ).scalar()
+    owner = select(inbox.c.tenant_id).where(inbox.c.recipient_id == agent_id)
+    if session.connection().scalar(owner) != tenant_id:
+        return lambda _after, _limit: []
+    scheduled = scheduled_event.c.recipient_id == agent_id
+    unnumbered = and_(
+        archived_event.c.recipient_id == agent_id, archived_event.c.sequence_number.is_(None)
+    )
 
-    def numbered(table: Any, after: int, limit: int) -> list[ReceiptListEntry]:
-        query = (
-            select(table.c.sequence_number, table.c.event_id)
-            .where(table.c.recipient_id == recipient_id, table.c.sequence_number > after)
-            .order_by(table.c.sequence_number)
-            .limit(limit)
-        )
-        return [
-            ReceiptListEntry(row.sequence_number, row.event_id) for row in connection.execute(query)
-        ]
-
-    def unnumbered(table: Any, after: str, limit: int, *conditions: Any) -> list[ReceiptListEntry]:
-        query = (
-            select(table.c.event_id)
-            .where(
-                table.c.recipient_id == recipient_id,
-                table.c.event_id > bytes.fromhex(after),
-                *conditions,
-            )
-            .order_by(table.c.event_id)
-            .limit(limit)
-        )
-        return [ReceiptListEntry(id_.hex(), id_) for id_ in connection.execute(query).scalars()]
-
-    def entries(after: Any, limit: int) -> list[ReceiptListEntry]:
-        if owner != tenant_id:
-            return []
-        result: list[ReceiptListEntry] = []
+    def list_entries(after: Any, limit: int) -> list[ReceiptListEntry]:
+        entries = []
         if not isinstance(after, str):
-            # In this order, an event that is archived between the two queries is found twice
-            # instead of being missed.
-            parts = [numbered(table, after or 0, limit) for table in (agent_inbox, archived_event)]
-            result = _merge(parts)[:limit]
-            after = "00"
-        if len(result) < limit:
-            has_no_number = archived_event.c.sequence_number.is_(None)
-            rest = [
-                unnumbered(scheduled_event, after, limit),
-                unnumbered(archived_event, after, limit, has_no_number),
-            ]
-            result += _merge(rest)[: limit - len(result)]
-        return result
+            live = _list_by_number(session, agent_inbox, agent_id, after or 0, limit)
+            archived = _list_by_number(session, archived_event, agent_id, after or 0, limit)
+            entries, after = sorted({*live, *archived}), None
+        if len(entries) < limit:
+            live = _list_by_id(session, scheduled_event, scheduled, after, limit)
+            archived = _list_by_id(session, archived_event, unnumbered, after, limit)
+            entries += sorted({*live, *archived})
+        return entries[:limit]
 
-    return entries
+    return list_entries
 
 
-def _merge(parts: list[list[ReceiptListEntry]]) -> list[ReceiptListEntry]:
-    return list({e.event_id: e for e in heapq.merge(*parts, key=lambda e: e.position)}.values())
+def _list_by_number(
+    session: Session, table: Table, agent_id: bytes | None, after: int, limit: int
+) -> list[ReceiptListEntry]:
+    number = table.c.sequence_number
+    query = select(number, table.c.event_id).where(table.c.recipient_id == agent_id, number > after)
+    found = session.connection().execute(query.order_by(number).limit(limit))
+    return [ReceiptListEntry(row.sequence_number, row.event_id) for row in found]
+
+
+def _list_by_id(
+    session: Session, table: Table, condition: ColumnElement[bool], after: str | None, limit: int
+) -> list[ReceiptListEntry]:
+    event_id = table.c.event_id
+    query = select(event_id).where(condition, event_id > bytes.fromhex(after or "00"))
+    found = session.connection().execute(query.order_by(event_id).limit(limit))
+    return [ReceiptListEntry(row.event_id.hex(), row.event_id) for row in found]
 
 
 def _filter_visible(
-    session: Session, producer: Principal, ids: Sequence[bytes], verbs: tuple[ScopeAction, ...]
+    session: Session, producer: Principal, ids: Sequence[bytes]
 ) -> frozenset[bytes]:
     """Return the ids, among these events of its tenant, whose receipts a producer may see."""
     if producer.has(TenantScope.EVENTS_READ):
         return frozenset(ids)
-    covered = {project.id for verb in verbs for project in producer.allowed_projects(verb)}
+    covered = {each.id for action in RECEIPT_ACTIONS for each in producer.allowed_projects(action)}
     return frozenset(
         row.event_id
         for row in rows.iter_envelopes(session, ids)
@@ -385,21 +350,8 @@ def _read_at(session: Session, event: rows.LocatedEvent) -> datetime | None:
 _IN_INBOX = CompiledStatement(
     rows.join_content(
         rows.select_by_event_id(
-            agent_inbox.c.recipient_id,
-            agent_inbox.c.sequence_number,
-            agent_inbox.c.project_id,
-            agent_inbox.c.state,
-            agent_inbox.c.attempts,
-            agent_inbox.c.available_at,
-            agent_inbox.c.first_claimed_at,
-            agent_inbox.c.claim_expires_at,
-            agent_inbox.c.expires_at,
-            agent_inbox.c.due_at,
-            agent_inbox.c.finished_at,
-            event_content.c.envelope,
-            event_content.c.options,
-            event_content.c.result,
-            event_content.c.progress,
+            *(agent_inbox.c[name] for name in ReceiptRow._fields if name in agent_inbox.c),
+            *event_content.c["envelope", "options", "result", "progress"],
             exists().where(event_failure.c.event_id == agent_inbox.c.event_id).label("has_failed"),
             exists().where(answer.c.event_id == agent_inbox.c.event_id).label("has_answer"),
             utc_now().label("now"),

@@ -16,7 +16,8 @@ from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.names import derive_unknown_id
-from restante.errors import RecipientRefused, TurnConflict, ValidationFailed
+from restante.accounts.projects import map_receiving_scopes
+from restante.errors import RecipientRefused, RestanteError, TurnConflict, ValidationFailed
 from restante.inbox.publishing.capacity import get_inbox_limit
 from restante.inbox.publishing.publication import Publication
 from restante.permissions.principal import Principal, Project
@@ -74,25 +75,21 @@ class Recipients:
 
     def can_receive(self, agent_id: bytes, slug: str) -> bool:
         """Return whether the agent was found and may receive events in the project."""
-        return not self.projects.get(agent_id, set()).isdisjoint((slug, "*"))
+        slugs = self.projects.get(agent_id, ())
+        return slug in slugs or "*" in slugs
 
     def check(self, publications: Sequence[Publication]) -> None:
         """Raise RecipientRefused for invalid recipients and `reply_to` agents, without saying why."""
-        invalid = {p.reply_to for p in publications if p.reply_to} - self.projects.keys()
+        invalid = {each.reply_to for each in publications if each.reply_to} - self.projects.keys()
         invalid.update(
-            recipient_id
+            agent_id
             for publication in publications
-            for recipient_id in publication.recipients
-            if (slugs := self.projects.get(recipient_id)) is None
-            or (publication.project not in slugs and "*" not in slugs)
+            for agent_id in publication.recipients
+            if not self.can_receive(agent_id, publication.project)
         )
         if invalid:
-            raise RecipientRefused(recipients=sorted(encode_id(Prefix.AGENT, r) for r in invalid))
-
-
-def list_receiving_scopes(slugs: Iterable[str]) -> list[str]:
-    """Return the grants that each let an agent receive events in one of these projects."""
-    return [f"agent:{s}:{v}" for s in (*slugs, "*") for v in (ScopeAction.READ, ScopeAction.CLAIM)]
+            public_ids = sorted(encode_id(Prefix.AGENT, agent_id) for agent_id in invalid)
+            raise RecipientRefused(recipients=public_ids)
 
 
 def load_recipients(
@@ -106,31 +103,39 @@ def load_recipients(
         addresses: Agent names, public ids or raw ids.
         slugs: The projects to check each agent's access to.
     """
-    wanted = {a if isinstance(a, bytes) else decode_id(Prefix.AGENT, a) or a for a in addresses}
-    scopes = list_receiving_scopes(slugs)
+    wanted = set(map(_parse_address, addresses))
+    slug_by_scope = map_receiving_scopes(slugs)
+    values = {"tenant": tenant_id, "scopes": list(slug_by_scope)}
     rows: list[RecipientRow] = []
     for statement, kind in ((_BY_ID, bytes), (_BY_NAME, str)):
         if keys := [address for address in wanted if isinstance(address, kind)]:
-            rows += statement.rows(session, {"tenant": tenant_id, "keys": keys, "scopes": scopes})
-    found = Recipients()
-    for agent_id, name, scope, limit, *_ in rows:
-        found.ids[name] = agent_id
-        found.limits[agent_id] = get_inbox_limit(session, limit)
-        found.projects.setdefault(agent_id, set()).add((scope or "::").split(":")[1])
-    if rows:
-        found.tenant_limit, found.now = rows[0].tenant_limit, rows[0].now + clock_offset(session)
-        found.quotas = TenantQuotas(rows[0].quota_limits, rows[0].quota_usage)
+            rows += statement.rows(session, values | {"keys": keys})
+    if not rows:
+        return Recipients()
+    first = rows[0]  # All rows have the same tenant.
+    found = Recipients(tenant_limit=first.tenant_limit, now=first.now + clock_offset(session))
+    found.quotas = TenantQuotas(first.quota_limits, first.quota_usage)
+    for row in rows:
+        found.ids[row.name] = row.principal_id
+        found.limits[row.principal_id] = get_inbox_limit(session, row.max_pending)
+        projects = found.projects.setdefault(row.principal_id, set())
+        if row.scope is not None:
+            projects.add(slug_by_scope[row.scope])
     return found
+
+
+def _parse_address(address: str | bytes) -> str | bytes:
+    """Return the raw id for a public id, and any other address unchanged."""
+    return address if isinstance(address, bytes) else decode_id(Prefix.AGENT, address) or address
 
 
 def check_recipients(
     session: Session, producer: Principal, publications: Sequence[Publication]
 ) -> Recipients:
     """Look up and check the recipients and `reply_to` agents. Raises RecipientRefused."""
-    agent_ids = {r for p in publications for r in (*p.recipients, p.reply_to) if r is not None}
-    found = load_recipients(
-        session, producer.tenant_id, agent_ids, {p.project for p in publications}
-    )
+    named = {agent_id for each in publications for agent_id in (*each.recipients, each.reply_to)}
+    slugs = {publication.project for publication in publications}
+    found = load_recipients(session, producer.tenant_id, filter(None, named), slugs)
     found.check(publications)
     return found
 
@@ -143,26 +148,24 @@ def resolve_addresses(
     return load_recipients(session, tenant_id, names, ()).resolve(addresses)
 
 
-def restate_addresses(error: RecipientRefused, agent_ids: Mapping[str, bytes]) -> RecipientRefused:
-    """Return the error with the request's own addresses instead of the ids they resolved to."""
-    refused = set(error.members["recipients"])
-    resolved = {text: encode_id(Prefix.AGENT, raw) for text, raw in agent_ids.items()}
-    given = {text for text, public_id in resolved.items() if public_id in refused}
-    return RecipientRefused(recipients=sorted(given | (refused - set(resolved.values()))))
-
-
 @contextmanager
 def report_addresses_as_given(agent_ids: Mapping[str, bytes]) -> Iterator[None]:
-    """Apply `restate_addresses` to the RecipientRefused errors that the block raises."""
+    """Make the block's RecipientRefused errors name the request's own addresses instead of ids."""
+
+    def restate(error: RestanteError) -> RestanteError:
+        if not isinstance(error, RecipientRefused):
+            return error
+        refused = set(error.members["recipients"])
+        resolved = {text: encode_id(Prefix.AGENT, raw) for text, raw in agent_ids.items()}
+        given = {text for text, public_id in resolved.items() if public_id in refused}
+        return RecipientRefused(recipients=sorted(given | (refused - set(resolved.values()))))
+
     try:
         yield
     except RecipientRefused as error:
-        raise restate_addresses(error, agent_ids) from None
-    except TurnConflict as conflict:
-        conflict.failures = [
-            (part, index, restate_addresses(e, agent_ids) if isinstance(e, RecipientRefused) else e)
-            for part, index, e in conflict.failures
-        ]
+        raise restate(error) from None
+    except TurnConflict as turn:
+        turn.failures = [(part, index, restate(error)) for part, index, error in turn.failures]
         raise
 
 

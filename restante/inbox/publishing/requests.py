@@ -6,25 +6,28 @@ the recipients, lock the inboxes, insert the events and store the results under 
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from sqlalchemy.orm import Session
 
-from restante.errors import RecipientRefused, RestanteError
-from restante.inbox.publishing import capacity, idempotency
+from restante.errors import RestanteError
+from restante.inbox.publishing import idempotency
 from restante.inbox.publishing.append import LockedInboxRow, lock_inboxes
+from restante.inbox.publishing.capacity import Capacity
 from restante.inbox.publishing.growth import measure_growth
-from restante.inbox.publishing.idempotency import RequestKey
+from restante.inbox.publishing.idempotency import KeyedResult, RequestKey, StoredResults
 from restante.inbox.publishing.prepare import EventBatch, build_batch, check_publications
 from restante.inbox.publishing.publication import Publication, serialize_published
 from restante.inbox.publishing.publish import write_batches
-from restante.inbox.publishing.recipients import Recipients, load_recipients, restate_addresses
+from restante.inbox.publishing.recipients import (
+    Recipients,
+    load_recipients,
+    report_addresses_as_given,
+)
 from restante.permissions.principal import Principal
 from restante.storage.group_commit import Postponed, RunSeparately
-from restante.storage.tables.stats import ALL_PROJECTS_ID
 from restante.storage.transaction import may_wait
 
 
@@ -53,7 +56,16 @@ class PublishResult(NamedTuple):
     replayed: bool = False
 
 
+class _ValidRequest(NamedTuple):
+    """A request whose events are ready to be written, with its position in the group."""
+
+    position: int
+    key: RequestKey | None
+    batch: EventBatch
+
+
 PublishOutcome = PublishResult | RestanteError | Postponed
+Inboxes = Mapping[bytes, LockedInboxRow]
 
 
 def publish_requests(session: Session, requests: Sequence[PublishRequest]) -> list[PublishOutcome]:
@@ -66,111 +78,106 @@ def publish_requests(session: Session, requests: Sequence[PublishRequest]) -> li
         InboxFull: An inbox or a tenant has no room for the events of all requests together.
         RunSeparately: Two of the requests have the same idempotency key.
     """
-    stored = idempotency.find_stored(session, [r.key for r in requests if r.key is not None])
-    recipients = _load_recipients(session, requests)
     outcomes: dict[int, PublishOutcome] = {}
-    batches: dict[int, EventBatch] = {}
-    for index, request in enumerate(requests):
-        try:
-            prepared = _prepare(session, request, recipients[request.producer.tenant_id], stored)
-        except RestanteError as error:
-            outcomes[index] = error
-            continue
-        if isinstance(prepared, EventBatch):
-            batches[index] = prepared
-        else:
-            outcomes[index] = prepared
-    keys = {i: key for i in batches if (key := requests[i].key) is not None}
-    _require_distinct([key[:2] for key in keys.values()])
-    _require_distinct([row[:3] for batch in batches.values() for row in batch.key_rows])
+    valid: list[_ValidRequest] = []
+    stored = idempotency.find_stored(session, [request.key for request in requests if request.key])
+    recipients = _load_recipients(session, requests)
+    for position, request in enumerate(requests):
+        match _prepare(session, request, recipients[request.producer.tenant_id], stored):
+            case EventBatch() as batch:
+                valid.append(_ValidRequest(position, request.key, batch))
+            case outcome:
+                outcomes[position] = outcome
+    _require_distinct_keys(valid)
 
-    waits = may_wait(session)
-    if waits:  # Reserve the keys, so that a repeat gets 409 instead of waiting too.
-        idempotency.reserve(session, list(keys.values()))
-    recipient_ids = {event.recipient_id for batch in batches.values() for event in batch.events}
-    inboxes = lock_inboxes(session, recipient_ids, skip_locked=not waits) if recipient_ids else {}
-    if not waits:
-        outcomes |= _postpone(session, batches, inboxes)
-        batches = {index: batch for index, batch in batches.items() if index not in outcomes}
-    if batches:
-        write_batches(session, list(batches.values()), inboxes)
-
-    results = []
-    for index, batch in batches.items():
-        outcomes[index] = result = PublishResult(serialize_published(batch.published))
-        if index in keys:
-            last_available_at = max([e.available_at for e in batch.events], default=batch.now)
-            results.append((keys[index], result.events, batch.now, last_available_at))
-    idempotency.store_results(session, results, reserved=waits)
-    return [outcomes[index] for index in range(len(requests))]
+    inboxes = _lock(session, valid)
+    outcomes |= _postpone_slow_requests(session, valid, inboxes)
+    if ready := [request for request in valid if request.position not in outcomes]:
+        outcomes |= _write(session, ready, inboxes)
+    return [outcomes[position] for position in range(len(requests))]
 
 
 def _load_recipients(
     session: Session, requests: Sequence[PublishRequest]
 ) -> dict[bytes, Recipients]:
     """Look up the agents that the requests address, by tenant id."""
-    addresses: dict[bytes, set[str]] = defaultdict(set)
-    slugs: dict[bytes, set[str]] = defaultdict(set)
-    for request in requests:
-        addresses[request.producer.tenant_id].update(request.addresses)
-        slugs[request.producer.tenant_id].update(request.slugs)
-    return {t: load_recipients(session, t, addresses[t], slugs[t]) for t in addresses}
+    found = {}
+    for tenant_id in {request.producer.tenant_id for request in requests}:
+        own = [request for request in requests if request.producer.tenant_id == tenant_id]
+        addresses = {address for request in own for address in request.addresses}
+        slugs = {slug for request in own for slug in request.slugs}
+        found[tenant_id] = load_recipients(session, tenant_id, addresses, slugs)
+    return found
 
 
 def _prepare(
-    session: Session,
-    request: PublishRequest,
-    recipients: Recipients,
-    stored: idempotency.StoredResults,
-) -> EventBatch | PublishResult:
-    """Validate a request and build its events, or return the stored result of a repeat."""
+    session: Session, request: PublishRequest, recipients: Recipients, stored: StoredResults
+) -> EventBatch | PublishResult | RestanteError:
+    """Build a request's events. Return the stored result for a repeat, or the error if it is invalid."""
     agent_ids = recipients.resolve(request.addresses)
-    publications = request.build(agent_ids)
-    if request.key is not None and (events := idempotency.replay(stored, request.key)) is not None:
-        return PublishResult(events, replayed=True)
-    check_publications(request.producer, publications)
     try:
-        recipients.check(publications)
-    except RecipientRefused as error:
-        raise restate_addresses(error, agent_ids) from None
-    batch = build_batch(session, request.producer, publications, recipients)
-    measure_growth(batch).check(session)
+        publications = request.build(agent_ids)
+        if request.key and (events := idempotency.replay(stored, request.key)) is not None:
+            return PublishResult(events, replayed=True)
+        check_publications(request.producer, publications)
+        with report_addresses_as_given(agent_ids):
+            recipients.check(publications)
+        batch = build_batch(session, request.producer, publications, recipients)
+        measure_growth(batch).check(session)
+    except RestanteError as error:
+        return error
     return batch
 
 
-def _require_distinct(keys: Sequence[tuple[bytes, ...]]) -> None:
-    if len(set(keys)) < len(keys):
+def _require_distinct_keys(requests: Sequence[_ValidRequest]) -> None:
+    """Raise RunSeparately if one request must see the result of another, whose key it repeats."""
+    rows = [row for request in requests for row in request.batch.key_rows]
+    publication_keys = [(row.producer_id, row.recipient_id, row.key_hash) for row in rows]
+    request_keys = [(key.principal_id, key.key_hash) for _, key, _ in requests if key]
+    if any(len(set(keys)) < len(keys) for keys in (publication_keys, request_keys)):
         raise RunSeparately
 
 
-def _postpone(
-    session: Session, batches: Mapping[int, EventBatch], inboxes: Mapping[bytes, LockedInboxRow]
-) -> dict[int, Postponed]:
-    """Find the batches that would hold up the group.
+def _lock(session: Session, requests: Sequence[_ValidRequest]) -> Inboxes:
+    """Lock the recipients' inboxes. A transaction that may not wait gets only those that are free."""
+    waits = may_wait(session)
+    if waits:  # Reserve the keys, so that a repeat gets 409 instead of waiting too.
+        idempotency.reserve(session, [request.key for request in requests if request.key])
+    recipient_ids = {event.recipient_id for request in requests for event in request.batch.events}
+    return lock_inboxes(session, recipient_ids, skip_locked=not waits) if recipient_ids else {}
 
-    Such a batch has an inbox that is locked, an inbox or a tenant that must be counted because it
+
+def _postpone_slow_requests(
+    session: Session, requests: Sequence[_ValidRequest], inboxes: Inboxes
+) -> dict[int, Postponed]:
+    """Postpone the requests that would hold up a group that may not wait, by position.
+
+    Such a request has an inbox that is locked, an inbox or a tenant that must be counted because it
     may be full, or it supersedes events, which other transactions may have locked.
     """
-    postponed = {}
-    # By inbox id and project id, or by tenant id and ALL_PROJECTS_ID. A locked inbox has no room.
-    room: dict[tuple[bytes, bytes], int] = {}
-    for index, batch in batches.items():
-        needed = Counter([(event.recipient_id, event.project_id) for event in batch.events])
-        for r, project_id in needed.keys() - room.keys():
-            if r in inboxes:
-                bound = capacity.get_pending_bound(session, inboxes[r], project_id, batch.now)
-                room[r, project_id] = batch.recipients.limits[r] - bound
-        tenant_id, limit = batch.tenant_id, batch.recipients.tenant_limit
-        if limit is not None and batch.events:
-            needed[tenant_id, ALL_PROJECTS_ID] = len(batch.events)
-            if (tenant_id, ALL_PROJECTS_ID) not in room:
-                room[tenant_id, ALL_PROJECTS_ID] = capacity.estimate_tenant_room(
-                    session, tenant_id, limit, batch.now
-                )
-        blocking = [key[0] for key, count in needed.items() if count > room.get(key, 0)]
-        blocking += [event.recipient_id for event in batch.events if event.supersedes]
-        if blocking:
-            postponed[index] = Postponed(blocking[0])
-        else:
-            room |= {key: room[key] - count for key, count in needed.items()}
-    return postponed
+    if may_wait(session) or not requests:
+        return {}
+    capacity = Capacity(session, inboxes, max(request.batch.now for request in requests))
+    slow = {}
+    for position, _, batch in requests:
+        blocked = (new for new in batch.events if new.supersedes or new.recipient_id not in inboxes)
+        if event := next(blocked, None):
+            slow[position] = Postponed(event.recipient_id)
+        elif possibly_full := capacity.reserve_without_counting(batch):
+            slow[position] = Postponed(possibly_full.owner_id)
+    return slow
+
+
+def _write(
+    session: Session, requests: Sequence[_ValidRequest], inboxes: Inboxes
+) -> dict[int, PublishResult]:
+    """Write the events, and store each request's result under its key."""
+    write_batches(session, [request.batch for request in requests], inboxes)
+    results, keyed = {}, []
+    for position, key, batch in requests:
+        results[position] = result = PublishResult(serialize_published(batch.published))
+        if key is not None:
+            latest_at = max([event.available_at for event in batch.events], default=batch.now)
+            keyed.append(KeyedResult(key, result.events, batch.now, latest_at))
+    idempotency.store_results(session, keyed, reserved=may_wait(session))
+    return results

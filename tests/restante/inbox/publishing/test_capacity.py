@@ -219,3 +219,9 @@ def test_routing_skips_an_agent_only_in_its_full_project(mail: Mailbox, tenant: 
             tried=(),
         )
         assert [candidate.why for candidate in mail.run(find)] == [why]
+
+
+def test_tenant_limit_covers_all_projects_together(mail: Mailbox) -> None:
+    limit_to(mail, "tenant", 2)
+    mail.publish_many(mail.publication(project=project) for project in "pq")
+    assert assert_inbox_full(mail) == {"recipients": [], "tenant_max_pending": 2}
