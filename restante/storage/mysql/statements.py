@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
-from functools import partial
+from functools import cache, partial
 from typing import Any, Generic, TypeVar, overload
 
 from sqlalchemy import (
@@ -217,9 +217,19 @@ class CompiledStatement(Generic[RowT_co]):
         return text
 
 
+@cache
+def _split_at_where(template: str) -> tuple[str, str]:
+    """Return the SQL before and after the last WHERE. Raise ValueError if it cannot be merged."""
+    head, _, where = template.rpartition("WHERE ")
+    is_in_subquery = where.count(")") > where.count("(")
+    if not head or is_in_subquery or re.search(r"\b(SELECT|BY|LIMIT|FOR|LOCK)\b", where):
+        raise ValueError(f"Merging needs a final WHERE clause without a subquery: {template}")
+    return head, where
+
+
 def _merge(template: str, sets: Sequence[Mapping[str, str]]) -> str:
     """Fill a template that ends with its WHERE clause with several sets of SQL literals."""
-    head, _, where = template.rpartition("WHERE ")
+    head, where = _split_at_where(template)
     conditions = [where % texts for texts in sets]
     merged = dict(sets[0])
     for name, first in sets[0].items():
