@@ -1,4 +1,4 @@
-"""Let an administrator move an open assignment to another agent.
+"""Let an administrator move an open assignment to another agent, or cancel it.
 
 The administrator names the agent, or the assignment's policy chooses one. The current event ends in
 the same transaction. A quarantined event stays in quarantine and is marked as superseded.
@@ -18,7 +18,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
-from restante.coordination.assignments import AssignmentRow, AssignmentState
+from restante.coordination.assignments import AssignmentRow, AssignmentState, cancel_unchecked
 from restante.coordination.rerouting import (
     choose_next_candidate,
     get_project_slug,
@@ -159,16 +159,40 @@ def reassign(
     return event_id
 
 
+def cancel_assignment(
+    session: Session, administrator: Administrator, assignment_id: bytes | None, reason: str
+) -> bool:
+    """Cancel an assignment and audit it.
+
+    Returns:
+        True if the assignment has ended. False if its holder was asked to stop, in which case an
+        ack still completes it.
+
+    Raises:
+        NotFound: The tenant has no such assignment.
+        EventFinal: The assignment has already ended.
+    """
+    administrator.require(Permission.EVENTS_CANCEL)
+    row = _find_assignment(session, administrator, assignment_id)
+    actor = administrator.audit.actor
+    has_ended = cancel_unchecked(session, row, by=actor.id or actor.kind, reason=reason)
+    target = encode_id(Prefix.ASSIGNMENT, row.assignment_id)
+    entry = AuditEntry(
+        administrator.tenant_id, administrator.audit, Action.EVENT_CANCEL, target, reason=reason
+    )
+    record(session, entry)
+    return has_ended
+
+
 def _require_permissions(administrator: Administrator) -> None:
     """Require both permissions, because reassigning cancels one event and publishes another."""
     administrator.require(Permission.ASSIGNMENTS_REASSIGN)
     administrator.require(Permission.EVENTS_CANCEL)
 
 
-def _find_open_assignment(
+def _find_assignment(
     session: Session, administrator: Administrator, assignment_id: bytes | None
 ) -> AssignmentRow:
-    """Return the tenant's assignment if it can still be reassigned."""
     query = select(assignment).where(
         assignment.c.tenant_id == administrator.tenant_id,
         assignment.c.assignment_id == assignment_id,
@@ -176,6 +200,14 @@ def _find_open_assignment(
     row = session.connection().execute(query).first()
     if row is None:
         raise NotFound
+    return row
+
+
+def _find_open_assignment(
+    session: Session, administrator: Administrator, assignment_id: bytes | None
+) -> AssignmentRow:
+    """Return the tenant's assignment if it can still be reassigned."""
+    row = _find_assignment(session, administrator, assignment_id)
     if row.state not in OPEN_STATES:
         raise EventFinal(
             f"The assignment cannot be reassigned, because its state is already {row.state}. "

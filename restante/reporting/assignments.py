@@ -1,4 +1,4 @@
-"""List, inspect and cancel a tenant's assignments as an administrator."""
+"""List and inspect a tenant's assignments as an administrator."""
 
 from __future__ import annotations
 
@@ -12,9 +12,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
-from restante.coordination.assignments import AssignmentState, cancel_unchecked
+from restante.coordination.assignments import AssignmentState
 from restante.coordination.routing import list_decisions
 from restante.errors import NotFound
 from restante.inbox import rows
@@ -183,31 +181,6 @@ def read_assignment(
             for event_row in event_rows.all()
         ],
     )
-
-
-def cancel_assignment(
-    session: Session, administrator: Administrator, assignment_id: bytes | None, reason: str
-) -> bool:
-    """Cancel an assignment and audit it.
-
-    Returns:
-        True if the assignment has ended. False if its holder was asked to stop, in which case an
-        ack still completes it.
-
-    Raises:
-        NotFound: The tenant has no such assignment.
-        EventFinal: The assignment has already ended.
-    """
-    administrator.require(Permission.EVENTS_CANCEL)
-    row = _find(session, administrator, assignment_id)
-    actor = administrator.audit.actor
-    has_ended = cancel_unchecked(session, row, by=actor.id or actor.kind, reason=reason)
-    target = encode_id(Prefix.ASSIGNMENT, row.assignment_id)
-    entry = AuditEntry(
-        administrator.tenant_id, administrator.audit, Action.EVENT_CANCEL, target, reason=reason
-    )
-    record(session, entry)
-    return has_ended
 
 
 def _find(session: Session, administrator: Administrator, assignment_id: bytes | None) -> Any:

@@ -22,7 +22,7 @@ from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names, find_agent_id_by_name
 from restante.coordination.assignments import AssignmentState
-from restante.coordination.reassign import OPEN_STATES, preview_reassignment
+from restante.coordination.reassign import OPEN_STATES, cancel_assignment, preview_reassignment
 from restante.coordination.reassign import reassign as reassign_assignment
 from restante.errors import EventFinal, ValidationFailed
 from restante.inbox.publishing.reachability import get_reachability
@@ -30,7 +30,6 @@ from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.assignments import (
     STATE_ORDER,
-    cancel_assignment,
     list_assignments,
     read_assignment,
 )
