@@ -20,7 +20,7 @@ from blueprints.api.body_limits import SMALL_BODY_BYTES
 from blueprints.api.call import REQUEST_ID_HEADER, request_id
 from blueprints.api.endpoint import LATENCY_START_KEY
 from blueprints.mcp import endpoint as mcp
-from blueprints.producers import a2a_push, coordination, publish, webhooks
+from blueprints.producers import a2a_push, coordination, publish, sources
 from blueprints.public import health, home, manual, openapi, reference
 from blueprints.public import problems as problem_pages
 from blueprints.public.static_files import serve_static
@@ -34,7 +34,7 @@ from restante_server.serving.forwarded import ForwardedMiddleware
 BLUEPRINTS = (
     agents,
     publish.blueprint,
-    webhooks.blueprint,
+    sources.blueprint,
     a2a_push.blueprint,
     coordination,
     admin,

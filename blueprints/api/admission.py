@@ -26,7 +26,7 @@ from restante_server.fairness.semaphore import ANONYMOUS, Owner
 
 T = TypeVar("T")
 
-LANES = {"webhooks.receive_webhook": LaneKind.SOURCE} | {
+LANES = {"sources.receive_webhook": LaneKind.SOURCE} | {
     f"agents.{name}": LaneKind.SETTLE
     for name in ("ack_event", "release_event", "reject_event", "renew_event", "settle_events")
 }

@@ -37,7 +37,7 @@ from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 from restante_server.fairness.semaphore import Owner
 
-blueprint = Blueprint("webhooks", __name__)
+blueprint = Blueprint("sources", __name__)
 
 _CAUSES: dict[type[RestanteError], Outcome] = {
     WebhookSignatureInvalid: Outcome.BAD_SIGNATURE,
