@@ -31,7 +31,7 @@ from restante.inbox.leasing.settle import (
 )
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
-from restante.inbox.read import InboxPage, ReadRequest, read_event, read_page
+from restante.inbox.read import ReadRequest, ReadResult, read_event, read_page
 from restante.inbox.read_marks import write_marks
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, PrincipalKind, Project
@@ -284,7 +284,7 @@ class Mailbox:
                 return moved
         raise AssertionError("retention does not come to an end")
 
-    def page(self, *slugs: str, **fields: Any) -> InboxPage:
+    def page(self, *slugs: str, **fields: Any) -> ReadResult:
         covered = self.agent.require_any(ScopeAction.READ)
         projects = tuple(p for p in covered if not slugs or p.slug in slugs)
         request = ReadRequest(projects=projects, **fields)

@@ -58,7 +58,7 @@ class ReadRequest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InboxPage:
+class ReadResult:
     """A page of an inbox.
 
     Attributes:
@@ -78,7 +78,7 @@ class InboxPage:
     cursor_marks: list[Mark]
 
 
-def read_page(session: Session, agent: Principal, request: ReadRequest) -> InboxPage:
+def read_page(session: Session, agent: Principal, request: ReadRequest) -> ReadResult:
     """Return the events after a cursor, in sequence order.
 
     Retention raises the oldest cursor before it removes rows. The cursor is therefore checked again
@@ -107,7 +107,7 @@ def read_page(session: Session, agent: Principal, request: ReadRequest) -> Inbox
     marks = mark(cursor)
     if request.open_only:
         marks = mark(after) + (mark(cursor, open_only=True) if events else [])
-    return InboxPage(
+    return ReadResult(
         events=events,
         next_cursor=cursor,
         has_more=has_more,

@@ -404,7 +404,7 @@ class InboxSort(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class InboxPage:
+class InboxOverviewPage:
     """A page of inboxes. `slot_at` is the half hour of the sample used for sorting, if any."""
 
     lines: Sequence[InboxOverview]
@@ -423,7 +423,7 @@ def list_inboxes(
     project: str = "",
     sort_by: InboxSort = InboxSort.NAME,
     reverse: bool = False,
-) -> InboxPage:
+) -> InboxOverviewPage:
     """Return a page of the tenant's inboxes.
 
     Names sort from A to Z. Other columns put the largest count, the longest wait or the most
@@ -435,7 +435,7 @@ def list_inboxes(
     administrator.require(Permission.EVENTS_READ)
     tenant_id, now = administrator.tenant_id, database_now(session)
     if project and project not in load_projects(session, tenant_id):
-        return InboxPage([], None, None)
+        return InboxOverviewPage([], None, None)
     listed = (category or "", name_part, project, sort_by, str(reverse))
     token_scope = ("inboxes", tenant_id.hex(), *listed)
     position = pagination.decode(session, token_scope, token)
@@ -463,7 +463,7 @@ def list_inboxes(
     page, next_token = pagination.paginate(session, token_scope, rows, limit, _token_position)
     sampled = load_fresh_depths(session, tenant_id, [row.principal_id for row in page], now)
     overviews = [load_inbox_overview(session, client_from_row(row), now, sampled) for row in page]
-    return InboxPage(overviews, next_token, latest_slot(session, tenant_id))
+    return InboxOverviewPage(overviews, next_token, latest_slot(session, tenant_id))
 
 
 def load_granted_projects(

@@ -21,7 +21,7 @@ from restante.inbox.leasing.claim import ClaimRequest, claim
 from restante.inbox.leasing.settle import Settlement, SettleResult, settle_one
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
-from restante.inbox.read import InboxPage, ReadRequest, read_event, read_page
+from restante.inbox.read import ReadRequest, ReadResult, read_event, read_page
 from restante.notifications.registry import count_live_nodes
 from restante.operations import copy
 from restante.permissions.principal import Principal, PrincipalKind
@@ -86,7 +86,7 @@ class SandboxInbox:
         """Ack or release an event and return the result. Raises `StaleClaim` if the lease was lost."""
         return self.run(lambda session: settle_one(session, self.agent, settlement))
 
-    def read_page(self, after: int, limit: int) -> InboxPage:
+    def read_page(self, after: int, limit: int) -> ReadResult:
         """Read the page of events after a cursor."""
         projects = self.agent.require_any(ScopeAction.READ)
         request = ReadRequest(projects=projects, after_cursor=after, limit=limit)

@@ -24,7 +24,7 @@ def old(mail: Mailbox) -> Mailbox:
     return mail
 
 
-def sequences(page: read.InboxPage) -> list[int]:
+def sequences(page: read.ReadResult) -> list[int]:
     return [orjson.loads(e)["sequence_number"] for e in page.events]
 
 

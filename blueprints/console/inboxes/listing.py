@@ -40,7 +40,7 @@ from restante.reporting.inboxes import (
     LIVE_COUNT_CAP,
     NEARLY_FULL,
     InboxCategory,
-    InboxPage,
+    InboxOverviewPage,
     InboxSort,
     list_inboxes,
     load_granted_projects,
@@ -76,7 +76,7 @@ DEFAULT_SORT = InboxSort.PENDING
 def index(session: Session) -> Response:
     """List one page of inboxes, filtered and sorted by the query string."""
     admin, query = current_user.admin, parse_inbox_query(request.args)
-    page = InboxPage([], None, None)
+    page = InboxOverviewPage([], None, None)
     if not query.errors:
         page = query.load_page(session, limit=INBOXES_PER_PAGE, token=request.args.get("page"))
     ids = [inbox.agent.id for inbox in page.lines]
@@ -244,7 +244,7 @@ class InboxQuery:
         sort = "" if self.sort is DEFAULT_SORT else self.sort
         return {"sort": sort, "order": "back" if self.reverse else ""}
 
-    def load_page(self, session: Session, *, limit: int, token: str | None) -> InboxPage:
+    def load_page(self, session: Session, *, limit: int, token: str | None) -> InboxOverviewPage:
         """Return one page of the matching inboxes."""
         return list_inboxes(
             session,

@@ -15,7 +15,7 @@ from restante.reporting.alerts import (
     list_nearly_full_inboxes,
     load_alerts,
 )
-from restante.reporting.inboxes import InboxCategory, InboxPage, InboxSort, list_inboxes
+from restante.reporting.inboxes import InboxCategory, InboxOverviewPage, InboxSort, list_inboxes
 from restante.stats.inbox_history import (
     SLOT,
     SLOTS,
@@ -34,12 +34,12 @@ from tests.restante.reporting.test_inbox_list import operator
 from tests.support.databases import TestDatabase
 
 
-def table(mail: Mailbox, **asked) -> InboxPage:
+def table(mail: Mailbox, **asked) -> InboxOverviewPage:
     who = operator(mail.tenant.id)
     return mail.run(lambda s: list_inboxes(s, who, **{"limit": 100} | asked))
 
 
-def ids(page: InboxPage) -> list[bytes]:
+def ids(page: InboxOverviewPage) -> list[bytes]:
     return [line.agent.id for line in page.lines]
 
 
