@@ -141,29 +141,32 @@ class _EventBuilder:
         envelope, options = self._get_envelope(publication, hops), publication.options(parent_id)
         key_hash, supersedes = publication.key_hash(), publication.supersedes_hash(self.producer)
         max_attempts = publication.max_attempts or context(self.session).limits.max_attempts
+        claim_only = publication.type == provenance.WORK_ASSIGNMENT
+        has_task = publication.type == provenance.A2A_REQUEST
+        quarantined = loop is not None
         events = []
         for payload, recipient_id in product(publication.payloads, publication.recipients):
             if recipient_id in existing:
                 batch.published.append(existing[recipient_id])
                 continue
             published = Published(next(self.event_ids), recipient_id, state)
-            event = NewEvent(
-                event_id=published.event_id,
-                recipient_id=recipient_id,
-                project_id=project.id,
-                rank=-publication.priority,
-                max_attempts=max_attempts,
-                key_hash=key_hash,
-                available_at=available_at,
-                expires_at=expires_at,
-                envelope=envelope,
-                options=options,
-                payload=payload,
-                published=published,
-                supersedes=supersedes,
-                claim_only=publication.type == provenance.WORK_ASSIGNMENT,
-                quarantined=loop is not None,
-                has_task=publication.type == provenance.A2A_REQUEST,
+            event = NewEvent(  # Keyword arguments would take twice as long.
+                published.event_id,
+                recipient_id,
+                project.id,
+                -publication.priority,
+                max_attempts,
+                key_hash,
+                available_at,
+                expires_at,
+                envelope,
+                options,
+                payload,
+                published,
+                supersedes,
+                claim_only,
+                quarantined,
+                has_task,
             )
             batch.published.append(published)
             events.append(event)
