@@ -260,7 +260,7 @@ async def test_waiting_call_blocks_nothing_and_can_be_cancelled(
     assert not count_with(network.answered, b'"wait"')
 
 
-async def test_lease_of_a_cancelled_claim_is_released_at_exit(
+async def test_lease_of_a_cancelled_claim_is_released_at_once(
     connect: Callable[..., Any], network: Network, alice: Caller
 ) -> None:
     alice.publish(alice)
@@ -270,10 +270,10 @@ async def test_lease_of_a_cancelled_claim_is_released_at_exit(
         await until(lambda: count_with(network.attempted, b'"claim"'), "the claim is sent")
         harness.cancel(claim)
         network.resume.set()
-        await until(lambda: count_with(network.answered, b'"claim"'), "the claim is answered")
+        await until(lambda: count_with(network.answered, b'"release":'), "the event is released")
         await harness.request("ping")
         assert harness.find("id", claim) is None
-    assert [event["attempts"] for event in alice.claim()] == [1]
+        assert [event["attempts"] for event in alice.claim()] == [1]
 
 
 async def test_exit_does_not_wait_for_a_claim_and_leaves_it_to_the_watchdog(

@@ -86,6 +86,15 @@ class LeaseKeeper:
         for event_id, generation in map(_parse_handle, report.get("ended", ())):
             self._forget(event_id, generation)
 
+    async def release(self, handles: Sequence[str]) -> None:
+        """Release leases that the MCP client never received, without counting an attempt."""
+        releases = {
+            event_id: Settlement(event_id, generation, Release())
+            for event_id, generation in map(_parse_handle, handles)
+        }
+        if releases:
+            await self._settle(self._client, releases)
+
     async def run(self) -> None:
         """Renew leases and release idle ones until cancelled."""
         # No retries and a short timeout: a request that hangs must leave time for the next one.

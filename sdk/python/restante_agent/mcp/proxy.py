@@ -109,7 +109,7 @@ class Proxy:
             running.cancel()
 
     async def _serve(self, message: Message, scope: anyio.CancelScope) -> None:
-        # A cancelled claim runs to its end, because only its result names the leases to renew.
+        # A cancelled claim runs to its end, because only its result names the leases to release.
         with nullcontext() if message.tool == "claim" else scope:
             try:
                 response = await self._forward(message)
@@ -119,15 +119,16 @@ class Proxy:
             del self._running[message.id]
         if not scope.cancel_called:
             await self._write(response)
+        elif message.tool == "claim":
+            await self._leases.release(_get_lease_report(json.loads(response)).get("held", ()))
 
     async def _forward(self, message: Message) -> bytes:
         if message.tool is not None:
             await self._leases.recover()
         async with self._leases.claiming() if message.tool == "claim" else nullcontext():
             text, response = await self._post(message)
-            result = _as_object(response.get("result"))
-            report = _as_object(result.get("_meta")).get("restante/leases", {})
-            self._leases.update(message.tool, report)
+            self._leases.update(message.tool, _get_lease_report(response))
+        result = _as_object(response.get("result"))
         if result.get("isError"):  # A scope may be missing, and be granted before the next call.
             self._client.forget_tokens()
         self._catalog.save(result)
@@ -189,6 +190,11 @@ class Proxy:
             else:
                 self._offline = False
                 await self._write(_encode(method="notifications/tools/list_changed"))
+
+
+def _get_lease_report(response: dict[str, Any]) -> dict[str, Any]:
+    meta = _as_object(_as_object(response.get("result")).get("_meta"))
+    return _as_object(meta.get("restante/leases"))
 
 
 def _as_object(value: object) -> dict[str, Any]:
