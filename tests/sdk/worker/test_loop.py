@@ -135,6 +135,7 @@ def test_cancel_request_stops_the_handler_and_releases_the_event(
             "pending",
             ("upstream", "down", "none"),
         ),
+        (Failure("upstream", "down"), "pending", ("upstream", "down", "failed")),
         ("text", "completed", None),
     ],
 )

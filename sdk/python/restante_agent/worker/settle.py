@@ -159,6 +159,8 @@ def action_for_result(delivery: Delivery, result: object) -> Action | None:
         return _make_reject(_to_text(result.reason) or "The handler rejected the event.")
     if isinstance(result, Release):
         return _make_release(result.delay_seconds, result.error)
+    if isinstance(result, Failure):
+        return _make_release(None, result)
     return _make_ack(delivery.event.event_id, result.result if isinstance(result, Ack) else result)
 
 
@@ -243,7 +245,7 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
     if len(endings) + (turn.ack is not None) > 1:
         return _fail_invalid_action("A turn must have only one of ack, release and reject.")
     has_wrong_type = not all(isinstance(ending, Release | Reject) for ending in endings)
-    if has_wrong_type or isinstance(turn.ack, Release | Reject | Turn):
+    if has_wrong_type or isinstance(turn.ack, Release | Reject | Turn | Failure):
         return _fail_invalid_action("A turn must end with a result, an Ack, a Release or a Reject.")
     ending = endings[0] if endings else Ack() if turn.ack is None else turn.ack
     action = action_for_result(delivery, ending)
