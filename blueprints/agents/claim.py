@@ -54,13 +54,15 @@ from restante_server.extensions import app_state
 
 _MAX_EVENTS = 1_000
 _QUOTA_POLL_MS = 1_000
+_LOCKED_RECHECK_SECONDS = 1.0
+"""When a long poll tries locked events again. No notification comes if their lock simply ends."""
 _SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
 _RESULTS_KEY = "restante.settle_results"
 """The WSGI environ key for the time and results of the settlements that a long poll has committed."""
 
 
 class ClaimRequest(SettleRequest):
-    """A request to claim up to `limit` events, optionally after settling earlier ones."""
+    """A request to claim events, optionally after settling earlier ones."""
 
     limit: Limit = 10
     prefetch: int = Field(
@@ -188,6 +190,7 @@ class ReleaseClaimsResponse(ResponseModel):
             "claim_id": schemas.CLAIM_ID,
             "wait_seconds": 20,
         },
+        "with prefetching": {"limit": 1, "prefetch": 20},
         "after an ack": {
             "ack": [{"event_id": schemas.OTHER_EVENT_ID, "claim_generation": 1}],
             "limit": 1,
@@ -242,10 +245,11 @@ def claim_events(call: ApiRequest) -> ApiResponse:
         count_cap=1 if items else COUNT_CAP,
     )
     started_at, refusal = monotonic(), call.caller.find_claim_refusal()
+    is_abandoned = body.wait_seconds > 0 and call.is_client_gone()
     results, result = settle_then_claim(
         call,
         () if _RESULTS_KEY in environ else items,
-        None if call.settle_only or refusal else request,
+        None if call.settle_only or refusal or is_abandoned else request,
     )
     if refusal and not items:  # The transaction has confirmed that the refusal is up to date.
         raise refusal
@@ -257,14 +261,17 @@ def claim_events(call: ApiRequest) -> ApiResponse:
             result.error.members["results"] = results
         raise result.error
     if result is None:
-        unclaimed = {"events": [], "claim_id": body.claim_id or uuid4().hex, "claimable": 0}
-        return ApiResponse(
-            {**unclaimed, "next_poll_ms": _QUOTA_POLL_MS, "results": results, "reason": "quota"}
+        result = ClaimResult(
+            claim_id=body.claim_id or uuid4().hex,
+            next_poll_ms=_QUOTA_POLL_MS,
+            reason=None if is_abandoned else "quota",
         )
     content = _serialize_claim(result)
     if not _SETTLEMENT_FIELDS.isdisjoint(body.model_fields_set):
         content["results"] = results
-    return ApiResponse(content, empty=not (result.events or result.spent or result.reason))
+    empty = not (result.events or result.spent or result.reason or is_abandoned)
+    recheck_seconds = _LOCKED_RECHECK_SECONDS if result.claimable else None
+    return ApiResponse(content, empty=empty, recheck_seconds=recheck_seconds)
 
 
 def _serialize_claim(result: ClaimResult) -> dict[str, Any]:

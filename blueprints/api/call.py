@@ -20,6 +20,7 @@ from werkzeug.exceptions import BadRequest, HTTPException, RequestEntityTooLarge
 
 from blueprints.api.admission import read_admitted
 from blueprints.api.body_limits import SMALL_BODY_BYTES
+from blueprints.api.stream_socket import StreamSocket
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Caller
@@ -88,6 +89,11 @@ class ApiRequest:
         """The agent or service that sent the request, with its permissions."""
         return self.caller.principal
 
+    def is_client_gone(self) -> bool:
+        """Return whether the client has disconnected, and so cannot get the response."""
+        connection = self.http_request.environ.get("gunicorn.socket")
+        return connection is not None and StreamSocket(connection).is_gone()
+
     def event_id(self) -> bytes:
         """Return the event id from the path. Raises NotFound if it is malformed."""
         raw = decode_id(Prefix.EVENT, self.path["event_id"])
@@ -103,7 +109,7 @@ class ApiResponse:
     Attributes:
         content: A value for orjson to serialize, or bytes to send unchanged.
         empty: Whether there was nothing to return, so that a long poll keeps waiting.
-        recheck_seconds: When a request that waits for an outcome runs again at the latest.
+        recheck_seconds: When a waiting request runs again at the latest.
     """
 
     content: Any

@@ -430,6 +430,7 @@ def long_poll(
 
     Between attempts the request waits for a notification, without a database connection or a
     transaction. Each attempt confirms the caller again, which happens at least once per heartbeat.
+    The wait ends without another attempt if the client has disconnected.
 
     Raises:
         Unauthenticated: The credential or a grant was withdrawn during the wait. A lost grant is
@@ -456,11 +457,12 @@ def long_poll(
                 notified = False
                 if project_ids == subscription.project_ids:
                     end_turn()
-                    until = min(deadline, attempted_at + heartbeat_seconds)
+                    pause = min(response.recheck_seconds or heartbeat_seconds, heartbeat_seconds)
+                    until = min(deadline, attempted_at + pause)
                     notified = subscription.wait(until - time.monotonic())
                 else:  # Notifications for a project that the caller has just regained were missed.
                     subscription.project_ids = project_ids
-                if hub.draining or slot.is_released:
+                if hub.draining or slot.is_released or req.is_client_gone():
                     break
                 req.caller.confirmed = False
                 try:

@@ -7,7 +7,6 @@ from contextlib import contextmanager
 from typing import Any
 
 from blueprints.api.call import ApiRequest
-from blueprints.api.stream_socket import StreamSocket
 from restante.auth.authenticator import Caller
 from restante.auth.tenant_limiter import Slot
 from restante.errors import QuotaExceeded
@@ -67,8 +66,7 @@ def hold_request(req: ApiRequest) -> Iterator[Slot]:
         yield environ[_SLOT_KEY]
         return
     with take_slot(req.caller, Quota.HELD_REQUESTS) as slot:
-        if (connection := environ.get("gunicorn.socket")) is not None:
-            slot.is_gone = StreamSocket(connection).is_gone
+        slot.is_gone = req.is_client_gone
         environ[_SLOT_KEY] = slot
         try:
             yield slot

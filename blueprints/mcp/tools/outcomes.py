@@ -17,7 +17,6 @@ from pydantic import Field
 
 from blueprints.api.call import Affects, ApiResponse
 from blueprints.api.endpoint import LATENCY_START_KEY, wait_for_outcome
-from blueprints.api.stream_socket import StreamSocket
 from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, Id, Seconds
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import explain_not_found
@@ -209,8 +208,7 @@ def _count_own_work(context: ToolContext) -> int:
 
 def _dismiss_report(context: ToolContext, project: str, event_id: str, status: str) -> None:
     """Complete the report of an outcome, unless the client has gone and cannot get the result."""
-    connection = context.req.http_request.environ.get("gunicorn.socket")
-    if connection is not None and StreamSocket(connection).is_gone():
+    if context.req.is_client_gone():
         return
     # The result must be returned even if this fails.
     with suppress(InsufficientScope, Overloaded, OutcomeUnknown):

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from sqlalchemy import update
@@ -14,6 +16,7 @@ from werkzeug.test import TestResponse
 
 from blueprints.api import endpoint
 from restante.inbox import read
+from restante.inbox.leasing import claim
 from restante.notifications.hub import Subscription
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import credential, granted_scope
@@ -122,6 +125,56 @@ def test_long_poll_ends_at_its_timeout(
     response = alice.post("A/inbox/claim", {"wait_seconds": 1})
     assert (response.status_code, response.json["events"]) == (200, [])
     assert sum(filter(None, waits)) == pytest.approx(1)
+
+
+@pytest.fixture
+def connection(alice: Caller) -> Iterator[socket.socket]:
+    """Return the client's end of the connection that all of Alice's requests appear to use."""
+    server_side, client_side = socket.socketpair()
+    with server_side, client_side:
+        alice.client.environ_base["gunicorn.socket"] = server_side
+        yield client_side
+
+
+def test_long_poll_only_settles_if_its_client_left_before_it_began(
+    alice: Caller, bob: Caller, connection: socket.socket
+) -> None:
+    bob.publish(alice)
+    ack = {"event_id": alice.claim()[0]["event_id"], "claim_generation": 1}
+    bob.publish(alice)
+    connection.close()
+    response = alice.post("A/inbox/claim", {"ack": [ack], "wait_seconds": 20}).json
+    assert (response["results"][0]["status"], response["events"]) == ("completed", [])
+    assert "reason" not in response
+    assert [event["claim_generation"] for event in alice.claim()] == [1]
+
+
+def test_long_poll_reads_nothing_for_a_client_that_has_left(
+    alice: Caller, bob: Caller, connection: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An event that was read is not escalated."""
+
+    def leave_and_publish(*_: object) -> None:
+        connection.close()
+        bob.publish(alice)
+
+    monkeypatch.setattr(Subscription, "wait", leave_and_publish)
+    assert alice.get("A/inbox?wait_seconds=20").json["events"] == []
+
+
+@pytest.mark.usefixtures("still")
+@pytest.mark.parametrize("settings", [{"heartbeat_seconds": 20}])
+def test_long_poll_soon_retries_an_event_that_another_claim_had_locked(
+    alice: Caller, bob: Caller, waits: list[float | None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lock_next = claim.lock_next
+
+    def skip_all_at_first(*args: Any) -> dict[bytes, Any]:
+        return {inbox: rows if waits else [] for inbox, rows in lock_next(*args).items()}
+
+    monkeypatch.setattr(claim, "lock_next", skip_all_at_first)
+    bob.publish(alice)
+    assert (len(alice.claim(wait_seconds=30)), waits) == (1, [1])
 
 
 def test_long_poll_holds_no_database_connection(world: World, alice: Caller, held: Held) -> None:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
 from typing import Any
 
 import anyio
 import pytest
 
+from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
 from restante_agent import (
     Ack,
     Claim,
@@ -175,6 +179,32 @@ def test_expired_lease_cannot_be_settled(server: Server) -> None:
             client.ack(event_id, 1)
         assert (stale.value.reason, stale.value.current_generation) == ("reclaimed", 2)
         assert client.ack(event_id, 2).status == "completed"
+
+
+def test_long_polls_of_disconnected_clients_leave_the_event_to_a_live_one(server: Server) -> None:
+    account = server.agent()
+    headers = {
+        "Authorization": f"Bearer {account.fetch_token()}",
+        "Content-Type": "application/json",
+    }
+    publication = Publication(recipients=[account.client_id], type="t", payload={})
+    with account.client() as client:
+
+        def start_poll(event_id: str) -> HTTPConnection:
+            body = {"ack": [{"event_id": event_id, "claim_generation": 1}], "wait_seconds": 30}
+            connection = HTTPConnection(account.url.removeprefix("http://"), timeout=60)
+            connection.request("POST", "/api/v1/agents/me/inbox/claim", json.dumps(body), headers)
+            assert client.receipt(event_id, wait_seconds=30).status == "completed"
+            return connection
+
+        # So many polls share their attempts.
+        client.publish_many([publication] * 2 * MAX_CONCURRENT_ATTEMPTS)
+        *dead, live = [start_poll(event.event_id) for event in client.claim(limit=100).events]
+        for connection in dead:
+            connection.close()
+        client.publish(publication)
+        with closing(live):
+            assert [event["attempts"] for event in json.load(live.getresponse())["events"]] == [1]
 
 
 def test_long_poll_claim_waits_for_an_event(server: Server) -> None:
