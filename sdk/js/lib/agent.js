@@ -11,7 +11,7 @@ import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
 import { platform } from "./platform.js";
-import { ClaimLimit, isAtRisk, MAX_WAIT_SECONDS, releaseUnstarted } from "./prefetch.js";
+import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
 import { Ack, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";
 import { NO_RETRY, PollSchedule, uniform } from "./timing.js";
@@ -130,7 +130,7 @@ export class Worker {
   #denials = new Map();
   /** Aborted by notify(). It exists only while a loop waits. */
   #changed = null;
-  #limit;
+  #prefetch;
   #busySlots = 0;
   /** The deliveries whose handlers wait for another agent. */
   #asking = new Set();
@@ -145,7 +145,7 @@ export class Worker {
     const { clock, random } = client.core;
     Object.assign(this, { client, handler, options, log, clock, random });
     this.schedule = new PollSchedule({ random, now: clock.now() });
-    this.#limit = new ClaimLimit(options);
+    this.#prefetch = new PrefetchSize(options);
     this.fetcher = new Fetcher(this);
     this.leases = new LeaseRenewer(this);
     this.settler = new Settler(this);
@@ -177,14 +177,16 @@ export class Worker {
   }
 
   async #claimLoop() {
-    for (let free; (free = await this.#waitForFreeSlots());) {
+    for (let free, limit = 0; (free = await this.#waitForFreeSlots());) {
+      limit = Math.max(limit, free); // A retry may return the events of the claim that failed.
       // An empty claim proves that the inbox is empty only if the worker held no event. Settling an event can make the
       // next event of its ordering key claimable.
       const wasIdle = this.leases.size === 0;
-      const claim = await this.fetcher.claim(this.#limit.next(free));
+      const claim = await this.fetcher.claim(limit, this.#prefetch.next(limit));
       if (claim === null) continue;
-      this.#limit.recordClaim(claim.events);
-      await this.#dispatch(claim, free);
+      this.#prefetch.recordClaim(claim.events);
+      this.#dispatch(claim, limit);
+      limit = 0;
       if (this.options.untilEmpty && wasIdle && !(claim.events.length || claim.claimable || claim.spent)) return;
     }
   }
@@ -204,27 +206,25 @@ export class Worker {
       // An event whose outcome is being sent counts as a slot, so that claims cannot outrun a slow or failing settle.
       const free = this.#slots - Math.max(this.#busySlots, this.leases.size - this.settler.queued);
       const delay = this.schedule.dueAt() - this.clock.now();
-      if (free > 0 && delay <= 0) {
+      const canClaim = free > 0 && !this.#waiting.length;
+      if (canClaim && delay <= 0) {
         if (hasLingered || this.#busySlots === 0) return free;
-        await this.sleep(this.#limit.lingerSeconds, () => this.#busySlots === 0);
+        await this.sleep(this.#prefetch.lingerSeconds, () => this.#busySlots === 0);
         hasLingered = true;
         continue;
       }
-      if (free > 0) this.settler.flush(); // No claim is due that could carry the outcomes.
-      await this.waitForChange(free > 0 ? delay : Infinity);
+      if (canClaim) this.settler.flush(); // No claim is due that could carry the outcomes.
+      await this.waitForChange(canClaim ? delay : Infinity);
     }
     return 0;
   }
 
-  /** Start a handler in each free slot, and let the other events of a claim wait. */
-  async #dispatch({ events, sent_at: sentAt }, claimedFor) {
+  /** Start at least the first `limit` events of a claim, and let the others wait for a slot. After stop(), start none. */
+  #dispatch({ events, sent_at: sentAt }, limit) {
     const deliveries = events.map((event) => new Delivery(event, this.clock));
     for (const delivery of deliveries) this.leases.add(delivery, sentAt, delivery.event.lease_remaining_ms / 1000);
-    const prefetched = deliveries.splice(Math.max(claimedFor, this.#slots - this.#busySlots));
-    // The release must be committed before a handler can crash the process.
-    if (prefetched.length && events.some(isAtRisk)) await this.#release(prefetched.splice(0));
-    if (this.#stoppedAt !== null) prefetched.push(...deliveries.splice(0));
-    this.#waiting = prefetched;
+    const starting = this.#stoppedAt === null ? Math.max(limit, this.#slots - this.#busySlots) : 0;
+    this.#waiting = deliveries.splice(starting);
     this.#waitingUntil = this.clock.now() + MAX_WAIT_SECONDS;
     for (const delivery of deliveries) this.#supervise(this.#runSlot(delivery));
     this.notify();
@@ -237,7 +237,7 @@ export class Worker {
       for (; delivery; delivery = await this.#takeWaiting()) {
         const startedAt = this.clock.now();
         await this.#handle(delivery);
-        this.#limit.recordHandler(this.clock.now() - startedAt);
+        this.#prefetch.recordHandler(this.clock.now() - startedAt);
       }
     } finally {
       if (delivery) this.leases.remove(delivery); // The state store threw, which ends the run.
@@ -270,14 +270,14 @@ export class Worker {
   /** Release the deliveries and send the outcomes that have waited too long. Returns the request's promise, or null. */
   #enforceDeadlines() {
     const now = this.#stoppedAt === null ? this.clock.now() : Infinity; // After stop(), nothing waits.
-    if (this.#waiting.length && now >= this.#waitingUntil) return this.#release(this.#waiting.splice(0));
+    if (this.#waiting.length && now >= this.#waitingUntil) return this.#releaseWaiting();
     return this.settler.queued && now >= this.settler.flushAt ? this.settler.flush() : null;
   }
 
-  /** Return deliveries to the inbox whose handlers never started. The summary does not count them. */
-  #release(deliveries) {
-    this.#limit.reset();
-    const releases = deliveries.map((delivery) => {
+  /** Return the waiting deliveries to the inbox. The summary does not count them. */
+  #releaseWaiting() {
+    this.#prefetch.reset();
+    const releases = this.#waiting.splice(0).map((delivery) => {
       this.log.info(`Releasing a prefetched event event_id=${delivery.event.event_id}`);
       return this.#supervise(this.#settle(delivery, releaseUnstarted(delivery.event), () => this.schedule.pollNow()));
     });
@@ -478,30 +478,31 @@ class Fetcher {
   }
 
   /**
-   * Send the queued outcomes and claim up to `limit` events. Returns the response, or null after a temporary failure.
+   * Send the queued outcomes and claim events. Returns the response, or null after a temporary failure.
    * Throws fatal errors.
    */
-  async claim(limit) {
+  async claim(limit, prefetch) {
     this.#worker.schedule.claimStarted();
     try {
       if (!this.#hasSettledAbandoned) await this.#settleAbandoned();
       await this.#releaseLocallyExpired();
       if (this.#cursorGone !== null) await this.#recover(this.#cursorGone);
       await this.#refreshHead();
-      return await this.#sendClaim(limit);
+      return await this.#sendClaim(limit, prefetch);
     } catch (error) {
       this.#handleError(error);
       return null;
     }
   }
 
-  async #sendClaim(limit) {
+  async #sendClaim(limit, prefetch) {
     const worker = this.#worker;
     const { head, options } = worker;
     const allowed = this.#allowedProjects();
     this.#pendingClaimId ??= randomId();
     const fields = {
       limit,
+      prefetch,
       lease_seconds: options.leaseSeconds,
       consumer: worker.consumer,
       claim_id: this.#pendingClaimId,
@@ -600,7 +601,7 @@ class Fetcher {
     while (this.#locallyExpired.length) {
       const [event] = this.#locallyExpired;
       try {
-        await this.#client.release(event.event_id, event.claim_generation);
+        await this.#client.release(event.event_id, event.claim_generation, releaseUnstarted(event));
       } catch (error) {
         if (errors.isTransientError(error) || !(error instanceof errors.RestanteError)) throw error;
         // This is usually a 409, because the lease has expired on the server too.

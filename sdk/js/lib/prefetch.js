@@ -1,23 +1,18 @@
-/** Prefetching: how many events a worker claims beyond those that it can start at once. Times are in seconds. */
+/**
+ * Prefetching: how many events a worker asks for beyond those that it can start at once. The server decides which
+ * events may wait for a handler. Times are in seconds.
+ */
 import { Release } from "./settle.js";
 
 /** How long a prefetched event may wait for a handler before it is released. */
 export const MAX_WAIT_SECONDS = 0.1;
 /** The handler time that one claim covers. It is half of the longest wait, so that normal jitter causes no releases. */
 const TARGET_SECONDS = MAX_WAIT_SECONDS / 2;
-const MAX_LIMIT = 100;
+const MAX_EVENTS = 100;
 const FAST_HANDLER_SECONDS = 0.01;
 /** Roughly how many recent events the average handler time covers. */
 const AVERAGE_EVENTS = 16;
-/** How many events are claimed without prefetching after an event at risk. */
-const PAUSE_EVENTS = 100;
 const SHORTEST_DELAY_SECONDS = 1e-6;
-
-/**
- * Return whether an event makes prefetching unsafe. A crash costs every claimed event an attempt. A retried event may
- * be the cause of a crash, and an event on its last attempt would be quarantined without having been tried.
- */
-export const isAtRisk = ({ attempts, max_attempts }) => attempts > 1 || attempts >= max_attempts;
 
 /**
  * Return the outcome for an event whose handler never started. The server quarantines an event after `max_releases`
@@ -27,16 +22,15 @@ export const isAtRisk = ({ attempts, max_attempts }) => attempts > 1 || attempts
 export const releaseUnstarted = ({ claim_generation, attempts }) =>
   new Release(claim_generation > attempts ? { delay_seconds: SHORTEST_DELAY_SECONDS } : {});
 
-/** Decides the limit of each claim, from the size of the previous claim and the time that recent handlers took. */
-export class ClaimLimit {
+/** Decides the `prefetch` of each claim, from the size of the previous claim and the time that recent handlers took. */
+export class PrefetchSize {
   #max;
   #ceiling = 0;
-  #pausedForEvents = 0;
   /** The moving average of the handler time, or null if it is unknown. */
   #handlerSeconds = null;
 
   constructor({ prefetch }) {
-    this.#max = prefetch ? MAX_LIMIT : 0;
+    this.#max = prefetch ? MAX_EVENTS : 0;
   }
 
   /**
@@ -48,19 +42,18 @@ export class ClaimLimit {
   }
 
   get #isPrefetching() {
-    return this.#ceiling > 0 && this.#pausedForEvents <= 0 && this.#handlerSeconds !== null;
+    return this.#ceiling > 0 && this.#handlerSeconds !== null;
   }
 
-  /** Return the limit of the next claim, given the number of free handler slots. */
+  /** Return the `prefetch` of the next claim, given the number of free handler slots. */
   next(free) {
-    if (!this.#isPrefetching) return free;
+    if (!this.#isPrefetching) return 0;
     const affordable = Math.floor((free * TARGET_SECONDS) / this.#handlerSeconds);
-    return Math.max(free, Math.min(affordable, this.#ceiling));
+    return Math.max(0, Math.min(affordable, this.#ceiling) - free);
   }
 
   recordClaim(events) {
     this.#ceiling = Math.min(this.#max, 2 * events.length);
-    this.#pausedForEvents = events.some(isAtRisk) ? PAUSE_EVENTS : this.#pausedForEvents - events.length;
   }
 
   /** Record how long one event occupied its handler slot. */

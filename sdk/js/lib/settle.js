@@ -190,7 +190,7 @@ export class Settler {
         return this.#applyResults(batch, results, { isRetry: failures > 0 || claimError !== null });
       } catch (error) {
         // One outcome may have failed the whole request, or a proxy may limit its size.
-        if (!isTemporary(error) || error.status === 413) return this.#applyResults(batch, []);
+        if (!isTemporary(error) || [413, 500].includes(error.status)) return this.#applyResults(batch, []);
         if (failures === 0) this.#warn("Settling failed and will be retried", batch[0].delivery, error);
         await this.#backOff(error, failures, allMustStop);
         for (const { delivery, resolve } of batch) if (this.#mustStop(delivery)) resolve("unsettled");

@@ -49,6 +49,14 @@ def test_message_becomes_an_event(client: A2AClient, alice: Caller) -> None:
     assert client.state(task) == "WORKING"
 
 
+def test_message_is_not_prefetched(client: A2AClient, alice: Caller) -> None:
+    alice.publish(alice)
+    alice.publish(alice)
+    task = client.call("SendMessage", message=build_message(), configuration=AT_ONCE)["task"]
+    assert len(alice.claim(limit=1, prefetch=5)) == 2
+    assert client.state(task) == "SUBMITTED"
+
+
 def test_other_protojson_forms_reach_the_agent_in_the_usual_form(
     client: A2AClient, alice: Caller
 ) -> None:

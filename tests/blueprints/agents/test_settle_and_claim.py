@@ -54,6 +54,16 @@ def test_claimable_is_a_lower_bound_that_is_zero_only_if_nothing_is_left(
     assert alice.post(CLAIM, {"ack": held, "limit": 1}).json["claimable"] == claimable
 
 
+def test_prefetch_stays_within_the_maximum_size_of_a_claim(
+    alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert [alice.post(CLAIM, {"prefetch": n}).status_code for n in (-1, 1001)] == [422, 422]
+    monkeypatch.setattr("blueprints.agents.claim._MAX_EVENTS", 3)
+    for _ in range(4):
+        bob.publish(alice)
+    assert len(alice.claim(limit=2, prefetch=1000)) == 3
+
+
 def test_repeated_claim_id_returns_the_same_results_and_events(alice: Caller, bob: Caller) -> None:
     body = {"ack": hold(alice, bob, 1), "limit": 1, "claim_id": "0123456789abcdef"}
     bob.publish(alice)

@@ -5,9 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 from contextvars import ContextVar
-from dataclasses import replace
 from pathlib import Path
-from threading import Condition, Event
+from threading import Barrier, Condition, Event
 from typing import Any
 
 import anyio
@@ -16,17 +15,15 @@ from click.testing import CliRunner
 
 from restante.context import Limits
 from restante_agent import Agent, AsyncAgent, AsyncClient, Client, Delivery, Publication
-from restante_agent.api_types import ClaimedEvent
 from restante_agent.cli.main import main
-from restante_agent.worker.prefetch import SINGLE_CLAIMS, Prefetcher, make_untried_release
-from tests.sdk.agents import claim_requests, make_delivery, running
+from restante_agent.worker.loop import Worker
+from restante_agent.worker.prefetch import Prefetcher, make_untried_release
+from tests.sdk.agents import claim_requests, make_agent, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply
-from tests.sdk.fake_server import FakeServer
+from tests.sdk.fake_server import ConnectionBroken, FakeServer
 from tests.sdk.real_server import PROJECT, Server
 from tests.support.waiting import wait_until
-
-FRESH = replace(make_delivery().event, attempts=1, max_attempts=5)
 
 
 class StoppedClock:
@@ -48,14 +45,12 @@ def make_timed_agent(
     return Agent(client, handler, state_dir=path, clock=clock, **options)
 
 
-def claim_limits(
-    prefetcher: Prefetcher, claims: int, seconds: float, free: int = 1, event: ClaimedEvent = FRESH
-) -> list[int]:
+def claim_limits(prefetcher: Prefetcher, claims: int, seconds: float, free: int = 1) -> list[int]:
     """Return the limits of claims that are all full, with a handler that takes `seconds`."""
     limits = []
     for _ in range(claims):
-        limits.append(prefetcher.get_limit(free))
-        prefetcher.record_claim([event] * limits[-1], 0.0)
+        limits.append(free + prefetcher.count_extra(free))
+        prefetcher.record_claim(limits[-1], 0.0)
         for _ in range(limits[-1]):
             prefetcher.record_handled(seconds)
     return limits
@@ -82,14 +77,6 @@ def test_limit_doubles_up_to_the_handler_speed(
     assert claim_limits(Prefetcher(enabled=True), len(expected), seconds, free) == expected
 
 
-@pytest.mark.parametrize("fields", [{"attempts": 2}, {"max_attempts": 1}])
-def test_retried_or_last_attempt_pauses_prefetching(fields: dict[str, Any]) -> None:
-    prefetcher = Prefetcher(enabled=True)
-    claim_limits(prefetcher, 5, 0.0)
-    claim_limits(prefetcher, 1, 0.0, event=replace(FRESH, **fields))
-    assert claim_limits(prefetcher, SINGLE_CLAIMS + 2, 0.0) == [1] * SINGLE_CLAIMS + [2, 4]
-
-
 @pytest.mark.usefixtures("handlers_count_as_fast")
 @pytest.mark.parametrize("flag", [[], ["--no-prefetch"]])
 def test_listen_prefetches_unless_told_not_to(
@@ -100,7 +87,7 @@ def test_listen_prefetches_unless_told_not_to(
     arguments = ["listen", "--print", "--until-empty", *flag, *where]
     result = CliRunner().invoke(main, arguments, env={"RESTANTE_CLIENT_SECRET": SECRET})
     assert (result.exit_code, server.inbox.all_completed()) == (0, True)
-    assert (max(body["limit"] for body in claim_requests(server.inbox)) == 1) is bool(flag)
+    assert all("prefetch" not in body for body in claim_requests(server.inbox)) is bool(flag)
 
 
 def test_acks_travel_with_the_next_claim(server: FakeServer, tmp_path: Path) -> None:
@@ -111,8 +98,9 @@ def test_acks_travel_with_the_next_claim(server: FakeServer, tmp_path: Path) -> 
     )
     assert agent.run(until_empty=True).acked == 15
     assert seen == ids
-    sizes = [(len(body.get("ack", ())), body["limit"]) for body in claim_requests(inbox)]
-    assert sizes == [(0, 1), (1, 2), (2, 4), (4, 8), (8, 16), (0, 1)]
+    sizes = [(len(body.get("ack", ())), body.get("prefetch", 0)) for body in claim_requests(inbox)]
+    assert sizes == [(0, 0), (1, 1), (2, 3), (4, 7), (8, 15), (0, 0)]
+    assert {body["limit"] for body in claim_requests(inbox)} == {1}
     assert inbox.count("/ack") == inbox.count("/settle") == 0
 
 
@@ -141,7 +129,7 @@ def test_blocked_handler_holds_no_other_event(
         proceed.set()
         if cause != "stop":
             wait_until(inbox.all_completed, "the released events are claimed again")
-            assert claim_requests(inbox)[3]["limit"] == 1
+            assert "prefetch" not in claim_requests(inbox)[3]
 
 
 def test_waiting_events_do_not_start_after_a_suspend(server: FakeServer, tmp_path: Path) -> None:
@@ -173,18 +161,24 @@ def test_claim_that_is_read_after_its_lease_starts_no_handler(
     assert generations == [2]
 
 
-def test_last_attempt_is_released_before_its_batch_starts(
-    server: FakeServer, tmp_path: Path
+@pytest.mark.usefixtures("handlers_count_as_fast")
+def test_repeated_claim_keeps_its_limit_although_fewer_slots_are_free(
+    server: FakeServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    inbox, statuses = server.inbox, []
-    publish(inbox, 2)
-    last = inbox.publish(max_attempts=1)
-    agent = make_timed_agent(
-        server, lambda _: statuses.append(inbox.rows[last].status), tmp_path, StoppedClock()
-    )
-    agent.run(until_empty=True)
-    assert statuses == ["pending", "pending", "claimed"]
-    assert inbox.rows[last].effects == ["release", "ack"]
+    inbox, all_started = server.inbox, Barrier(3)
+    publish(inbox, 3)
+
+    def lose_first_response(_method: str, path: str, _reply: Reply) -> None:
+        if path.endswith("/claim") and len(claim_requests(inbox)) == 1:
+            monkeypatch.setattr(Worker, "_count_free_slots", lambda _: 1)
+            raise ConnectionBroken
+
+    inbox.after = lose_first_response
+    agent = make_agent(server, lambda _: all_started.wait(30), tmp_path, concurrency=3)
+    with running(agent):
+        wait_until(lambda: len(claim_requests(inbox)) > 1, "the claim is repeated")
+        assert claim_requests(inbox)[1]["limit"] == 3
+        wait_until(inbox.all_completed, "the events have run at the same time")
 
 
 @pytest.mark.usefixtures("handlers_count_as_fast")
@@ -206,7 +200,7 @@ def test_async_handlers_of_a_batch_do_not_share_context_variables(
 
     anyio.run(run)
     assert seen == [1] * 7
-    assert claim_requests(server.inbox)[2]["limit"] == 4
+    assert claim_requests(server.inbox)[2]["prefetch"] == 3
 
 
 @pytest.mark.usefixtures("handlers_count_as_fast")
@@ -260,8 +254,8 @@ Agent(Client.from_environment(), handle, stream=False).run(until_empty=True)
 
 @pytest.mark.slow
 def test_poison_event_quarantines_no_other_event(real_server: Server, tmp_path: Path) -> None:
-    account, poison = real_server.agent(), 9  # The fourth claim gets events 7 to 14.
-    max_attempts = [5] * poison + [3, 1, 2, 5, 1, 2, 2, 1, 5]
+    account, poison = real_server.agent(), 9  # The fourth claim gets events 7 to 11.
+    max_attempts = [5] * poison + [3, 2, 5, 1, 1, 2, 2, 1, 5]
     publications = [
         Publication(
             recipients=[account.client_id],
@@ -293,4 +287,4 @@ def test_poison_event_quarantines_no_other_event(real_server: Server, tmp_path: 
     assert handled == sorted([*range(len(ids)), poison, poison])
     assert [n for n, one in enumerate(receipts) if one.status != "completed"] == [poison]
     # Only the prefetched events lost an attempt to the crash, and only one.
-    assert [one.attempts for one in receipts[poison:]] == [3, 1, 2, 2, 1, 2, 1, 1, 1]
+    assert [one.attempts for one in receipts[poison:]] == [3, 2, 2, 1, 1, 1, 1, 1, 1]

@@ -23,7 +23,7 @@ function createBacklog(count, fields = {}, options = {}) {
   return { ...fixture, row: (n) => fixture.inbox.row(ids[n - 1]) };
 }
 
-const limits = ({ inbox }) => requestBodies(inbox, "claim").map(({ limit }) => limit);
+const limits = ({ inbox }) => requestBodies(inbox, "claim").map(({ limit, prefetch = 0 }) => limit + prefetch);
 const numberOf = ({ event_id }) => Number(event_id.slice("evt_".length));
 const released = ({ inbox }) => settlements(inbox, "release").map(numberOf);
 
@@ -129,7 +129,7 @@ test("an ack does not wait for a claim that is in progress", async () => {
 test("a claim whose claimable count is a lower bound is followed by another claim at once", async () => {
   const fixture = createBacklog(5);
   const start = fixture.clock.now();
-  fixture.inbox.before = ({ body }) => void (body?.limit && (body.limit = 1)); // As if a page held only one event.
+  fixture.inbox.before = ({ body }) => void (body?.limit && (body.prefetch = 0)); // As if a page held only one event.
   const handler = ({ event }) => event.payload.n === 5 && agent.stop();
   const agent = new Agent(fixture.client, handler, { stream: false, log: recordingLog() });
   await agent.run({ handleSignals: false });
@@ -167,18 +167,65 @@ test("an event does not start if its lease ran out while a suspend delayed the c
   assert.deepEqual(generations, [2]);
 });
 
-test("a retried event pauses prefetching for 100 events", async () => {
-  const fixture = createBacklog(110, { 1: { attempts: 1 } });
+test("a claim's limit is the number of free slots, and the rest is its prefetch", async () => {
+  const fixture = createBacklog(7);
   await runUntilEmpty(fixture, () => null);
-  assert.deepEqual(limits(fixture).slice(0, 103), [...Array(101).fill(1), 2, 4]);
+  const sizes = requestBodies(fixture.inbox, "claim").map(({ limit, prefetch }) => `${limit}+${prefetch}`);
+  assert.deepEqual(sizes.slice(0, 3), ["1+0", "1+1", "1+3"]);
 });
 
-test("an event on its last attempt is released before any handler of its claim starts", async () => {
-  const fixture = createBacklog(15, { 12: { max_attempts: 1 } });
-  const statuses = {};
-  await runUntilEmpty(fixture, ({ event }) => void (statuses[event.payload.n] = fixture.row(12).status));
-  assert.deepEqual([8, 9, 10, 11, 12].map((n) => statuses[n]), [...Array(4).fill("pending"), "claimed"]);
-  assert.deepEqual(new Set(limits(fixture).slice(4)), new Set([1]));
+test("a repeated claim starts all events of its first limit, although fewer slots are free", async () => {
+  const fixture = createBacklog(1);
+  let asking;
+  fixture.inbox.after = ({ body }, reply) => {
+    if (!body?.claim_id || fixture.inbox.count("/claim") !== 2) return reply;
+    asking.onWait(-1); // The handler resumes, so its extra slot is gone.
+    return networkFailure();
+  };
+  const handler = (delivery) => {
+    if (!asking) {
+      asking = delivery;
+      asking.onWait(1);
+      for (let n = 0; n < 3; n += 1) fixture.inbox.publish();
+    }
+    return fixture.clock.sleep(10);
+  };
+  await runUntilEmpty(fixture, handler, { concurrency: 3 });
+  const [, lost, repeated] = requestBodies(fixture.inbox, "claim");
+  assert.deepEqual([repeated.claim_id, lost.limit, repeated.limit, released(fixture)], [lost.claim_id, 3, 3, []]);
+});
+
+test("a prefetched event is not forgotten while the handlers wait for other agents", async () => {
+  const fixture = createBacklog(5); // The second claim starts events 3 and 4.
+  const handler = async (delivery) => {
+    if (![3, 4].includes(delivery.event.payload.n)) return;
+    delivery.onWait(1);
+    await fixture.clock.sleep(5);
+    agent.stop();
+  };
+  const agent = new Agent(fixture.client, handler, { stream: false, concurrency: 2, log: recordingLog() });
+  await agent.run({ handleSignals: false });
+  assert.equal(fixture.row(5).status, "completed");
+});
+
+test("an event that was released before is released with a delay after a suspend", async (t) => {
+  const fixture = createSuspendFixture(t);
+  fixture.inbox.row(fixture.inbox.publish()).generation = 1;
+  fixture.inbox.after = ({ path }, reply) => {
+    if (path.endsWith("/claim")) fixture.machine.suspend(3600);
+    return reply;
+  };
+  await runUntilEmpty(fixture, () => null);
+  assert.ok(settlements(fixture.inbox, "release")[0].delay_seconds > 0);
+});
+
+test("an outcome that causes an internal error does not block its batch", async () => {
+  const fixture = createBacklog(15);
+  const isBad = (item) => numberOf(item) === 10 && item.claim_generation === 1;
+  fixture.inbox.before = (request) =>
+    fixture.inbox.requests.length < 50 && request.body?.ack?.some(isBad) ? problem(500, "internal-error") : null;
+  const { summary } = await runUntilEmpty(fixture, () => null);
+  assert.deepEqual([summary.acked, fixture.inbox.count("/settle")], [15, 1]);
 });
 
 test("an event that was released before is released with a delay", async () => {

@@ -149,7 +149,7 @@ export class FakeInbox {
       );
       return ok({ ...response, claimable: 0, events: live, ...(!live.length && { spent: true }) });
     }
-    const claimed = this.#claimable().slice(0, body.limit);
+    const claimed = this.#claimable().slice(0, body.limit + (body.prefetch ?? 0));
     for (const row of claimed) {
       row.generation += 1;
       row.event.attempts += 1;

@@ -182,6 +182,7 @@ class Calls:
         self,
         *,
         limit: int = 10,
+        prefetch: int = 0,
         lease_seconds: int | None = None,
         consumer: str | None = None,
         claim_id: str | None = None,
@@ -194,7 +195,8 @@ class Calls:
         """Lease events and return them. Settle each one with `ack`, `release` or `reject`.
 
         Args:
-            limit: The maximum number of events.
+            limit: The maximum number of events to start at once.
+            prefetch: How many more events the server may add, if they can safely wait behind those.
             lease_seconds: The length of the leases (visibility timeout), from 1 to 43,200.
             consumer: The name that holds the leases, for `claims` and `release_all`.
             claim_id: An idempotency key. Pass one only to repeat a claim whose response was lost.
@@ -210,6 +212,7 @@ class Calls:
         """
         body = _body(
             limit=limit,
+            prefetch=prefetch or None,
             lease_seconds=lease_seconds,
             consumer=consumer,
             claim_id=claim_id or generate_key(),

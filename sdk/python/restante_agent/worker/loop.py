@@ -57,7 +57,7 @@ from restante_agent.worker.backoff import AccessLog, describe_throttle
 from restante_agent.worker.delivery import Delivery, Stopped, StopReason
 from restante_agent.worker.doorbell import DoorbellListener
 from restante_agent.worker.leases import LeaseRenewer
-from restante_agent.worker.prefetch import Prefetcher, can_wait, make_untried_release
+from restante_agent.worker.prefetch import Prefetcher, make_untried_release
 from restante_agent.worker.settle import (
     Action,
     ack_or_reject,
@@ -209,19 +209,21 @@ class Worker:
 
     async def _claim_events(self) -> None:
         state = self._state
-        must_confirm = False
+        must_confirm, limit = False, 0
         while free := await self._wait_for_capacity(claim_when_idle=must_confirm):
+            limit = max(limit, free)  # A retry may return the events of the claim that failed.
             with state.changed:
-                limit, was_idle = self._prefetcher.get_limit(free), not len(state.leases)
-            claim = await self._fetcher.fetch(limit)
+                prefetch, was_idle = self._prefetcher.count_extra(limit), not len(state.leases)
+            claim = await self._fetcher.fetch(limit, prefetch)
             if claim is None:
                 continue
             with state.changed:
-                self._prefetcher.record_claim(claim.events, state.clock.monotonic())
+                self._prefetcher.record_claim(len(claim.events), state.clock.monotonic())
                 # After a claim with settlements, `claimable` is only a lower bound.
-                if claim.events and (claim.results or len(claim.events) >= free):
+                if claim.events and claim.results:
                     state.schedule.wake()
-            await self._start_handlers(self._accept(claim), free)
+            self._start_handlers(self._accept(claim), limit)
+            limit = 0
             # Only a claim made while no event was held proves that the inbox is empty, because
             # settling an event can make the next event of its ordering key claimable.
             is_empty = not (claim.events or claim.claimable or claim.spent)
@@ -306,21 +308,11 @@ class Worker:
             delivery.completed = completed.get(delivery.event.event_id)
         return deliveries
 
-    async def _start_handlers(self, deliveries: list[Delivery], claimed_for: int) -> None:
-        """Start a claim's first events in the free slots, and let the others wait if they may."""
-        state = self._state
-        with state.changed:
-            free = max(claimed_for, self._count_free_slots())
-            first, rest = deliveries[:free], deliveries[free:]
-            # The server must confirm these releases before a handler can crash the process.
-            unsafe = [delivery for delivery in rest if not can_wait(delivery.event)]
-            self._settler.release_untried(unsafe)
-            while any(delivery in state.leases for delivery in unsafe) and not state.stopping:
-                await state.wait(None)
-            self._prefetcher.waiting.extend(item for item in rest if can_wait(item.event))
-            if unsafe and state.stopping:
-                self._settler.release_untried(first)
-                return
+    def _start_handlers(self, deliveries: list[Delivery], limit: int) -> None:
+        """Start at least the first `limit` events of a claim, and let the others wait for a slot."""
+        with self._state.changed:
+            first = deliveries[: max(limit, self._count_free_slots())]
+            self._prefetcher.waiting.extend(deliveries[len(first) :])
             busy_slots = self._busy_slots = self._busy_slots + len(first)
         for delivery in first:
             job = partial(self._guard, partial(self._run_slot, delivery))
@@ -468,8 +460,8 @@ class Fetcher:
         """Whether the server may have leases for this consumer that no handler is working on."""
         return self._pending_claim_id is not None or bool(self._state.presumed_lost)
 
-    async def fetch(self, limit: int) -> Claim | None:
-        """Claim up to `limit` events. After a recoverable error, schedule a retry and return None."""
+    async def fetch(self, limit: int, prefetch: int = 0) -> Claim | None:
+        """Claim events. After a recoverable error, schedule a retry and return None."""
         with self._state.changed:
             self._state.schedule.claim_started()
         try:
@@ -480,7 +472,7 @@ class Fetcher:
             if self._cursor_error is not None:
                 await self._recover_position(self._cursor_error)
             await self._refresh_head()
-            return await self._claim(limit)
+            return await self._claim(limit, prefetch)
         except CursorGone as error:
             self._on_cursor_gone(error)
         except TRANSIENT_ERRORS as error:
@@ -490,7 +482,7 @@ class Fetcher:
             self._on_access_denied(error)
         return None
 
-    async def _claim(self, limit: int) -> Claim | None:
+    async def _claim(self, limit: int, prefetch: int) -> Claim | None:
         """Claim events, and settle a batch of finished events in the same request."""
         state = self._state
         self._pending_claim_id = self._pending_claim_id or generate_key()
@@ -499,6 +491,7 @@ class Fetcher:
         try:
             claim = await self._client.claim(
                 limit=limit,
+                prefetch=prefetch,
                 lease_seconds=self._config.lease_seconds,
                 consumer=self._consumer,
                 claim_id=self._pending_claim_id,

@@ -1,4 +1,6 @@
-"""Prefetching: how many events to claim, and which of them may wait for a handler.
+"""Prefetching: how many events to ask for beyond those that the worker can start at once.
+
+The server decides which events may wait for a handler.
 
 This module does no I/O. Times are monotonic seconds, and the caller does the locking.
 """
@@ -7,7 +9,6 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Sequence
 
 from restante_agent.api_types import ClaimedEvent, Release
 from restante_agent.worker.delivery import Delivery
@@ -17,36 +18,32 @@ HOLD_SECONDS = 0.1
 """How long a claimed event may wait for a handler before it is released."""
 FILL_FRACTION = 0.75
 """A claim fills only this part of `HOLD_SECONDS`, so that small delays release nothing."""
-SINGLE_CLAIMS = 10
-"""The number of claims without prefetching after an event that is retried or on its last attempt."""
 RELEASE_DELAY_SECONDS = 0.001
 
 
 class Prefetcher:
-    """Decides the limit of each claim, and holds the events that wait for a handler."""
+    """Decides the `prefetch` of each claim, and holds the events that wait for a handler."""
 
     def __init__(self, *, enabled: bool) -> None:
         self.waiting: deque[Delivery] = deque()
         self._release_at = math.inf
         self._ceiling = MAX_PREFETCH if enabled else 0
-        self._last_claimed = self._single_claims = 0
+        self._last_claimed = 0
         self._handled, self._handler_seconds = 0, 0.0  # Since the last claim that got events.
 
-    def get_limit(self, free: int) -> int:
-        """Return how many events to claim for `free` idle handlers."""
-        if self._single_claims or not self._handled:
-            return free
+    def count_extra(self, free: int) -> int:
+        """Return how many events to ask for beyond one for each of the `free` idle handlers."""
+        if not self._handled:
+            return 0
         seconds_each = max(self._handler_seconds / self._handled, 1e-9)
         fitting = int(free * HOLD_SECONDS * FILL_FRACTION / seconds_each)
-        return max(free, min(self._ceiling, 2 * self._last_claimed, fitting))
+        return max(0, min(self._ceiling, 2 * self._last_claimed, fitting) - free)
 
-    def record_claim(self, events: Sequence[ClaimedEvent], now: float) -> None:
-        """Record the events of a claim whose response arrived at `now`."""
-        self._last_claimed, self._release_at = len(events), now + HOLD_SECONDS
-        if events:
+    def record_claim(self, count: int, now: float) -> None:
+        """Record that a claim's response arrived at `now`, with `count` events."""
+        self._last_claimed, self._release_at = count, now + HOLD_SECONDS
+        if count:
             self._handled, self._handler_seconds = 0, 0.0
-            is_safe = all(map(can_wait, events))
-            self._single_claims = max(0, self._single_claims - 1) if is_safe else SINGLE_CLAIMS
 
     def record_handled(self, seconds: float) -> None:
         """Record how long one event occupied its handler."""
@@ -62,15 +59,6 @@ class Prefetcher:
         deliveries, self._last_claimed = list(self.waiting), 0
         self.waiting.clear()
         return deliveries
-
-
-def can_wait(event: ClaimedEvent) -> bool:
-    """Return whether an event may wait behind another handler, which could crash the process.
-
-    A crash costs every claimed event an attempt. An event that waits only on its first attempt, and
-    never on its last, loses at most one attempt that way and is always tried before quarantine.
-    """
-    return event.attempts <= 1 and event.max_attempts != 1
 
 
 def make_untried_release(event: ClaimedEvent) -> Release:
