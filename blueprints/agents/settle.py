@@ -525,4 +525,4 @@ def _serialize_outcome(index: int, event_id: str, outcome: SettleOutcome) -> dic
         outcome.members["pointer"] = f"/ack/{index}/result"
     if isinstance(outcome, RestanteError):
         return {"event_id": event_id, "problem": serialize_problem(outcome)}
-    return outcome
+    return dict(outcome)

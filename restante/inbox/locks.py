@@ -81,12 +81,19 @@ def lock_rows(
         skip_locked: Leave out the events that another transaction has locked.
     """
     if skip_locked:
-        # Without the join, so that a waiting request does not make this skip an event.
-        results = _LOCK_OR_SKIP.rows_for_each(session, _split_by_inbox(events))
-        free = {event_id for result in results for (event_id,) in result}
-        events = [event for event in events if event.event_id in free]
+        events = lock_without_waiting(session, events)
     locked = _LOCK_ROWS.rows_for_each(session, _split_by_inbox(events))
     return {row.event_id: row for result in locked for row in result}
+
+
+def lock_without_waiting(session: Session, events: Sequence[Any]) -> list[Any]:
+    """Lock and return those events that no other transaction has locked, without reading them.
+
+    Their content is not locked, so a waiting request does not make this skip an event.
+    """
+    results = _LOCK_OR_SKIP.rows_for_each(session, _split_by_inbox(events))
+    free = {event_id for result in results for (event_id,) in result}
+    return [event for event in events if event.event_id in free]
 
 
 def lock_rows_by_id(session: Session, event_ids: Collection[bytes]) -> dict[bytes, LockedEvent]:

@@ -123,7 +123,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
         select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
     ).scalar_one()
     candidates = connection.execute(
-        select(*locks.LOCATION_COLUMNS)
+        select(*locks.LOCATION_COLUMNS, agent_inbox.c.state)
         .where(
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.sequence_number <= oldest_cursor,
@@ -139,12 +139,16 @@ def archive(session: Session, recipient_id: bytes) -> int:
     candidates = candidates[
         : _count_fitting(session, recipient_id, [row.sequence_number for row in candidates])
     ]
-    locked = locks.lock_events(session, candidates, skip_locked=True)
+    keys = ordering.lock_keys(session, ordering.key_ids(candidates))
+    free = locks.lock_without_waiting(session, candidates)
+    pending = locks.lock_rows(session, [row for row in free if row.state not in FINAL_STATES])
+    locked = locks.LockedEvents(pending, keys, database_now(session))
     changes = transitions.apply_trigger(session, locked, Trigger.RETENTION, note=REASON)
     expired = {change.row.sequence_number for change in changes}
-    final = locked.where(lambda row: effective_state(row, locked.now) in FINAL_STATES)
-    if moved := sorted(expired.union(row.sequence_number for row in final.rows.values())):
-        _move_to_archive(session, recipient_id, moved, expired, locked.keys, locked.now)
+    current = [pending.get(row.event_id, row) for row in free]
+    final = {e.sequence_number for e in current if effective_state(e, locked.now) in FINAL_STATES}
+    if moved := sorted(expired | final):
+        _move_to_archive(session, recipient_id, moved, expired, keys, locked.now)
     return len(moved)
 
 

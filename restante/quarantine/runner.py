@@ -192,7 +192,7 @@ def run_batch(
         return 0
     if job.action == TriageAction.ERASE:
         return _run_scan(session, job, not_null(erase), limit)
-    if job.agent_id is not None:
+    if job.action == TriageAction.CANCEL and job.agent_id is not None:
         return _run_scan(session, job, _cancel_for_removal, limit)
     if job_from_row(job).awaits_canary:
         changes = check_canary(session, job)

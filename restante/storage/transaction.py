@@ -8,6 +8,10 @@ key, inbox rows, ordering-key rows, event rows by (recipient, sequence), all oth
 the audit chains. A first attempt may lock out of order, but then it must not wait, because that
 could deadlock. Operations check `retry_count(session)`, and on a retry they take their locks in
 order and wait for them.
+
+A claim locks its agent's throttle after the tasks that its settlements have changed, and before the
+tasks of the events that it takes. These cannot be the same task in two transactions, because ending
+a task first locks its open events, which other claims then skip.
 """
 
 from __future__ import annotations

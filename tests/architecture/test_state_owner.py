@@ -36,12 +36,12 @@ OTHER_COLUMNS = {
 """The other modules that write to the event tables, and what they write."""
 
 
-def find_state_writes(module: ast.Module) -> list[int]:
-    """Return the lines that set `state` in a definition that builds or uses a write of events."""
+def find_state_writes(module: ast.Module) -> list[str]:
+    """Return the code that sets `state` in a definition that builds or uses a write of events."""
     writes = [node for node in module.body if WRITE.search(ast.unparse(node))]
     statements = {ast.unparse(node.targets[0]) for node in writes if isinstance(node, ast.Assign)}
     writes += [n for n in module.body if statements & set(re.findall(r"\w+", ast.unparse(n)))]
-    return [child.lineno for node in writes for child in ast.walk(node) if _sets_state(child)]
+    return [ast.unparse(child) for node in writes for child in ast.walk(node) if _sets_state(child)]
 
 
 def _sets_state(node: ast.AST) -> bool:

@@ -53,7 +53,7 @@ def publish(
 
     Event ids are known at once. The rows are written just before the commit, which can raise two
     more errors: `InboxFull`, and `RetryTransaction` if another transaction has used one of the
-    idempotency keys in the meantime. After `RetryTransaction`, run the whole transaction again.
+    idempotency keys or removed a recipient. After `RetryTransaction`, run the whole transaction again.
 
     Args:
         session: The application's session.

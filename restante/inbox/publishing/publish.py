@@ -52,7 +52,7 @@ def publish(
 
     Event ids are known at once. The rows are written just before the commit, which can raise two
     more errors: `InboxFull`, and `RetryTransaction` if another transaction has used one of the
-    idempotency keys in the meantime. After `RetryTransaction`, run the whole transaction again.
+    idempotency keys or removed a recipient. After `RetryTransaction`, run the whole transaction again.
 
     Args:
         session: The open transaction.
@@ -125,7 +125,8 @@ def write_batches(
 
     Raises:
         InboxFull: A recipient or a tenant has no room. The transaction must be rolled back.
-        RetryTransaction: Another transaction has just used one of the idempotency keys.
+        RetryTransaction: Another transaction has just used one of the idempotency keys, or removed
+            a recipient.
     """
     now = max(batch.now for batch in batches)
     events = [event for batch in batches for event in batch.events]
