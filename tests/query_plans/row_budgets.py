@@ -17,6 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.inbox import retention, timers
+from restante.inbox.cancel import cancel_for_removal
 from restante.inbox.leasing.claim import ClaimRequest, claim
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.dismiss import SEARCH_LIMITS, dismiss_report
@@ -117,6 +118,12 @@ def settles(large: Large) -> Iterator[Guard]:
     yield Guard("settle 20", lambda s: settle_many(s, mail.agent, orders), 400, sorts=True)
 
 
+def removals(large: Large) -> Iterator[Guard]:
+    """Return the budget for one batch of the job that cancels a removed agent's events."""
+    work = partial(cancel_for_removal, recipient_id=large.mail.id, actor="opr_x", limit=20)
+    yield Guard("cancel 20 after a removal", work, 500, sorts=True)
+
+
 def publishes(large: Large) -> Iterator[Guard]:
     """Return budgets for publishing three events, one with an ordering key."""
     mail = large.mail
@@ -197,6 +204,7 @@ GUARDS: dict[str, Guards] = {
     "read": reads,
     "scavenge": scavenging,
     "settle": settles,
+    "removal": removals,
     "publish": publishes,
     "commit": commits,
     "stats": counts,

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
 from sqlalchemy import event
 
 from restante.inbox.leasing.exchange import settle_and_claim
-from restante.inbox.leasing.settle import Ack
+from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.inbox.publishing.requests import publish_requests
 from restante.storage.transaction import Database
 from tests.factories import Mailbox, Tenant
@@ -114,6 +115,17 @@ def test_ack_statements(mail: Mailbox, size: int) -> None:
         "DELETE restante_lease_entry",
         "UPDATE restante_event_content",
     ]
+
+
+@pytest.mark.parametrize("settlement", [Release, partial(Reject, reason="no")])
+def test_batch_of_nacks_sends_as_many_statements_as_one(mail: Mailbox, settlement: Any) -> None:
+    def record(size: int) -> list[str]:
+        inbox = mail.tenant.agent()
+        inbox.publish_many(inbox.publication() for _ in range(size))
+        settlements = [settlement(event.id, event.generation) for event in inbox.take(limit=size)]
+        return record_statements(inbox.database, lambda: inbox.settle(*settlements))
+
+    assert record(100) == record(1)
 
 
 @SIZES
