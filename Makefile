@@ -101,6 +101,11 @@ stress: venv ## Run random concurrent writes and check the guarantees (options: 
 	@exec $(BIN)/python -m tests.chaos.stress $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
+.PHONY: model
+model: venv ## Compare random sequences of operations with a reference model (options: BACKEND=sqlite/mariadb/mysql SECONDS=60 SEED=7)
+	@exec $(BIN)/python -m tests.model.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
+		$(if $(SEED),--seed $(SEED))
+
 .PHONY: drill
 drill: venv ## Rehearse a schema upgrade, a rolling restart and a restore from backup (options: BACKEND=mariadb/mysql SEED=7)
 	@$(BIN)/python -m tests.chaos.rolling $(or $(BACKEND),mariadb) $(if $(SEED),--seed $(SEED))

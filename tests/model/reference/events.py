@@ -1,0 +1,203 @@
+"""The life of an event: its arrival, its ordering key, the end of its lease, and its reports."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from tests.model.messages import AGENTS, MAX_RELEASES, Message, label_report, name_event
+
+FINAL = ("completed", "cancelled", "expired")
+ACTIVE = ("scheduled", "pending", "claimed")
+
+
+@dataclass(eq=False)
+class Event:
+    """An event. `status` ignores the timers that have not run yet (see `Events.get_status`).
+
+    Attributes:
+        family: The label that the event shares with its copies. Erasure covers them all.
+        position: The `ordering_sequence`.
+        until: The end of the event's schedule, retry delay or lease.
+        reason: Why the event was cancelled or quarantined, or the action that completed it.
+        rerouted: The event is quarantined, and another candidate has its assignment.
+        subject: For a delivery report, the event that it is about.
+    """
+
+    name: str
+    agent: str
+    message: Message
+    family: str
+    sender: str | None = None
+    status: str = "pending"
+    reason: str | None = None
+    sequence: int | None = None
+    position: int | None = None
+    until: int | None = None
+    expires: int | None = None
+    generation: int = 0
+    attempts: int = 0
+    releases: int = 0
+    was_claimed: bool = False
+    was_released: bool = False
+    cancel_requested: bool = False
+    superseded: bool = False
+    redriven: bool = False
+    rerouted: bool = False
+    erased: bool = False
+    assignment: str | None = None
+    task: str | None = None
+    key: Key | None = None
+    subject: Event | None = None
+
+
+@dataclass(eq=False)
+class Key:
+    """An ordering key in one project of one inbox."""
+
+    head: Event | None = None
+    last_position: int = 0
+
+
+@dataclass
+class Agent:
+    """An agent's limits and the counters of its inbox."""
+
+    head: int = 0
+    oldest_cursor: int = 0
+    removed: bool = False
+    max_pending: int | None = None
+    max_in_flight: int | None = None
+    max_claims_per_hour: int | None = None
+    claims_in_hour: int = 0
+    hour_ends: int = 0
+
+
+class Events:
+    """All events of the tenant, and the rules that every operation shares."""
+
+    def __init__(self) -> None:
+        self.now = 0
+        self.agents = {name: Agent() for name in AGENTS}
+        self.events: dict[str, Event] = {}
+        self.keys: dict[tuple[str, str, str], Key] = defaultdict(Key)
+        self.on_quarantine = "skip"
+        self.changed: list[Event] = []
+
+    def find(self, *statuses: str, agent: str | None = None) -> list[Event]:
+        """Return the events with one of these statuses, oldest first."""
+        found = [event for event in self.events.values() if event.status in statuses]
+        return [event for event in found if agent in (None, event.agent)]
+
+    def has_passed(self, time: int | None) -> bool:
+        return time is not None and time <= self.now
+
+    def get_status(self, event: Event) -> str:
+        """Return the status that clients see, whether or not the event's timer has run."""
+        if event.status == "claimed":
+            return "pending" if self.has_passed(event.until) else "claimed"
+        if event.status == "pending" or self.has_passed(event.until):
+            return "expired" if self.has_passed(event.expires) else "pending"
+        return event.status
+
+    def get_state(self, event: Event) -> str:
+        """Return the stored status, with `pending` divided by what the event waits for."""
+        if event.status != "pending":
+            return event.status
+        if event.key and event.key.head is not event:
+            return "waiting"
+        return "claimable" if event.until is None else "delayed"
+
+    def create(self, message: Message, agent: str) -> Event:
+        """Create an event that has no sequence number yet."""
+        name = name_event(message.label, agent, self.events)
+        self.events[name] = Event(name, agent, message, family=name)
+        return self.events[name]
+
+    def append(self, event: Event) -> None:
+        """Add an event to the end of its inbox, and to its ordering key unless it has a position."""
+        agent = self.agents[event.agent]
+        agent.head += 1
+        event.status, event.until, event.sequence = "pending", None, agent.head
+        if event.message.key and not event.key and not event.erased:
+            event.key = self.keys[event.agent, event.message.project, event.message.key]
+            event.key.last_position += 1
+            event.position = event.key.last_position
+            event.key.head = event.key.head or event
+
+    def append_follow_ups(self, order: Iterable[str]) -> None:
+        """Append a request's reports and rerouted work. The server may choose their order."""
+        follow_ups = {event.name for event in self.find("pending") if event.sequence is None}
+        for name in order:
+            if name in follow_ups:
+                self.append(self.events[name])
+
+    def end(self, event: Event, status: str, reason: str | None = None) -> None:
+        """Make an event final or quarantine it."""
+        event.status, event.reason, event.until = status, reason, None
+        holds_key = status == "quarantined" and self.on_quarantine == "hold"
+        if event.key and event.key.head is event and not holds_key:
+            waiting = [other for other in self.find("pending") if other.key is event.key]
+            event.key.head = min(waiting, key=lambda other: other.sequence, default=None)
+        if status in event.message.report:
+            self.send_report(event.sender, event, status, reason)
+        self.changed.append(event)
+
+    def send_report(self, to: str, event: Event, status: str, reason: str | None = None) -> None:
+        if not self.agents[to].removed:
+            label = label_report(event.name, status, reason)
+            self.create(Message(label, project=event.message.project), to).subject = event
+
+    def end_lease(self, event: Event, action: str, delay: int = 0) -> None:
+        """End a lease without an ack. `action` is `release`, `fail`, `reject` or `timeout`."""
+        event.was_released = action != "timeout"
+        event.releases = event.releases + 1 if action == "release" and not delay else 0
+        if event.cancel_requested:
+            self.end(event, "cancelled")
+        elif action == "reject":
+            self.end(event, "quarantined", "rejected")
+        elif action != "release" and event.attempts >= event.message.max_attempts:
+            self.end(event, "quarantined", "attempts_exhausted")
+        elif self.has_passed(event.expires):
+            self.end(event, "expired")
+        elif event.releases > MAX_RELEASES:
+            self.end(event, "quarantined", "release_loop")
+        elif event.superseded:
+            self.end(event, "cancelled", "superseded")
+        else:
+            event.status, event.until = "pending", self.now + delay if delay else None
+            event.attempts -= action == "release"
+            self.changed.append(event)
+
+    def withdraw(self, event: Event) -> None:
+        """Cancel an event unless it is final. The holder of a lease is only asked to stop."""
+        if self.get_status(event) == "claimed":
+            event.cancel_requested = True
+        else:
+            self.cancel_at_once(event)
+
+    def cancel_at_once(self, event: Event, reason: str | None = None) -> None:
+        """Cancel an event unless it is final, even under a lease. An expiry that is due wins."""
+        if self.get_status(event) not in FINAL:
+            self.end(event, "cancelled", reason)
+        elif event.status == "pending":
+            self.end(event, "expired")
+
+    def run_timers(self, agent: str) -> None:
+        for event in sorted(self.find("scheduled", agent=agent), key=lambda event: event.until):
+            if self.has_passed(event.until):
+                self.append(event)
+        for event in self.find("pending", agent=agent):
+            if self.has_passed(event.expires):
+                self.end(event, "expired")
+            elif self.has_passed(event.until):
+                event.until = None
+        for event in self.find("claimed", agent=agent):
+            if self.has_passed(event.until):
+                self.end_lease(event, "timeout")
+        self.follow_changes()
+
+    def follow_changes(self) -> None:
+        """Update the assignments and tasks of the events in `changed`."""
+        raise NotImplementedError

@@ -1,0 +1,198 @@
+"""The requests of senders and agents: publish, cancel, claim, settle, read and commit."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import takewhile
+from typing import Any
+
+from tests.model.messages import PROJECTS, Claim, Claimed, Message, Refused, Settle
+from tests.model.reference.events import ACTIVE, FINAL, Event, Events
+
+HOUR = 3600
+UNLIMITED = 1000
+
+
+class Inboxes(Events):
+    """The inboxes of the tenant. `quota` and `usage` are those of `pending_events`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.quota = UNLIMITED
+        self.usage = 0
+
+    def publish(self, sender: str, *messages: Message) -> None:
+        self.add_events(sender, messages)
+
+    def add_events(
+        self, sender: str | None, messages: Sequence[Message], *, freed: int = 0
+    ) -> list[Event]:
+        """Publish to all recipients or to none. `freed` is the number of acks in the same turn."""
+        deliveries = [(message, agent) for message in messages for agent in message.to]
+        if any(self.agents[agent].removed for _, agent in deliveries):
+            raise Refused("RecipientRefused")
+        earlier, backlog = self.find(*ACTIVE), self.find("scheduled", "pending")
+        events = [self._add_event(sender, message, agent) for message, agent in deliveries]
+        for event in events:
+            self._supersede(earlier, event)
+        is_full = any(map(self._exceeds_max_pending, events))
+        for index, event in enumerate(events):
+            self._supersede(events[:index], event)
+        growth = sum(event.status in ACTIVE for event in backlog + events) - len(backlog) - freed
+        if growth > 0 and self.usage + growth > self.quota:
+            raise Refused("QuotaExceeded")
+        if is_full:
+            raise Refused("InboxFull")
+        return events
+
+    def _add_event(self, sender: str | None, message: Message, agent: str) -> Event:
+        event, start = self.create(message, agent), self.now + (message.delay or 0)
+        event.sender = sender
+        event.expires = message.expires_in and start + message.expires_in
+        if message.delay:
+            event.status, event.until = "scheduled", start
+        else:
+            self.append(event)
+        return event
+
+    def _supersede(self, earlier: Sequence[Event], newer: Event) -> None:
+        def get_scope(event: Event) -> object:
+            return event.sender, event.agent, event.message.project, event.message.supersedes
+
+        for event in earlier:
+            if newer.message.supersedes and get_scope(event) == get_scope(newer):
+                if self.get_status(event) == "claimed":
+                    event.superseded = True
+                else:
+                    self.cancel_at_once(event, "superseded")
+
+    def _exceeds_max_pending(self, new: Event) -> bool:
+        """Return whether the inbox is too full. Reports from the same request do not count."""
+        pending = [event for event in self.find("pending", agent=new.agent) if event.sequence]
+        scheduled = self.find("scheduled", agent=new.agent) if new.message.delay else []
+        for events in (pending, scheduled):
+            count = sum(event.message.project == new.message.project for event in events)
+            if count > (self.agents[new.agent].max_pending or UNLIMITED):
+                return True
+        return False
+
+    def cancel(self, name: str) -> str:
+        event = self.events[name]
+        if self.get_status(event) in FINAL:
+            raise Refused("EventFinal")
+        self.withdraw(event)
+        return "cancel_requested" if event.status == "claimed" else "cancelled"
+
+    def settle(self, _agent: str, *settlements: Settle) -> list[str]:
+        results = [self.apply_settlement(settlement) for settlement in settlements]
+        self.follow_changes()
+        return results
+
+    def apply_settlement(self, settlement: Settle) -> str:
+        event = self.events[settlement.event]
+        if reason := self.find_stale_reason(settlement):
+            was_acked = reason == "completed" and event.was_claimed
+            if not (settlement.is_ack and was_acked and settlement.generation == event.generation):
+                return f"stale: {reason}"
+        elif settlement.is_ack:
+            self.end(event, "completed", settlement.action)
+        elif settlement.action == "renew":
+            event.until = self.now + settlement.seconds
+        else:
+            self.end_lease(event, settlement.action, settlement.seconds)
+            return event.status
+        return event.status + (", cancel requested" if event.cancel_requested else "")
+
+    def find_stale_reason(self, settlement: Settle) -> str | None:
+        event = self.events[settlement.event]
+        if (status := self.get_status(event)) not in ACTIVE:
+            return status
+        if not 1 <= settlement.generation <= event.generation:
+            return "never_claimed"
+        if settlement.generation < event.generation:
+            return "reclaimed"
+        if event.status == "pending" and event.was_released:
+            return "released"
+        return None if status == "claimed" else "lease_expired"
+
+    def claim(self, agent: str, claim: Claim, *settlements: Settle) -> dict[str, Any]:
+        results = self.settle(agent, *settlements)
+        self.run_timers(agent)
+        limits, allowance = self.agents[agent], self._get_allowance(agent)
+        room = (limits.max_in_flight or UNLIMITED) - len(self.find("claimed", agent=agent))
+        if allowance <= 0 or room <= 0:
+            reason = "throttled" if allowance <= 0 else "in_flight"
+            return {"results": results, "events": [], "reason": reason}
+        queue = self.list_claimable(agent, claim.projects)[: min(room, allowance)]
+        taken, rest = queue[: claim.limit], queue[claim.limit :]
+        if not limits.max_claims_per_hour and not any(map(_is_at_risk, taken)):
+            taken += takewhile(_can_prefetch, rest[: claim.prefetch])
+        events = [self._start_lease(event, claim.lease) for event in taken]
+        return {"results": results, "events": events, "reason": None}
+
+    def list_claimable(self, agent: str, projects: Sequence[str] = PROJECTS) -> list[Event]:
+        """Return the events that the agent can claim now, in claim order."""
+        if self._get_allowance(agent) <= 0:
+            return []
+        events = [
+            event
+            for event in self.find("pending", agent=agent)
+            if event.sequence and event.message.project in projects
+            if self.get_state(event) == "claimable"
+        ]
+        return sorted(events, key=lambda event: (-event.message.priority, event.sequence))
+
+    def _get_allowance(self, name: str) -> int:
+        agent = self.agents[name]
+        used = 0 if self.has_passed(agent.hour_ends) else agent.claims_in_hour
+        return (agent.max_claims_per_hour or UNLIMITED) - used
+
+    def _start_lease(self, event: Event, seconds: int) -> Claimed:
+        agent = self.agents[event.agent]
+        if agent.max_claims_per_hour:
+            if self.has_passed(agent.hour_ends):
+                agent.claims_in_hour, agent.hour_ends = 0, self.now + HOUR
+            agent.claims_in_hour += 1
+        event.status, event.until, event.was_claimed = "claimed", self.now + seconds, True
+        event.generation += 1
+        event.attempts += 1
+        self.changed.append(event)
+        return Claimed(event.name, event.generation, event.attempts, event.position)
+
+    def commit(self, agent: str, cursor: int) -> int:
+        self.run_timers(agent)
+        if cursor > self.agents[agent].head:
+            raise Refused("ValidationFailed")
+        events = [
+            event
+            for event in self.find("pending", agent=agent)
+            if event.sequence and event.sequence <= cursor
+            if not event.was_claimed and not event.assignment
+        ]
+        for event in events:
+            self.end(event, "completed")
+        return len(events)
+
+    def read(self, agent: str) -> dict[str, Any]:
+        """Return the inbox's events from its oldest cursor, and its statistics."""
+        self.run_timers(agent)
+        log = [event for event in self.events.values() if event.agent == agent and event.sequence]
+        oldest = self.agents[agent].oldest_cursor
+        return {
+            "page": sorted((e.sequence, e.status) for e in log if e.sequence > oldest),
+            "claimable": len(self.list_claimable(agent)),
+            "scheduled": len(self.find("scheduled", agent=agent)),
+            **{
+                status: sum(event.status == status for event in log)
+                for status in ("pending", "claimed", "quarantined")
+            },
+        }
+
+
+def _is_at_risk(event: Event) -> bool:
+    """Return whether the next attempt is a retry or the last one."""
+    return event.attempts > 0 or event.message.max_attempts == 1
+
+
+def _can_prefetch(event: Event) -> bool:
+    return not (_is_at_risk(event) or event.assignment or event.task)

@@ -1,0 +1,139 @@
+"""The actions of administrators and background jobs, which complete the model."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from tests.model.messages import TICK, Refused
+from tests.model.reference.coordination import OPEN_ASSIGNMENT, OPEN_TASK, Coordination
+from tests.model.reference.events import ACTIVE, FINAL, Event
+
+RESTORE_SKIP = 2**20
+
+
+class Model(Coordination):
+    """The whole model. `removals` lists the removed agents whose job has not run yet."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.removals: list[str] = []
+
+    def pass_time(self, seconds: int) -> None:
+        self.now += seconds
+
+    # Triage. A job skips an event to which its action does not apply.
+
+    def redrive(self, name: str, mode: str) -> None:
+        event = self._get_quarantined(name)
+        if not self._may_run_again(event, mode):
+            return
+        event.status, event.reason, event.redriven = "pending", None, True
+        event.attempts, event.releases, event.superseded = 0, 0, False
+        if self.has_passed(event.expires):
+            event.expires = None
+        if event.key:
+            event.key.head = event.key.head or event
+
+    def amend(self, name: str, mode: str, label: str) -> None:
+        original = self._get_quarantined(name)
+        if not self._may_run_again(original, mode) or original.assignment:
+            return
+        message = replace(original.message, label=label, delay=None, supersedes=None, report=())
+        copy = self.create(message, original.agent)
+        copy.family = original.family
+        copy.expires = None if self.has_passed(original.expires) else original.expires
+        if original.key and original.key.head is original:
+            copy.key, copy.position = original.key, original.position
+            copy.key.head = copy
+        self.append(copy)
+        self.end(original, "cancelled")
+
+    def discard(self, name: str) -> None:
+        self.end(self._get_quarantined(name), "cancelled")
+
+    def _get_quarantined(self, name: str) -> Event:
+        if self.events[name].status != "quarantined":
+            raise Refused("ValidationFailed")
+        return self.events[name]
+
+    def _may_run_again(self, event: Event, mode: str) -> bool:
+        if event.rerouted:
+            raise Refused("ValidationFailed")
+        if self.agents[event.agent].removed:
+            return False
+        if mode == "force" or not event.key:
+            return True
+        unsettled = {e.position for e in self.find(*ACTIVE, "quarantined") if e.key is event.key}
+        return unsettled.issuperset(range(event.position, event.key.last_position + 1))
+
+    def cancel_waiting(self, agent: str) -> None:
+        for event in self.find(*ACTIVE, agent=agent):
+            if self.get_status(event) != "claimed":
+                self.cancel_at_once(event)
+
+    # The life of data
+
+    def erase(self, name: str) -> str:
+        family = self.events[name].family
+        events = self._find_copies(family)
+        if (assignment := self.assignments.get(family)) and assignment.state in OPEN_ASSIGNMENT:
+            self.end_assignment(assignment, "cancelled")
+        if (task := self.tasks.get(family)) and task.state in OPEN_TASK:
+            task.state, task.unanswered = "canceled", []
+        for event in events:
+            event.erased = True
+            self.cancel_at_once(event)
+        # An ordering key that no other event has used is deleted, so its positions start again.
+        used = {event.key for event in self.events.values() if event.family != family}
+        for key_id in [key_id for key_id, key in self.keys.items() if key not in used]:
+            del self.keys[key_id]
+        return self.get_status(self.events[name])
+
+    def _find_copies(self, family: str) -> list[Event]:
+        """Return a family's events. A report about them is included only if it was amended."""
+        members = [event for event in self.events.values() if event.family == family]
+        found = list(members)
+        for report in [event for event in self.events.values() if event.subject in members]:
+            _, *copies = self._find_copies(report.family)
+            was_amended = any(copy.family == report.family for copy in copies)
+            found += [report, *copies] if was_amended else copies
+        return found
+
+    def remove_agent(self, agent: str) -> None:
+        self.agents[agent].removed = True
+        self.members.discard(agent)
+        self.removals.append(agent)
+
+    def run_jobs(self) -> None:
+        while self.removals:
+            for event in self.find(*ACTIVE, agent=self.removals.pop(0)):
+                self.cancel_at_once(event, "recipient_removed")
+            self.follow_changes()
+
+    def restore(self) -> None:
+        for agent in self.agents.values():
+            agent.head = agent.oldest_cursor = agent.head + RESTORE_SKIP
+        for event in self.events.values():
+            if event.status not in FINAL:
+                event.generation += RESTORE_SKIP
+            if event.status == "claimed":
+                event.until = self.now
+        self.pass_time(TICK)
+
+    # Settings and measurements
+
+    def set_on_quarantine(self, policy: str) -> None:
+        self.on_quarantine = policy
+
+    def set_limit(self, agent: str, name: str, value: int | None) -> None:
+        setattr(self.agents[agent], name, value)
+        if self.agents[agent].max_claims_per_hour is None:
+            self.agents[agent].hour_ends = 0
+
+    def set_quota(self, pending_events: int) -> int:
+        """Set the quota, and return the usage as the background job now measures it."""
+        self.quota, self.usage = pending_events, len(self.find("scheduled", "pending"))
+        return self.usage
+
+    def update_search_index(self) -> dict[str, str]:
+        return {name: event.status for name, event in self.events.items() if event.sequence}

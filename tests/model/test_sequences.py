@@ -1,0 +1,103 @@
+"""Replay combinations that a short random search may miss. The model has the expected results."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.model.machine import replay
+from tests.model.messages import Claim, Message, Settle, Work
+from tests.support.databases import TestDatabase
+
+HEAD_IS_AMENDED = [
+    ("set_on_quarantine", "hold"),
+    ("publish", "cy", Message("e1", key="k"), Message("e2", key="k")),
+    ("claim", "ann", Claim()),
+    ("settle", "ann", Settle("reject", "e1@ann")),
+    ("amend", "e1@ann", "safe", "copy"),
+]
+TASK_HAS_A_SECOND_MESSAGE = [
+    ("send_message", "ann", "t1", "m1"),
+    ("send_message", "ann", "t1", "m2"),
+    ("claim", "ann", Claim()),
+]
+EXPIRY_IS_DUE = [
+    ("publish", "cy", Message("e1", key="k", supersedes="s", expires_in=500, report=("expired",))),
+    ("publish", "cy", Message("e2", key="k", delay=500, expires_in=500, report=("expired",))),
+    ("pass_time", 2000),
+]
+
+SEQUENCES = {
+    "claim_skips_the_task_that_its_ack_ends": [
+        *TASK_HAS_A_SECOND_MESSAGE,
+        ("claim", "ann", Claim(), Settle("ack", "m1@ann")),
+    ],
+    "claim_skips_the_task_that_its_timers_end": [
+        *TASK_HAS_A_SECOND_MESSAGE,
+        *[("pass_time", 1000), ("claim", "ann", Claim())] * 2,
+    ],
+    "removal_cancels_a_task": [*TASK_HAS_A_SECOND_MESSAGE, ("remove_agent", "ann"), ("run_jobs",)],
+    "commit_completes_a_task_with_two_messages": [
+        ("send_message", "ann", "t1", "m1"),
+        ("send_message", "ann", "t1", "m2"),
+        ("commit", "ann", 2),
+    ],
+    "amended_head_can_be_amended_again": [
+        *HEAD_IS_AMENDED,
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("reject", "copy@ann")),
+        ("amend", "copy@ann", "safe", "second"),
+        ("claim", "ann", Claim()),
+    ],
+    "amended_head_is_redriven_after_it_lost_its_key": [
+        *HEAD_IS_AMENDED,
+        ("set_on_quarantine", "skip"),
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("reject", "copy@ann")),
+        ("redrive", "copy@ann", "safe"),
+    ],
+    "erasing_an_amended_head_keeps_its_key": [
+        *HEAD_IS_AMENDED,
+        ("erase", "copy@ann"),
+        ("publish", "cy", Message("e3", key="k")),
+        ("claim", "ann", Claim(limit=2)),
+    ],
+    "erasure_includes_an_amended_report": [
+        ("publish", "cy", Message("e1", report=("cancelled",))),
+        ("cancel", "e1@ann"),
+        ("claim", "cy", Claim()),
+        ("settle", "cy", Settle("reject", "cancelled(e1@ann)@cy")),
+        ("amend", "cancelled(e1@ann)@cy", "safe", "copy"),
+        ("erase", "e1@ann"),
+    ],
+    "superseded_event_is_not_retried": [
+        ("publish", "cy", Message("e1", supersedes="s", report=("cancelled",))),
+        ("claim", "ann", Claim()),
+        ("publish", "cy", Message("e2", supersedes="s")),
+        ("settle", "ann", Settle("fail", "e1@ann")),
+    ],
+    "expired_event_is_not_cancelled_or_superseded": [
+        *EXPIRY_IS_DUE,
+        ("cancel", "e1@ann"),
+        ("cancel", "e2@ann"),
+        ("publish", "cy", Message("e3", supersedes="s")),
+        ("run_timers", "ann"),
+    ],
+    "expired_event_stays_expired_when_erased": [
+        *EXPIRY_IS_DUE,
+        ("erase", "e1@ann"),
+        ("erase", "e2@ann"),
+        ("read", "ann"),
+    ],
+    "removal_does_not_reroute_a_cancelled_assignment": [
+        ("assign", "cy", Work("a1")),
+        ("claim", "ann", Claim()),
+        ("cancel_assignment", "a1"),
+        ("remove_agent", "ann"),
+        ("run_jobs",),
+    ],
+}
+
+
+@pytest.mark.parametrize("name", SEQUENCES)
+def test_sequence_matches_reference_model(database: TestDatabase, name: str) -> None:
+    replay(database, SEQUENCES[name])
