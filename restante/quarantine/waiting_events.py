@@ -21,13 +21,14 @@ from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import PENDING_STATES, Status
 from restante.permissions.principal import PrincipalKind
 from restante.quarantine.selection import MAX_JOB_EVENTS, TriageSelection
-from restante.storage.clock import format_timestamp
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import (
     agent_inbox,
     event_content,
     inbox,
+    lease_entry,
     queue_entry,
     scheduled_event,
 )
@@ -113,7 +114,6 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
         .join(inbox, inbox.c.recipient_id == scheduled_event.c.recipient_id)
         .where(scheduled_event.c.due_at.is_not(None))
     )
-    pending, pending_project = _select_pending(by_id=bool(filters.event_ids))
 
     def find(
         query: Select[Any], table: Any, project_id: Any, envelope: Any, limit: int
@@ -134,29 +134,38 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
         found = find(scheduled, scheduled_event, columns.project_id, columns.envelope, limit)
         found.sort(key=lambda row: row.due_at)
     if filters.status is not Status.SCHEDULED:
-        envelope = event_content.c.envelope
-        rest = find(pending, agent_inbox, pending_project, envelope, limit - len(found))
+        envelope, now, rest = event_content.c.envelope, database_now(session), []
+        for pending, project_id in _select_pending(now, by_id=bool(filters.event_ids)):
+            query = pending.join_from(
+                agent_inbox, event_content, indexes.is_event_of(event_content)
+            )
+            query = query.prefix_with("STRAIGHT_JOIN", dialect="mysql")
+            rest += find(query, agent_inbox, project_id, envelope, limit - len(found))
         found += sorted(rest, key=lambda row: -row.sequence_number)
     recipients = {row.event_id: row.recipient_id for row in found[:MAX_JOB_EVENTS]}
     capped = len(found) > MAX_JOB_EVENTS
     return TriageSelection(list(recipients), frozenset(), frozenset(), capped, recipients)
 
 
-def _select_pending(*, by_id: bool) -> tuple[Select[Any], Any]:
-    """Return the query for pending events, and its column for the project."""
-    columns = (agent_inbox.c.event_id, agent_inbox.c.recipient_id)
+def _select_pending(now: datetime, *, by_id: bool) -> list[tuple[Select[Any], Any]]:
+    """Return the queries for pending events, each with its column for the project.
+
+    An event whose lease has run out is pending, even if its timer has not run yet.
+    """
+    event = agent_inbox.c
+    columns = (event.sequence_number, event.event_id, event.recipient_id)
     if by_id:
-        query = (
-            select_by_event_id(agent_inbox.c.sequence_number, *columns)
-            .join(inbox, inbox.c.recipient_id == agent_inbox.c.recipient_id)
-            .where(agent_inbox.c.state.in_([state.value for state in PENDING_STATES]))
-        )
-    else:
-        query = indexes.select_in_states(*PENDING_STATES).add_columns(*columns)
-        query = query.join(agent_inbox, indexes.is_event_of(queue_entry))
-    query = query.join_from(agent_inbox, event_content, indexes.is_event_of(event_content))
-    project_id = (agent_inbox if by_id else queue_entry).c.project_id
-    return query.prefix_with("STRAIGHT_JOIN", dialect="mysql"), project_id
+        named = select_by_event_id(*columns).join(inbox, inbox.c.recipient_id == event.recipient_id)
+        is_pending = event.state.in_([state.value for state in PENDING_STATES])
+        return [(named.where(is_pending | (event.claim_expires_at <= now)), event.project_id)]
+    queued = indexes.select_in_states(*PENDING_STATES).with_only_columns(*columns)
+    is_over = (lease_entry.c.recipient_id == inbox.c.recipient_id) & (lease_entry.c.due_at <= now)
+    lapsed = select(*columns).join_from(inbox, lease_entry, is_over)
+    # In this order, an event whose timer runs meanwhile is not missed.
+    return [
+        (query.join(agent_inbox, indexes.is_event_of(entries)), entries.c.project_id)
+        for query, entries in ((lapsed, lease_entry), (queued, queue_entry))
+    ]
 
 
 def _build_conditions(

@@ -99,3 +99,15 @@ def test_selection_beyond_the_limit_is_capped(
         bob.publish(alice, **fields)
     job = admin.post(PATH, {"filter": {"recipient": "alice"}, "reason": "x"}).json
     assert (job["total"], job["capped"]) == (2, True)
+
+
+def test_job_cancels_an_event_whose_lease_ran_out_before_its_timer_ran(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    receipt = f"events/{bob.publish(alice)[0]['event_id']}"
+    alice.claim(lease_seconds=60)
+    world.pass_time(61)
+    assert bob.get(receipt).json["status"] == "pending"
+    admin.post(PATH, {"filter": {"producer": "bob"}, "reason": "A faulty release."})
+    run_triage_jobs(world)
+    assert bob.get(receipt).json["status"] == "cancelled"
