@@ -19,7 +19,7 @@ from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.inbox import cancel, retention, timers
 from restante.inbox.failures import Failure
-from restante.inbox.leasing.claim import ClaimRequest, ClaimResult, claim
+from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
 from restante.inbox.leasing.settle import (
     Ack,
     Reject,
@@ -221,7 +221,7 @@ class Mailbox:
         """Claim in the given projects (default: all that the token allows)."""
         covered = self.agent.require_any(ScopeAction.CLAIM)
         projects = tuple(p for p in covered if not slugs or p.slug in slugs)
-        request = ClaimRequest(projects=projects, **fields)
+        request = ClaimOptions(projects=projects, **fields)
         return self.run(lambda session: claim(session, self.agent, request))
 
     def take(self, *slugs: str, **fields: Any) -> list[Event]:

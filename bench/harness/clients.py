@@ -14,7 +14,7 @@ import orjson
 
 from bench.baselines.sql import PROJECT
 from restante.errors import RestanteError
-from restante.inbox.leasing.claim import ClaimRequest, claim
+from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Ack, settle_many
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
@@ -247,7 +247,7 @@ class EngineClient:
         self.database.run(lambda session: publish(session, self.producer, publications))
 
     def claim(self, limit: int) -> Sequence[Any]:
-        request = ClaimRequest(projects=(self.project,), limit=limit, consumer="bench")
+        request = ClaimOptions(projects=(self.project,), limit=limit, consumer="bench")
         result = self.database.run(lambda session: claim(session, self.agent, request))
         return [orjson.loads(event) for event in result.events]
 

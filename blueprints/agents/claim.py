@@ -42,8 +42,7 @@ from blueprints.api.fields import (
 from blueprints.api.parsing import traceparent
 from blueprints.api.schemas import ClaimedEvent, TimestampText
 from restante.errors import CursorGone, PageTokenInvalid, ValidationFailed
-from restante.inbox.leasing.claim import ClaimRequest as EngineClaimRequest
-from restante.inbox.leasing.claim import ClaimResult
+from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.summary import COUNT_CAP
@@ -232,7 +231,7 @@ def claim_events(call: ApiRequest) -> ApiResponse:
             "asks for CloudEvents, but that format cannot carry the results of settlements. Send "
             "Accept: application/json, or settle the events in a separate request.",
         )
-    request = EngineClaimRequest(
+    request = ClaimOptions(
         projects=resolve_projects(call.principal, ScopeAction.CLAIM, body.projects),
         limit=body.limit,
         prefetch=min(body.prefetch, _MAX_EVENTS - body.limit),

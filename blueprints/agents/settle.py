@@ -49,7 +49,7 @@ from restante.errors import (
     ValidationFailed,
 )
 from restante.inbox.failures import Failure, FailureOutcome
-from restante.inbox.leasing.claim import ClaimRequest, ClaimResult
+from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
 from restante.inbox.leasing.settle import (
     Ack,
@@ -340,7 +340,7 @@ def _settle_event(call: ApiRequest) -> ApiResponse:
 
 
 def settle_then_claim(
-    call: ApiRequest, items: Sequence[BatchItem], claim: ClaimRequest | None = None
+    call: ApiRequest, items: Sequence[BatchItem], claim: ClaimOptions | None = None
 ) -> tuple[list[dict[str, Any]], ClaimResult | None]:
     """Apply a batch of settlements and then a claim, in one transaction.
 

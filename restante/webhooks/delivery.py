@@ -24,7 +24,7 @@ from sqlalchemy.orm import Session
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import EgressResponse
 from restante.inbox import indexes
-from restante.inbox.leasing.claim import ClaimRequest, claim
+from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.instrumentation import read_traceparent
 from restante.permissions.principal import Principal
@@ -222,7 +222,7 @@ def _claim_events(
     available = min(limit, hook.max_in_flight - _count_in_flight(session, lease))
     if not projects or available <= 0:
         return [], 0
-    request = ClaimRequest(
+    request = ClaimOptions(
         projects=projects,
         limit=available,
         lease_seconds=EVENT_LEASE_SECONDS,

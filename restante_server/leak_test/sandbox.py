@@ -17,7 +17,7 @@ from restante.accounts.projects import create_project, load_projects
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.errors import RestanteError
-from restante.inbox.leasing.claim import ClaimRequest, claim
+from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Settlement, SettleResult, settle_one
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
@@ -78,7 +78,7 @@ class SandboxInbox:
     def claim(self, *, limit: int = 1, lease_seconds: int = 60) -> list[SandboxEvent]:
         """Claim up to `limit` events."""
         projects = self.agent.require_any(ScopeAction.CLAIM)
-        request = ClaimRequest(projects=projects, limit=limit, lease_seconds=lease_seconds)
+        request = ClaimOptions(projects=projects, limit=limit, lease_seconds=lease_seconds)
         claimed = self.run(lambda session: claim(session, self.agent, request)).events
         return [parse_event(text) for text in claimed]
 

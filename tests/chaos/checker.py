@@ -323,7 +323,7 @@ def one_head_per_key(run: Run) -> Iterator[str]:
 
 
 def superseded_not_started(run: Run) -> Iterator[str]:
-    """An event is not claimed for the first time after a newer one with its supersede key was accepted."""
+    """Only a redrive lets an event be claimed after a newer one with its supersede key was accepted."""
     first_sent: dict[str, int] = {}
     groups: dict[tuple[str, str], dict[str, _Accepted]] = defaultdict(dict)
     for call in run.of("publish"):
@@ -339,11 +339,13 @@ def superseded_not_started(run: Run) -> Iterator[str]:
         last_sent = list(accumulate((one.sent_at for one in ordered), max))
         highest = list(accumulate((one.sequence for one in ordered), max))
         for event_id, own in events.items():
-            claim = run.claims.get((event_id, 1))
+            row = run.rows.get(event_id)
+            last = 1 if row is None or row.redriven else row.generation
+            claim = run.claims.get((event_id, last)) or run.claims.get((event_id, 1))
             known = bisect_left(ordered, (claim.sent_at,)) - 1 if claim else -1
             if known >= 0 and (last_sent[known] > own.at or highest[known] > own.sequence > 0):
                 yield (
-                    f"Supersede key {key}: {event_id} was first claimed after a newer event had "
+                    f"Supersede key {key}: {event_id} was claimed after a newer event had "
                     "superseded it."
                 )
 

@@ -23,7 +23,7 @@ from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
 from restante.inbox.cancel import cancel
 from restante.inbox.failures import Failure
-from restante.inbox.leasing.claim import ClaimRequest
+from restante.inbox.leasing.claim import ClaimOptions
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.exchange import ExchangeRequest, settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement
@@ -155,7 +155,7 @@ class Driver:
         return list(map(_describe_result, self._exchange(agent, settlements).settled))
 
     def claim(self, agent: str, claim: Claim, *settlements: Settle) -> dict[str, Any]:
-        request = ClaimRequest(
+        request = ClaimOptions(
             projects=tuple(self.tenant.projects[slug] for slug in claim.projects),
             limit=claim.limit,
             prefetch=claim.prefetch,
@@ -182,7 +182,7 @@ class Driver:
         )
 
     def _exchange(
-        self, agent: str, settlements: Sequence[Settle], claim: ClaimRequest | None = None
+        self, agent: str, settlements: Sequence[Settle], claim: ClaimOptions | None = None
     ) -> Any:
         built = list(map(self._build_settlement, settlements))
         (response,) = self._run(

@@ -18,7 +18,7 @@ from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.inbox import retention, timers
 from restante.inbox.cancel import cancel_for_removal
-from restante.inbox.leasing.claim import ClaimRequest, claim
+from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.dismiss import SEARCH_LIMITS, dismiss_report
 from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_many
@@ -63,7 +63,7 @@ def claims(large: Large) -> Iterator[Guard]:
     mail, projects = large.mail, tuple(large.mail.tenant.projects.values())
     for chosen in {projects, *((project,) for project in projects)}:
         for limit in (1, 10, 100):
-            request = ClaimRequest(projects=chosen, limit=limit, claim_id="n" * 16)
+            request = ClaimOptions(projects=chosen, limit=limit, claim_id="n" * 16)
             slugs = ", ".join(project.slug for project in chosen)
             yield Guard(
                 f"claim {limit} of {slugs}",
@@ -212,7 +212,7 @@ GUARDS: dict[str, Guards] = {
 }
 
 
-def tried(session: Session, mail: Mailbox, request: ClaimRequest) -> None:
+def tried(session: Session, mail: Mailbox, request: ClaimOptions) -> None:
     """Run a claim without changing the inbox."""
     claim(session, mail.agent, request)
     session.rollback()

@@ -8,7 +8,7 @@ from pathlib import Path
 import orjson
 import pytest
 
-from restante.inbox.leasing.claim import ClaimRequest
+from restante.inbox.leasing.claim import ClaimOptions
 from tests.factories import make_tenant, set_rules
 from tests.query_plans.large_inbox import Amounts, Large, fill
 from tests.query_plans.plans import cost_of, faults, plan
@@ -59,7 +59,7 @@ def test_operations_stay_within_row_budgets(large: Large, verb: str) -> None:
 
 def test_claim_uses_its_index_without_sorting(large: Large) -> None:
     mail = large.mail
-    request = ClaimRequest(projects=(mail.tenant.projects[large.slug],), limit=10)
+    request = ClaimOptions(projects=(mail.tenant.projects[large.slug],), limit=10)
     cost = cost_of(mail.database, lambda s: tried(s, mail, request))
     locks = [s for s in cost.statements if "SKIP LOCKED" in s]
     assert locks
@@ -73,7 +73,7 @@ def test_claim_uses_its_index_without_sorting(large: Large) -> None:
 
 def test_claim_across_projects_locks_by_whole_primary_keys(large: Large) -> None:
     mail = large.mail
-    request = ClaimRequest(projects=tuple(mail.tenant.projects.values()), limit=10)
+    request = ClaimOptions(projects=tuple(mail.tenant.projects.values()), limit=10)
     cost = cost_of(mail.database, lambda s: tried(s, mail, request))
     (lock,) = [s for s in cost.statements if "SKIP LOCKED" in s]
     (step,) = plan(mail.database.engine, lock)

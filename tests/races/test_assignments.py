@@ -17,7 +17,7 @@ from restante.coordination.reassign import reassign
 from restante.coordination.rerouting import run_timer
 from restante.coordination.routing import RoutingPolicy
 from restante.errors import RestanteError, ValidationFailed
-from restante.inbox.leasing.claim import ClaimRequest, claim
+from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Ack, Reject, settle_one
 from restante.lifecycle import State
 from restante.permissions.roles import Role
@@ -51,7 +51,7 @@ def row(tenant: Tenant, assignment_id: bytes):
 
 
 def claiming(mail: Mailbox) -> Callable[[Session], object]:
-    request = ClaimRequest(projects=tuple(mail.tenant.projects.values()), limit=1, consumer="c")
+    request = ClaimOptions(projects=tuple(mail.tenant.projects.values()), limit=1, consumer="c")
     return lambda s: claim(s, mail.agent, request).events
 
 

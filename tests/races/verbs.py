@@ -14,7 +14,7 @@ from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.inbox import cancel, retention, timers
 from restante.inbox.deliver_now import deliver_now
 from restante.inbox.failures import Failure
-from restante.inbox.leasing.claim import ClaimRequest, ClaimResult, claim
+from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
 from restante.inbox.leasing.operator_release import release_leases
 from restante.inbox.leasing.settle import Ack, Release, Renew, settle_one
 from restante.inbox.publishing.publish import publish
@@ -32,7 +32,7 @@ Work = Callable[[Session], Any]
 def claiming(mail: Mailbox, *slugs: str, **members: Any) -> Callable[[Session], ClaimResult]:
     covered = mail.agent.require_any(ScopeAction.CLAIM)
     projects = tuple(p for p in covered if not slugs or p.slug in slugs)
-    request = ClaimRequest(projects=projects, **members)
+    request = ClaimOptions(projects=projects, **members)
     return lambda session: claim(session, mail.agent, request)
 
 

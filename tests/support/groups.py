@@ -7,7 +7,7 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
-from restante.inbox.leasing.claim import ClaimRequest
+from restante.inbox.leasing.claim import ClaimOptions
 from restante.inbox.leasing.exchange import ExchangeRequest
 from restante.inbox.leasing.settle import Settlement
 from restante.inbox.publishing.idempotency import RequestKey, request_hash
@@ -44,5 +44,5 @@ def exchange_request(
 ) -> ExchangeRequest:
     """Build a request that settles and then claims. With a `limit` of 0 it only settles."""
     projects = mail.agent.require_any(ScopeAction.CLAIM)
-    claim = ClaimRequest(projects=projects, limit=limit, **fields) if limit else None
+    claim = ClaimOptions(projects=projects, limit=limit, **fields) if limit else None
     return ExchangeRequest(mail.agent, settlements, claim)

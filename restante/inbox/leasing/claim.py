@@ -37,7 +37,7 @@ from restante.storage.transaction import retry_count
 
 
 @dataclass(slots=True, kw_only=True)
-class ClaimRequest:
+class ClaimOptions:
     """The parameters of a claim.
 
     Attributes:
@@ -88,7 +88,7 @@ class ClaimResult:
 class Claim:
     """An agent's claim. Serving it fills in the `events` that it takes, and its `result`."""
 
-    def __init__(self, agent: Principal, request: ClaimRequest) -> None:
+    def __init__(self, agent: Principal, request: ClaimOptions) -> None:
         self.agent = agent
         self.request = request
         self.id = claim_ids.ClaimId.from_request(request.claim_id, request.consumer)
@@ -129,12 +129,12 @@ class _Inbox:
     def has_events_to_take(self) -> bool:
         return bool(self.summary.claimable_projects) and self.allowance > 0
 
-    def count_wanted(self, request: ClaimRequest) -> int:
+    def count_wanted(self, request: ClaimOptions) -> int:
         """Return the most events that a claim takes. Prefetching would waste an hourly limit."""
         return request.limit + (request.prefetch if self.summary.throttle.limit is None else 0)
 
 
-def claim(session: Session, agent: Principal, request: ClaimRequest) -> ClaimResult:
+def claim(session: Session, agent: Principal, request: ClaimOptions) -> ClaimResult:
     """Claim the next events in the agent's inbox. A claim that gets no events is not recorded.
 
     Raises:

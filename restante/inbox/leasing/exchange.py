@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from sqlalchemy.orm import Session
 
-from restante.inbox.leasing.claim import Claim, ClaimRequest, ClaimResult, serve_claims
+from restante.inbox.leasing.claim import Claim, ClaimOptions, ClaimResult, serve_claims
 from restante.inbox.leasing.settle import SettleBatch, Settlement, SettleOutcome, settle_batches
 from restante.permissions.principal import Principal
 from restante.storage.group_commit import Postponed
@@ -21,7 +21,7 @@ class ExchangeRequest(NamedTuple):
 
     agent: Principal
     settlements: Sequence[Settlement] = ()
-    claim: ClaimRequest | None = None
+    claim: ClaimOptions | None = None
 
 
 class ExchangeResult(NamedTuple):

@@ -49,14 +49,17 @@ def commit_before_event(requests: Any) -> None:
 
 def expire_without_recheck(timers: Any) -> None:
     """Expire events that were due earlier, without checking them again."""
-    lock_rows = timers.locks.lock_rows
+    locks, rows = timers.locks, timers.locks.rows
+    query = rows.join_content(rows.select_by_event_id(*locks.columns_of(locks.LockedEvent)))
 
-    def lock_late(session: Any, events: Any, *, skip_locked: bool = False) -> Any:
+    def lock_late(session: Any, events: Any, *, skip_locked: bool) -> Any:
+        listed = query.where(timers.agent_inbox.c.event_id.in_([e.event_id for e in events]))
+        earlier = session.connection().execute(listed).all()
         time.sleep(WINDOW_SECONDS)
-        return lock_rows(session, events, skip_locked=skip_locked)
+        locked = locks.lock_rows(session, events, skip_locked=skip_locked)
+        return {row.event_id: locks.LockedEvent(*row) for row in earlier if row.event_id in locked}
 
-    timers.locks = SimpleNamespace(**vars(timers.locks) | {"lock_rows": lock_late})
-    timers.has_passed = lambda *_: True
+    timers.locks = SimpleNamespace(**vars(locks) | {"lock_rows": lock_late})
 
 
 def late_oldest_cursor(retention: Any) -> None:

@@ -18,7 +18,7 @@ from restante.errors import EventFinal
 from restante.inbox import cancel as cancel_module
 from restante.inbox import ordering, retention, timers
 from restante.inbox.leasing import commit as commit_module
-from restante.inbox.leasing.claim import ClaimRequest, claim
+from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, settle_one
 from restante.lifecycle import State
@@ -133,7 +133,7 @@ def test_commit_skips_events_changed_concurrently(
     projects = tuple(mail.tenant.projects.values())
 
     def change(session: Session) -> None:
-        taken = claim(session, mail.agent, ClaimRequest(projects=projects, limit=3))
+        taken = claim(session, mail.agent, ClaimOptions(projects=projects, limit=3))
         held, given, done = map(Event.of, taken.events)
         settle_one(session, mail.agent, Release(given.id, 1))
         settle_one(session, mail.agent, Ack(done.id, 1, b'{"r":1}'))
@@ -192,7 +192,7 @@ def test_archive_skips_events_claimed_or_redriven_concurrently(
     def change(session: Session) -> None:
         first, second = map(
             Event.of,
-            claim(session, mail.agent, ClaimRequest(projects=projects, limit=2)).events,
+            claim(session, mail.agent, ClaimOptions(projects=projects, limit=2)).events,
         )
         settle_one(session, mail.agent, Reject(second.id, 1, "never"))
         redrive.redrive(session, mail.tenant.id, second.id, actor="x", reason="y")
