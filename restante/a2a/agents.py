@@ -15,12 +15,13 @@ from restante.permissions.principal import NoSingleScope, Principal, Project
 from restante.permissions.protocols import AgentProtocol, select_protocols
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables.a2a import a2a_task
 from restante.storage.tables.accounts import principal, tenant
 from restante.storage.tenant_status import not_suspended
 
 _NOT_FOUND = (
-    "No A2A agent has this ID. Check the ID, or ask an administrator to turn on the agent's a2a "
-    "setting."
+    "No A2A agent has this ID, or the agent was removed. Check the ID, or ask an administrator to "
+    "turn on the agent's a2a setting."
 )
 
 
@@ -34,6 +35,7 @@ class A2AAgent:
     description: str | None
     capabilities: list[str]
     protocols: tuple[AgentProtocol, ...]
+    is_removed: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,11 +45,13 @@ class Channel:
     Attributes:
         projects: The projects in which the caller may publish and the agent may claim, by slug.
             There is at least one.
+        is_closed: The agent was removed. The caller can see how its tasks ended, but not send.
     """
 
     caller: Principal
     agent_id: bytes
     projects: tuple[Project, ...]
+    is_closed: bool = False
 
     @property
     def project_ids(self) -> list[bytes]:
@@ -67,8 +71,8 @@ class Channel:
         return project
 
 
-def find_agent(session: Session, public_id: str) -> A2AAgent:
-    """Return an agent of any tenant. Raises NotFound if it is unknown, removed or not A2A."""
+def find_agent(session: Session, public_id: str, *, or_removed: bool = False) -> A2AAgent:
+    """Return an agent of any tenant. Raises NotFound if it is unknown, not A2A or (by default) removed."""
     query = (
         select(
             principal.c.principal_id,
@@ -76,18 +80,18 @@ def find_agent(session: Session, public_id: str) -> A2AAgent:
             principal.c.name,
             principal.c.description,
             principal.c.capabilities,
+            principal.c.status,
             tenant.c.protocols,
         )
         .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
         .where(
             principal.c.principal_id == (decode_id(Prefix.AGENT, public_id) or bytes(16)),
             principal.c.a2a,
-            principal.c.status != ClientStatus.REMOVED.value,
             not_suspended(principal),
         )
     )
     row = session.connection().execute(query).first()
-    if row is None:
+    if row is None or (row.status == ClientStatus.REMOVED and not or_removed):
         raise NotFound(_NOT_FOUND)
     return A2AAgent(
         row.principal_id,
@@ -96,6 +100,7 @@ def find_agent(session: Session, public_id: str) -> A2AAgent:
         row.description,
         json.loads(row.capabilities or "[]"),
         select_protocols(row.protocols.split()),
+        row.status == ClientStatus.REMOVED,
     )
 
 
@@ -103,15 +108,21 @@ def open_channel(session: Session, caller: Principal, public_id: str) -> Channel
     """Check that a caller may work with an agent.
 
     Raises:
-        NotFound: The caller's tenant has no such A2A agent.
+        NotFound: The caller's tenant has no such A2A agent, or it was removed and the caller has no
+            task with it.
         InsufficientScope: The caller may not publish in any project in which the agent may claim.
     """
     allowed = caller.allowed_projects(ScopeAction.PUBLISH)
     if not allowed:
         raise caller.build_action_error(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
-    agent = find_agent(session, public_id)
+    agent = find_agent(session, public_id, or_removed=True)
     if agent.tenant_id != caller.tenant_id:
         raise NotFound(_NOT_FOUND)
+    if agent.is_removed:
+        tasks = select(a2a_task.c.task_id).filter_by(caller_id=caller.id, agent_id=agent.id)
+        if session.connection().scalar(tasks.limit(1)) is None:
+            raise NotFound(_NOT_FOUND)
+        return Channel(caller, agent.id, tuple(allowed), is_closed=True)
     grants = set(map(str, get_grants(session, agent.id)))
     projects = tuple(p for p in allowed if grants & {f"agent:{p.slug}:claim", "agent:*:claim"})
     if not projects:

@@ -27,7 +27,7 @@ from restante.a2a.tasks import (
 )
 from restante.accounts.names import NO_CONTROLS_PATTERN
 from restante.context import context
-from restante.errors import PayloadTooLarge
+from restante.errors import NotFound, PayloadTooLarge
 from restante.inbox.json_text import MAX_DEPTH, find_end
 from restante.inbox.provenance import A2A_REQUEST
 from restante.inbox.publishing.append import lock_inboxes
@@ -56,7 +56,10 @@ def send_message(
         InsufficientScope: The message names a project that the caller or the agent cannot use.
         PayloadTooLarge: The message does not fit into a payload.
         InboxFull: The inbox or the tenant has no room.
+        NotFound: The agent was removed.
     """
+    if channel.is_closed:
+        raise NotFound("The agent was removed, so it accepts no messages. Use another agent.")
     canonical = orjson.dumps(message.serialize(), option=orjson.OPT_SORT_KEYS)
     hashes = {
         "key_hash": hashlib.sha256(

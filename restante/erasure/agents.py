@@ -24,6 +24,7 @@ from restante.erasure.copies import find_orphaned_notices
 from restante.erasure.events import erase
 from restante.errors import ValidationFailed
 from restante.inbox import rows
+from restante.inbox.cancel import cancel_for_removal
 from restante.inbox.reports import SERVER_PRODUCER
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -182,6 +183,12 @@ def _list_events(
             break
         last_key = ""
     return events
+
+
+def _cancel_open_events(batch: _Batch, after: str) -> str | None:
+    """Finish the removal first, because senders are waiting. The position counts the batches."""
+    done = cancel_for_removal(batch.session, batch.agent_id, actor=batch.actor, limit=batch.limit)
+    return None if done is None else str(int(after or 0) + 1)
 
 
 def _erase_received_events(batch: _Batch, after: str) -> str | None:
@@ -355,6 +362,7 @@ def _last_key(keys: Sequence[bytes]) -> str | None:
 # Running jobs store these names. Schedules go first, because they publish new events.
 _STEPS: dict[str, _Step] = {
     "schedules": _delete_schedules,
+    "open": _cancel_open_events,
     "received": _erase_received_events,
     "published": _erase_published_events,
     "assignments": _erase_assignments,

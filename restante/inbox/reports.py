@@ -47,7 +47,7 @@ class ReportedEventRow(Protocol):
 def append_before_commit(session: Session, event: NewEvent) -> None:
     """Append an event just before the commit, unless its recipient has been removed."""
     _FOLLOW_UPS.setdefault(session, []).append(event)
-    before_commit(session, _write_follow_ups)
+    before_commit(session, write_follow_ups)
 
 
 def count_follow_ups(session: Session, project_id: bytes | None = None) -> Counter[bytes]:
@@ -56,8 +56,10 @@ def count_follow_ups(session: Session, project_id: bytes | None = None) -> Count
     return Counter(e.recipient_id for e in events if project_id in (None, e.project_id))
 
 
-def _write_follow_ups(session: Session) -> None:
-    events = _FOLLOW_UPS.pop(session) or []
+def write_follow_ups(session: Session) -> None:
+    """Append the queued events now. This runs automatically before the commit."""
+    if not (events := _FOLLOW_UPS.pop(session)):
+        return
     inboxes = lock_inboxes(session, {event.recipient_id for event in events})
     heads = {recipient_id: row.head for recipient_id, row in inboxes.items() if not row.closed}
     if any(event.claim_only and event.recipient_id not in heads for event in events):

@@ -6,7 +6,8 @@ its steps takes the whole list and picks what concerns it, so an event without a
 report or failure costs no statement for them.
 
 Assignments and A2A tasks are in higher layers. They receive the same changes through
-`EngineContext.followers` (see `inform_followers`).
+`EngineContext.followers` (see `inform_followers`). A task ends with its event. An assignment ends too,
+or moves to its next candidate if the event was quarantined or its agent was removed.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ class Change(NamedTuple):
         reason: Why the event was cancelled, expired or quarantined, as its producer is told.
         failure: The error to keep as the event's last.
         not_before: The end of the delay, for the state `DELAYED`.
-        note: The caller's text for the timeline.
+        note: The caller's text for the timeline. It is also the `reason`, unless the server has one.
         actor: The public id of the client or member that made the change.
     """
 
@@ -174,7 +175,7 @@ def inform_followers(session: Session) -> None:
     """Pass the queued changes to `EngineContext.followers`, until they cause no further ones.
 
     This runs after each batch of settlements or timers, so that a claim in the same transaction
-    sees all consequences, and again before the commit. A follower may change other events, so the
+    takes no event that they end, and again before the commit. A follower may change other events, so the
     caller must not use any event or ordering key that it has read earlier.
     """
     while changes := _FOR_FOLLOWERS.pop(session):
@@ -205,9 +206,10 @@ class _UnsettledColumns(NamedTuple):
 
 def _write_rows(session: Session, changes: Sequence[Change], now: datetime) -> None:
     """Update the events, and their entries in the queue, lease and timer tables."""
-    if scheduled := [c.row.event_id for c in changes if not c.row.sequence_number]:
+    # A scheduled event can only be cancelled here. When it is due, `timers` appends it instead.
+    if scheduled := [c.row.event_id for c in changes if c.row.state == State.SCHEDULED]:
         _CANCEL_SCHEDULED.defer(session, {"events": scheduled, "now": now})
-        changes = [change for change in changes if change.row.sequence_number]
+        changes = [change for change in changes if change.row.state != State.SCHEDULED]
     final = {state: _FinalColumns(state, now) for state in FINAL_STATES}
     values = [(c.row, c.lease or final.get(c.state) or _build_columns(c, now)) for c in changes]
     _update_in_groups(session, values)
@@ -384,6 +386,7 @@ def _elapsed(moments: Sequence[datetime | None], now: datetime, unit: timedelta)
 
 
 def _queue_for_followers(session: Session, changes: Sequence[Change]) -> None:
+    """Queue the changes to the events of assignments (`claim_only`) and A2A tasks."""
     if followed := [change for change in changes if change.row.claim_only or change.row.has_task]:
         _FOR_FOLLOWERS.setdefault(session, []).extend(followed)
         before_commit(session, inform_followers)

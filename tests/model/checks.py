@@ -13,12 +13,9 @@ from restante.lifecycle import STATUS_BY_STATE, State
 from restante.storage.tables.a2a import a2a_message, a2a_task
 from restante.storage.tables.coordination import assignment
 from restante.storage.tables.inbox import (
-    agent_inbox,
     blocked_event,
-    event_content,
     inbox,
     ordering_key,
-    scheduled_event,
 )
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.search import search_entry
@@ -27,10 +24,6 @@ from tests.model.reference.events import ACTIVE
 from tests.model.reference.model import Model
 from tests.support.entries import find_wrong_entries
 
-_EVENTS = select(agent_inbox, event_content.c.payload).where(
-    agent_inbox.c.recipient_id == event_content.c.recipient_id,
-    agent_inbox.c.sequence_number == event_content.c.sequence_number,
-)
 _select_all = cache(select)
 
 
@@ -51,12 +44,7 @@ class Comparison:
 
     def __init__(self, session: Session, driver: Driver, model: Model) -> None:
         self.session, self.driver, self.model, self.names = session, driver, model, driver.names
-        appended = session.connection().execute(_EVENTS).all()
-        # In the order of their IDs, an event gets its name before the reports about it.
-        rows = sorted([*appended, *self._load(scheduled_event)], key=lambda row: row.event_id)
-        self.rows = {driver.identify(row): row for row in rows}
-        appended.sort(key=lambda row: row.sequence_number)
-        self.appended = {self.names[row.event_id]: row for row in appended}
+        self.rows, self.appended = driver.load_events(session)
 
     def _load(self, table: Table) -> Any:
         return self.session.connection().execute(_select_all(table)).all()

@@ -7,6 +7,7 @@ from typing import Any
 
 import orjson
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.models import CallerMessage
@@ -39,6 +40,7 @@ from restante.quarantine.jobs import TriageAction, TriageRequest, start_job
 from restante.quarantine.waiting_events import WaitingFilter
 from restante.stats.usage import list_measured_usage
 from restante.storage.tables.accounts import project, tenant
+from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 from restante.storage.tables.search import search_entry
 from restante.storage.transaction import Database
 from restante_server.config import Settings
@@ -68,6 +70,10 @@ from tests.support.databases import TestDatabase, empty_tables
 from tests.support.serving import SECRET_KEY
 
 REASON = "test"
+_EVENTS = select(agent_inbox, event_content.c.payload).where(
+    agent_inbox.c.recipient_id == event_content.c.recipient_id,
+    agent_inbox.c.sequence_number == event_content.c.sequence_number,
+)
 
 
 class Driver:
@@ -91,6 +97,7 @@ class Driver:
         self.names = {agent.id: name for name, agent in self.agents.items()}
         self.tasks: dict[str, Task] = {}
         self.fences: dict[tuple[str, str, str], int] = {}
+        self.arrival_order: list[str] = []
         self.usage_job = UsageJob(self.database)
         self.room = self._run(
             rooms.create_room,
@@ -162,11 +169,24 @@ class Driver:
             lease_seconds=claim.lease,
         )
         response = self._exchange(agent, settlements, request)
+        if settlements:  # The claim can return the reports that they cause.
+            self.database.run(self.load_events)
         return {
             "results": list(map(_describe_result, response.settled)),
             "events": [self._receive(agent, orjson.loads(e)) for e in response.claimed.events],
             "reason": response.claimed.reason,
         }
+
+    def load_events(self, session: Session) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Name new events. Return all rows, and those in inboxes in sequence order, by name."""
+        appended = session.connection().execute(_EVENTS).all()
+        scheduled = session.connection().execute(select(scheduled_event)).all()
+        # In the order of their IDs, an event gets its name before the reports about it.
+        by_id = sorted([*appended, *scheduled], key=lambda row: row.event_id)
+        rows = {self.identify(row): row for row in by_id}
+        appended.sort(key=lambda row: row.sequence_number)
+        self.arrival_order = [self.names[row.event_id] for row in appended]
+        return rows, {name: rows[name] for name in self.arrival_order}
 
     def _receive(self, agent: str, event: dict[str, Any]) -> Claimed:
         """Check that a claimed event has a higher fence than all earlier claims in its key."""

@@ -57,6 +57,7 @@ class Machine(RuleBasedStateMachine):
             return type(error).__name__
 
     def _call_model(self, name: str, args: Sequence[Any]) -> Any:
+        self.model.arrival_order = self.driver.arrival_order
         before = pickle.dumps(self.model)
         try:
             response = getattr(self.model, name)(*args)

@@ -9,7 +9,7 @@ from sqlalchemy import select, update
 
 from restante.coordination import assignments
 from restante.coordination.routing import RoutingPolicy
-from restante.erasure.agents import start_agent_erasure
+from restante.erasure.agents import erase_agent_batch, start_agent_erasure
 from restante.erasure.events import erase_event
 from restante.errors import EventFinal, RecipientRefused, StaleClaim, ValidationFailed
 from restante.inbox.leasing.exchange import settle_and_claim
@@ -59,6 +59,14 @@ def test_claim_omits_messages_of_a_task_that_its_timers_end(mail: Mailbox) -> No
     mail.take_one(lease_seconds=60)
     pass_time(mail.database, 60)
     assert mail.take() == []
+
+
+def test_claim_returns_the_report_that_its_settlement_causes(mail: Mailbox) -> None:
+    mail.publish(producer=mail.agent, report=ALL_OUTCOMES)
+    (outcome,) = run_group(
+        mail, settle_and_claim, exchange_request(mail, Ack(mail.take_one().id, 1))
+    )
+    assert [Event.of(text).told["type"] for text in outcome.claimed.events] == ["delivery_report"]
 
 
 # The work of a removed agent ends.
@@ -154,6 +162,16 @@ def test_erasing_an_agent_starts_while_its_events_are_being_cancelled(mail: Mail
     mail.run(lambda s: start_agent_erasure(s, mail.tenant.admin, mail.agent.public_id, "Asked."))
     work_off(mail)
     assert (mail.state(event_id), mail.row(event_id).payload_bytes) == (State.CANCELLED, 0)
+
+
+def test_erasing_an_agent_first_ends_all_its_work(mail: Mailbox) -> None:
+    first, last = (mail.publish().event_id for _ in range(2))
+    mail.run(mail.removing())
+    admin, name = mail.tenant.admin, mail.agent.public_id
+    job_id = mail.run(lambda session: start_agent_erasure(session, admin, name, "Asked."))
+    while mail.row(first).payload_bytes:
+        mail.run(lambda s: runner.run_batch(s, job_id, limit=1, erase=erase_agent_batch))
+    assert mail.state(last) is State.CANCELLED
 
 
 # An amended copy takes over the position of the head of its key.

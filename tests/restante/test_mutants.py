@@ -84,7 +84,7 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     fence.lock_for_settle: (test_ack, test_settle_many, test_exchange),
     fence.find_own_event: (test_ack,),
     fence._own: (test_ack, test_exchange),
-    settle._decide_batch: (test_ack, test_settle_many),
+    settle._settle_batch: (test_ack, test_settle_many),
     settle._decide: (test_release, test_reject),
     settle._refuse: (test_ack,),
     settle._was_acked_by: (test_ack,),

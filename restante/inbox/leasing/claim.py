@@ -28,6 +28,7 @@ from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.inbox.transitions import Change, NewLease, change_states
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import LockedEvent, State, Trigger, has_passed
+from restante.notifications.notify import notify
 from restante.permissions.principal import AnsweredByPeople, Principal, Project
 from restante.storage.clock import clock_offset
 from restante.storage.group_commit import RunSeparately
@@ -107,7 +108,7 @@ class _Inbox:
 
     Attributes:
         admitted: The claims that may take new events.
-        locked: The locked events that no claim has taken yet, in claim order.
+        locked: The locked events, in claim order. None if the claims did not look for any.
         taken: The number of events that the claims have taken.
     """
 
@@ -115,7 +116,7 @@ class _Inbox:
     summary: InboxSummary
     claims: list[Claim]
     admitted: list[Claim] = field(default_factory=list)
-    locked: Sequence[LockedEvent] = ()
+    locked: Sequence[LockedEvent] | None = None
     taken: int = 0
 
     @property
@@ -174,6 +175,7 @@ def _serve(session: Session, claims_by_inbox: dict[bytes, list[Claim]]) -> None:
         _grant_leases(session, served, now)
         _serialize_events(session, served, now)
     for inbox in inboxes:
+        _record_empty_claims(session, inbox)
         _count_against_throttle(session, inbox)
         _complete_results(inbox)
 
@@ -273,9 +275,8 @@ def _lock_events(session: Session, inboxes: Sequence[_Inbox]) -> datetime:
 
 def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
     """Give each admitted claim the next locked events that it may take."""
-    has_recorded_ids = inbox.has_events_to_take
     # An event that has just expired is left to its timer.
-    remaining = [row for row in inbox.locked if not has_passed(row.expires_at, now)]
+    remaining = [row for row in inbox.locked or () if not has_passed(row.expires_at, now)]
     for item in inbox.admitted:
         if inbox.allowance <= 0:
             item.result.reason = "in_flight"
@@ -285,9 +286,19 @@ def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
         )
         del remaining[: len(item.events)]
         inbox.taken += len(item.events)
-        if has_recorded_ids and item.request.claim_id and not item.events:
+    # Concurrent claims have skipped the rest, so they must be told to try again.
+    for project_id in {row.project_id for row in remaining}:
+        notify(session, inbox.agent_id, project_id)
+
+
+def _record_empty_claims(session: Session, inbox: _Inbox) -> None:
+    """Free the ids of the claims that looked for events and got none."""
+    if inbox.locked is None:
+        return
+    for item in inbox.admitted:
+        if item.request.claim_id and not item.events:
             claim_ids.delete_claim_id(session, item.key)
-    if has_recorded_ids and inbox.admitted and not inbox.taken:
+    if not inbox.taken:
         record_metric(session, EngineMetric.CLAIMED_NOTHING)
 
 

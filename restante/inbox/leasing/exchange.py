@@ -12,6 +12,7 @@ from sqlalchemy.orm import Session
 
 from restante.inbox.leasing.claim import Claim, ClaimOptions, ClaimResult, serve_claims
 from restante.inbox.leasing.settle import SettleBatch, Settlement, SettleOutcome, settle_batches
+from restante.inbox.reports import write_follow_ups
 from restante.permissions.principal import Principal
 from restante.storage.group_commit import Postponed
 
@@ -50,5 +51,7 @@ def settle_and_claim(
         else:
             claims.append(claim := Claim(request.agent, request.claim))
             results.append(ExchangeResult(settled.outcomes, claim.result))
-    serve_claims(session, claims)  # This fills in their results.
+    if claims:
+        write_follow_ups(session)  # A report may be for an agent that is about to claim.
+        serve_claims(session, claims)  # This fills in their results.
     return results

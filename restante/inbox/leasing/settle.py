@@ -163,7 +163,7 @@ def settle_batches(
     results = [
         Postponed(batch.agent.id)
         if blocked_ids and any(item.event_id in blocked_ids for item in batch.settlements)
-        else _decide_batch(session, batch, locked, replay_acks=replay_acks)
+        else _settle_batch(session, batch, locked, replay_acks=replay_acks)
         for batch in batches
     ]
     changes = [c for result in results if isinstance(result, Settled) for c in result.changes]
@@ -195,10 +195,10 @@ def _lock(session: Session, batches: Sequence[SettleBatch]) -> tuple[LockedEvent
     return locked, blocked_ids
 
 
-def _decide_batch(
+def _settle_batch(
     session: Session, batch: SettleBatch, locked: LockedEvents, *, replay_acks: bool
 ) -> Settled:
-    """Check each settlement against the fence, and decide on its change. Renewals are made here."""
+    """Check each settlement against the fence, then renew its lease or decide on its change."""
     agent, now, settled = batch.agent, locked.now, Settled([], [])
     for settlement in batch.settlements:
         row = locked.rows.get(settlement.event_id)

@@ -142,7 +142,7 @@ def write_batches(
         append(session, due, {inbox.recipient_id: inbox.head for inbox in inboxes.values()}, now)
     if scheduled := [event for event in events if event.available_at > now]:
         _schedule(session, scheduled)
-    supersede.cancel_within_transaction(session, superseding)
+    supersede.cancel_within_transaction(session, superseding)  # New events may share a key.
     for batch in batches:
         if batch.loops:
             failures.record_quarantined(session, batch.loops, now, LOOP_REASON)

@@ -12,6 +12,7 @@ from blueprints.a2a import stream as task_stream
 from restante.errors import Overloaded
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
 from restante.notifications.tailer import Tailer
+from restante_server.jobs.schedule import TRIAGE_JOB
 from restante_server.jobs.streams import AgentHeartbeatJob
 from tests.blueprints.support.a2a import (
     ASK_FOR_INPUT,
@@ -114,14 +115,13 @@ def test_heartbeat_sends_a_keep_alive_and_repairs_a_lost_notification(
     assert list(map(describe, frames)) == ["CANCELED"]
 
 
-@pytest.mark.parametrize("cause", ["caller", "agent", "setting", "protocol", "token", "shutdown"])
+@pytest.mark.parametrize("cause", ["caller", "setting", "protocol", "token", "shutdown"])
 def test_stream_ends_with_an_error_when_it_may_not_continue(
     world: World, client: A2AClient, alice: Caller, cause: str
 ) -> None:
     frames, admin = start_idle_stream(client, alice), administrator(world)
     {
         "caller": lambda: admin.post(f"admin/services/{client.caller.id}/disable"),
-        "agent": lambda: step(admin, alice, "remove"),
         "setting": lambda: change(admin, alice, a2a=False),
         "protocol": lambda: admin.call("PATCH", "admin/tenant", json={"protocols": ["mcp"]}),
         "token": lambda: run_heartbeat(world, 600),
@@ -179,3 +179,14 @@ def test_one_caller_cannot_take_all_streams(world: World, client: A2AClient) -> 
     client.call("CancelTask", id=task["id"])
     list(streams[0])
     assert "task" in next(client.stream("SendStreamingMessage", message=build_message()))
+
+
+def test_caller_sees_its_task_end_when_the_agent_is_removed(
+    world: World, client: A2AClient, alice: Caller
+) -> None:
+    frames = start_idle_stream(client, alice)
+    step(administrator(world), alice, "remove")
+    TRIAGE_JOB.bind(world.state.database).run_once()
+    assert list(map(describe, frames)) == ["CANCELED"]
+    assert list(map(get_state, client.call("ListTasks")["tasks"])) == ["CANCELED"]
+    assert client.post("SendMessage", message=build_message()).status_code == 404

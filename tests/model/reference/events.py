@@ -84,6 +84,7 @@ class Events:
         self.keys: dict[tuple[str, str, str], Key] = defaultdict(Key)
         self.on_quarantine = "skip"
         self.changed: list[Event] = []
+        self.arrival_order: list[str] = []  # As the server chose it.
 
     def find(self, *statuses: str, agent: str | None = None) -> list[Event]:
         """Return the events with one of these statuses, oldest first."""

@@ -117,6 +117,7 @@ class Inboxes(Events):
 
     def claim(self, agent: str, claim: Claim, *settlements: Settle) -> dict[str, Any]:
         results = self.settle(agent, *settlements)
+        self.append_follow_ups(self.arrival_order)
         self.run_timers(agent)
         limits, allowance = self.agents[agent], self._get_allowance(agent)
         room = (limits.max_in_flight or UNLIMITED) - len(self.find("claimed", agent=agent))

@@ -112,3 +112,13 @@ def test_lost_responses_quarantine_no_prefetched_event(mail: Mailbox) -> None:
         pass_time(mail.database, 3600)
         mail.run_due()
     assert [mail.state(i) for i in ids] == [State.QUARANTINED, State.CLAIMABLE, State.CLAIMABLE]
+
+
+def test_claim_announces_the_events_that_it_locked_but_did_not_take(mail: Mailbox) -> None:
+    for _ in range(2):
+        publish_last_attempt(mail)
+    notifications: list[object] = []
+    mail.database.context.on_notify = notifications.extend
+    for _ in range(2):
+        mail.take_one(prefetch=5)
+        assert len(notifications) == 1
