@@ -149,7 +149,7 @@ def _join_key(row: _EventRow, key: ordering.OrderingKey) -> _EventRow:
 
 def _insert_rows(session: Session, rows: Sequence[_EventRow]) -> None:
     """Insert the rows. The optional columns are left out if no event uses them, which is faster."""
-    if any(any(_get_optional(row)) for row in rows):
+    if any(map(any, map(_get_optional, rows))):
         _INSERT_ALL_COLUMNS.defer(session, rows)
     else:
         _INSERT_REQUIRED.defer(session, list(map(_get_required, rows)))
