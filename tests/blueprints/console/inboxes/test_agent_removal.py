@@ -49,8 +49,9 @@ def test_removal_page_counts_what_is_affected(
         "Streams to close": "\u2013",
         "Webhooks to stop": "\u2013",
     }
-    assert "They expire when they are 30 days old." in admin.page.text
-    (others,) = [a for a in admin.page.all("a") if a.text == "Reassign them first"]
+    assert "Pending or scheduled events. These are cancelled." in admin.page.text
+    assert "Each moves to its next candidate" in admin.page.text
+    (others,) = [a for a in admin.page.all("a") if a.text == "Open assignments"]
     assert admin.get(others.attributes["href"]).status_code == 200
     admin.get(link.attributes["href"])
     check_markup(admin.page)
