@@ -10,6 +10,7 @@ with `due_columns` runs only when a time in one of them has passed, so it costs 
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -51,7 +52,7 @@ from restante.storage.tables.coordination import assignment
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.transaction import Database, Session
 from restante_server.jobs.base import TRANSIENT_ERRORS, BackgroundJob, log
-from restante_server.jobs.turns import Turns
+from restante_server.jobs.turns import TURN_SECONDS, Turns
 
 P = ParamSpec("P")
 JobResult = Mapping[str, int]
@@ -229,6 +230,7 @@ def advance_triage_job(job: PeriodicJob) -> JobResult:
     if job_id is None:
         return {"events": 0}
     total, processed = 0, 1
+    turn_ends_at = time.monotonic() + TURN_SECONDS
     while processed and total < BATCH_SIZE and not job.is_stopping:
         size = min(JOB_BATCH_SIZE, BATCH_SIZE - total)
         try:
@@ -238,6 +240,8 @@ def advance_triage_job(job: PeriodicJob) -> JobResult:
         except BatchConflict:
             continue
         total += processed
+        if job.is_looping and time.monotonic() >= turn_ends_at:
+            break
     if processed:
         job.database.run(partial(release_job, job_id=job_id))
     return {"events": total, "more": 1}

@@ -15,9 +15,9 @@ from restante.quarantine import jobs
 from restante.quarantine.causes import list_groups
 from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.listing import list_quarantined
-from restante.quarantine.runner import lease_job, run_batch
+from restante.quarantine.runner import JOB_BATCH_SIZE, lease_job, run_batch
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante_server.jobs.schedule import BATCH_SIZE, TRIAGE_JOB
+from restante_server.jobs.schedule import BATCH_SIZE, TRIAGE_JOB, PeriodicJob
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import (
     EVERYTHING,
@@ -117,6 +117,22 @@ def test_job_continues_across_bounded_passes(mail: Mailbox) -> None:
         BATCH_SIZE + 5,
         JobState.COMPLETED,
     )
+
+
+def test_slow_job_lets_a_removal_start_after_one_batch(
+    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante_server.jobs.schedule.TURN_SECONDS", 0)
+    monkeypatch.setattr(PeriodicJob, "is_looping", True)
+    poison(mail, JOB_BATCH_SIZE + 1)
+    job_id = start(mail, order(EVERYTHING))
+    removed = mail.tenant.agent()
+    event_id = removed.publish().event_id
+    removed.run(removed.removing())
+    worker = TRIAGE_JOB.bind(mail.database)
+    worker.run_once()
+    worker.run_once()
+    assert (read(mail, job_id).done, removed.state(event_id)) == (JOB_BATCH_SIZE, State.CANCELLED)
 
 
 def test_event_that_left_quarantine_is_skipped(mail: Mailbox) -> None:
