@@ -17,9 +17,9 @@ from tests.support.waiting import wait_until
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[Server]:
-    """A MariaDB that this test may kill."""
+    """Start a MariaDB to kill. It is durable, because lost commits would keep the server unready."""
     try:
-        one = servers.start("mariadb", tmp_path / "mariadb", durable=False)
+        one = servers.start("mariadb", tmp_path / "mariadb")
     except Unavailable as error:
         pytest.skip(str(error))
     yield one
