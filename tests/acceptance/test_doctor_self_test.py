@@ -135,7 +135,7 @@ def test_interrupted_doctor_deletes_its_rows(
         ("token", "restante.auth.server_keys.TokenKeys.issue"),
         ("publish", "restante.inbox.publishing.publication.Publication.envelope"),
         ("claim", "restante.inbox.leasing.claim._grant_leases"),
-        ("ack", "restante.inbox.leasing.settle._elapsed_since"),
+        ("ack", "restante.inbox.leasing.settle._describe_ack"),
     ],
 )
 def test_failing_step_is_named_with_its_cause(

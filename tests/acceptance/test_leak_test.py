@@ -21,9 +21,11 @@ def commit(session):
 if "leak_test.child" in " ".join(__import__("sys").orig_argv):
     transaction.commit = commit
 """
+# Accepts any generation for a claimed event. The transition table rejects the other states.
 NO_FENCE = """
 from restante import lifecycle
-lifecycle.check_fence = lambda *_: None
+real, claimed = lifecycle.check_fence, lifecycle.State.CLAIMED
+lifecycle.check_fence = lambda event, *args: None if event.state == claimed else real(event, *args)
 """
 
 

@@ -5,12 +5,14 @@ The invariants hold in every reachable state, and removing any guard violates on
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
-from restante.lifecycle import check_fence
+from restante.lifecycle import check_fence, effective_state
 from tests.restante.lease_invariants import counterexample
 from tests.restante.lease_model import Guard, Machine
-from tests.restante.mutants import mutants
+from tests.restante.mutants import in_place_of, mutants
 
 pytestmark = pytest.mark.slow
 
@@ -25,19 +27,22 @@ def test_removing_any_guard_violates_an_invariant(guard: Guard) -> None:
 
 
 @pytest.mark.parametrize(
-    "spoilt",
+    ("function", "mutation"),
     [
-        "never `generation < lease.claim_generation`",
-        "never `lease.claim_expires_at is None or lease.claim_expires_at <= now`",
-        "without `lease.claim_expires_at <= now`",
-        "turned `lease.claim_expires_at <= now`",
-        "just off `lease.claim_expires_at <= now`",
+        (check_fence, "never `generation < event.claim_generation`"),
+        (effective_state, "never `state is State.CLAIMED`"),
+        (effective_state, "without `event.due_at > now`"),
+        (effective_state, "turned `event.due_at > now`"),
+        (effective_state, "just off `event.due_at > now`"),
     ],
 )
-def test_mutating_the_fence_violates_an_invariant(spoilt: str) -> None:
+def test_mutating_the_fence_violates_an_invariant(
+    function: Callable[..., object], mutation: str
+) -> None:
     """The other predicates only select the stale reason; test_fence_mutants covers them."""
     variants = {
         description.partition(" ")[2]: variant
-        for description, variant in mutants(check_fence, boundaries=True)
+        for description, variant in mutants(function, boundaries=True)
     }
-    assert counterexample(Machine(fence=variants[spoilt])) is not None
+    with in_place_of(function, variants[mutation]):
+        assert counterexample(Machine(fence=check_fence)) is not None

@@ -20,8 +20,9 @@ WINDOW_SECONDS = 0.3
 
 
 def no_fence(lifecycle: Any) -> None:
-    """Accept a settle request with any claim generation."""
-    lifecycle.check_fence = lambda *_: None
+    """Accept any generation for a claimed event. The transition table rejects the other states."""
+    real, claimed = lifecycle.check_fence, lifecycle.State.CLAIMED
+    lifecycle.check_fence = lambda row, *args: None if row.state == claimed else real(row, *args)
 
 
 def commit_before_event(requests: Any) -> None:
