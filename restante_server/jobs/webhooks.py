@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.egress.client import Egress
+from restante.errors import DatabaseRewound
 from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
 from restante.webhooks.delivery import Delivery
@@ -130,6 +131,8 @@ class WebhookJob(BackgroundJob):
             return 0  # The previous pass is still sending challenges.
         try:
             return self._relay.challenge_due(limit=CHALLENGES_PER_PASS)
+        except DatabaseRewound:  # It has been logged once.
+            return 0
         except Exception as error:
             unexpected = not isinstance(error, TRANSIENT_ERRORS)
             log.warning(

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from restante.errors import Overloaded
+from restante.errors import DatabaseRewound, Overloaded
 from restante.webhooks.scheduler import AcquiredLeases
 from restante_server.jobs.webhooks import WebhookJob
 
@@ -36,3 +36,10 @@ def test_challenge_failure_logs_a_traceback_only_if_unexpected(
     (record,) = caplog.records
     assert (record.verb, record.error) == ("callback_challenges_failed", type(error).__name__)
     assert bool(record.exc_info) is whole
+
+
+def test_rewound_database_is_not_logged_on_every_pass(caplog: pytest.LogCaptureFixture) -> None:
+    service = WebhookJob(Failing(DatabaseRewound()))  # type: ignore[arg-type]  # It is a test double.
+    service.run_once()
+    service.finish()
+    assert not caplog.records
