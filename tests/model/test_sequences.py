@@ -82,6 +82,13 @@ SEQUENCES = {
         ("publish", "cy", Message("e3", supersedes="s")),
         ("run_timers", "ann"),
     ],
+    "superseding_frees_quota_only_for_an_event_that_it_ends": [
+        ("publish", "cy", Message("e0", supersedes="t", delay=500, expires_in=500)),
+        *EXPIRY_IS_DUE,
+        ("set_quota", 2),
+        ("publish", "cy", Message("e3", supersedes="s")),
+        ("publish", "cy", Message("e4", supersedes="t")),
+    ],
     "expired_event_stays_expired_when_erased": [
         *EXPIRY_IS_DUE,
         ("erase", "e1@ann"),

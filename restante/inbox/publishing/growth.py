@@ -17,6 +17,7 @@ from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import PENDING_STATES, State
 from restante.permissions.principal import Principal
 from restante.quotas.volume import Growth
+from restante.storage.clock import database_now
 from restante.storage.tables.inbox import agent_inbox, scheduled_event, supersede_key
 
 
@@ -40,9 +41,10 @@ def sum_dropped_payloads(session: Session, agent: Principal, acked_ids: Collecti
 
 
 def _count_superseded(session: Session, newer: Sequence[NewEvent]) -> int:
-    """Count the events that `newer` will cancel, including each other. Their payloads stay."""
+    """Count the events that `newer` will end, including each other. Their payloads stay."""
     keys = {(event.recipient_id, event.project_id, event.supersedes) for event in newer}
     state = func.coalesce(agent_inbox.c.state, scheduled_event.c.state)
+    expiry = scheduled_event.c.expires_at  # Only its timer ends a scheduled event that has expired.
     older = (
         select(func.count())
         .select_from(supersede_key)
@@ -51,6 +53,7 @@ def _count_superseded(session: Session, newer: Sequence[NewEvent]) -> int:
         .where(
             tuple_(*supersede_key.c["recipient_id", "project_id", "key_hash"]).in_(keys),
             state.in_([State.SCHEDULED, *PENDING_STATES]),
+            expiry.is_(None) | (expiry > database_now(session)),
         )
     )
     return len(newer) - len(keys) + session.connection().execute(older).scalar_one()
