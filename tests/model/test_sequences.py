@@ -89,6 +89,14 @@ SEQUENCES = {
         ("publish", "cy", Message("e3", supersedes="s")),
         ("publish", "cy", Message("e4", supersedes="t")),
     ],
+    "memory_deletion_ignores_the_quota_but_not_max_pending": [
+        ("write_memory", "ann", "service", "put", "a", 1, None),
+        ("write_memory", "ann", "service", "put", "b", 1, None),
+        ("set_quota", 1),
+        ("set_limit", "ann", "max_pending", 3),
+        ("write_memory", "ann", "service", "delete", "a", 0, None),
+        ("write_memory", "ann", "service", "delete", "b", 0, None),
+    ],
     "expired_event_stays_expired_when_erased": [
         *EXPIRY_IS_DUE,
         ("erase", "e1@ann"),

@@ -227,8 +227,8 @@ class Coordination(Inboxes):
         if action == "delete" and current is None:
             raise Refused("NotFound")
         memory.put(key, {"put": value, "merge": _merge(current, value), "delete": None}[action])
-        if writer != agent and action == "delete":  # No quota refuses a deletion.
-            self.append(self.create(Message("memory_update"), agent))
+        if writer != agent and action == "delete":  # Only `max_pending` refuses a deletion.
+            self.add_events(None, [Message("memory_update", (agent,))], freed=1)
         elif writer != agent:
             self.add_events(None, [Message("memory_update", (agent,))])
         return memory.revision
