@@ -37,11 +37,11 @@ test-tools: venv ## Download the programs that test-all needs; as root, also ins
 
 .PHONY: venv
 venv: ## Create the development environment in .venv
-	@sh deploy/bootstrap.sh dev
+	@sh scripts/bootstrap.sh dev
 
 .PHONY: venv-runtime
 venv-runtime:
-	@sh deploy/bootstrap.sh runtime
+	@sh scripts/bootstrap.sh runtime
 
 # macOS has fewer system calls than Linux, so one mypy run covers both.
 .PHONY: lint
@@ -75,9 +75,13 @@ collected: venv
 bench: venv ## Run the benchmarks, in over an hour (20 minutes with BENCH_ARGS=--short)
 	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
+.PHONY: size
+size: venv-runtime ## Count the lines of code, imports and docstrings in each server package
+	@$(BIN)/python scripts/size.py
+
 .PHONY: lock
 lock: ## Regenerate the two lock files
-	sh deploy/lock.sh
+	sh scripts/lock.sh
 
 .PHONY: demo
 demo: venv ## Post 726 signed GitHub webhooks for offline agents while killing processes (options: BACKEND=mariadb/mysql/sqlite)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-SCRIPT = Path(__file__).parents[2] / "deploy" / "bootstrap.sh"
+SCRIPT = Path(__file__).parents[2] / "scripts" / "bootstrap.sh"
 OLD = '#!/bin/sh\n[ "$1" = --version ] && echo Python 3.9.2 && exit 0\nexit 1\n'
 NEW = '#!/bin/sh\n[ "$1" = -c ] && exit 0\necho "$(basename "$0") ran $2"\n'
 

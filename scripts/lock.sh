@@ -7,7 +7,7 @@ set -eu
 cd "$(dirname "$0")/.."
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-sh deploy/bootstrap.sh runtime
+sh scripts/bootstrap.sh runtime
 .venv/bin/python -m pip install --quiet --disable-pip-version-check --target "$scratch" 'uv==0.13.9'
 
 compile() {
