@@ -52,11 +52,14 @@ def calls(module: ast.Module) -> Iterator[tuple[str, int]]:
             yield dotted(node.func), node.lineno
 
 
-def names_used(module: ast.Module) -> Iterator[tuple[str, int]]:
-    """Yield each dotted name and its line."""
-    for node in ast.walk(module):
-        if isinstance(node, (ast.Attribute, ast.Name)):
-            yield dotted(node), node.lineno
+@cache
+def names_used(module: ast.Module) -> list[tuple[str, int]]:
+    """Return each dotted name and its line."""
+    return [
+        (dotted(node), node.lineno)
+        for node in ast.walk(module)
+        if isinstance(node, (ast.Attribute, ast.Name))
+    ]
 
 
 def imports(module: ast.Module) -> Iterator[tuple[str, int]]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
+from functools import cache
 
 import pytest
 
-from tests.architecture.sources import ROOT, SERVER, calls, files, imports, name, tree
+from tests.architecture.sources import ROOT, SERVER, dotted, files, imports, name, tree
 
 EGRESS = "restante/egress/"
 # Modules, including their submodules, that can open connections or resolve names.
@@ -54,7 +55,7 @@ def find_network_imports(module: ast.Module) -> Iterator[tuple[str, int]]:
     names += [
         (constant.value, node.lineno)
         for node in ast.walk(module)
-        if isinstance(node, ast.Call) and _called(node).rpartition(".")[2] in DYNAMIC_IMPORTS
+        if isinstance(node, ast.Call) and dotted(node.func).rpartition(".")[2] in DYNAMIC_IMPORTS
         for constant in node.args
         if isinstance(constant, ast.Constant) and isinstance(constant.value, str)
     ]
@@ -64,10 +65,7 @@ def find_network_imports(module: ast.Module) -> Iterator[tuple[str, int]]:
                 yield client, line
 
 
-def _called(node: ast.Call) -> str:
-    return next((called for called, _ in calls(ast.Module([ast.Expr(node)], []))), "")
-
-
+@cache
 def find_uses_outside_egress() -> dict[tuple[str, str], int]:
     """Map (file, library) to a line number for server modules outside `restante.egress`."""
     top = (path for path in files(".py") if path.parent == ROOT)

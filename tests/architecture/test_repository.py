@@ -44,7 +44,7 @@ def test_tests_do_not_sleep() -> None:
         f"{name(path)}:{line} {called}"
         for path in files(".py", "tests")
         if path.name.startswith(("test_", "conftest")) or path.parent.name == "support"
-        if name(path) != waiting
+        if name(path) != waiting and "sleep" in path.read_text()
         for called, line in calls(tree(path))
         if called in ("time.sleep", "sleep", "gevent.sleep", "asyncio.sleep")
     ]
@@ -55,6 +55,8 @@ def test_every_skip_gives_a_reason() -> None:
     wrong = []
     for path in files(".py", "tests"):
         text = path.read_text()
+        if "mark.skip" not in text and "mark.xfail" not in text:
+            continue
         wrong += [
             f"{name(path)}:{line} {called}"
             for called, line in calls(tree(path))
