@@ -27,6 +27,7 @@ from tests.support.databases import (
     create_migrated,
     create_with_tables,
     empty_tables,
+    lasting_sqlite_urls,
 )
 from tests.support.servers import Server, start
 from tests.support.serving import RestanteCommand, Served
@@ -124,9 +125,15 @@ def pytest_unconfigure(config: pytest.Config) -> None:
         servers.end()
 
 
-def pytest_collection_finish() -> None:
-    """Exclude collected tests from garbage collection, since they live for the whole run."""
-    gc.freeze()
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Exclude modules and tests from garbage collection, since they live for the whole run."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 class ByFile(LoadFileScheduling):
@@ -238,7 +245,10 @@ def tables_on(
 
     def on(kind: str) -> tuple[str, Engine]:
         if kind not in databases:
-            databases[kind] = create_with_tables(kind, f"restante_{worker_name}", worker_folder)
+            url, engine = create_with_tables(kind, f"restante_{worker_name}", worker_folder)
+            databases[kind] = url, engine
+            if kind == "sqlite":
+                lasting_sqlite_urls.add(url)
         return databases[kind]
 
     yield on

@@ -11,7 +11,6 @@ from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from itertools import product
 from math import inf
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -25,7 +24,7 @@ from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.all_routes import RouteCase, iter_routes
 from tests.blueprints.support.sources import SECRET, sign
 from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import Served
 from tests.support.waiting import wait_until
 
 FORM, JSON = "application/x-www-form-urlencoded", "application/json"
@@ -34,11 +33,9 @@ LARGE = {"text": "x" * 200_000}
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
+def world(migrated_on: Callable[[str], str]) -> Iterator[World]:
     """An application on a database that a real server can share."""
-    url = f"sqlite:///{tmp_path}/restante.db"
-    RestanteCommand(url).upgrade()
-    with open_world(url, {}) as opened:
+    with open_world(migrated_on("sqlite"), {}) as opened:
         yield opened
 
 

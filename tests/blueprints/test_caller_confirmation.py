@@ -83,9 +83,11 @@ def test_request_after_a_pause_runs_only_its_own_transaction_and_the_nonce(
         send()
     shift_process_clock(world, 20)
     begun: list[object] = []
-    event.listen(world.state.database.engine, "begin", begun.append)
+    record = begun.append
+    event.listen(world.state.database.engine, "begin", record)
     with counted() as cold:
         send()
+    event.remove(world.state.database.engine, "begin", record)
     assert len(begun) == transactions
     assert len(cold) <= len(warm)
     assert sum("restante_revoked_token" in statement for statement in cold) == 1

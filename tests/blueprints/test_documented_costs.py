@@ -92,7 +92,7 @@ def world(database: TestDatabase) -> Iterator[World]:
 
 
 @pytest.fixture
-def counter(world: World, monkeypatch: pytest.MonkeyPatch) -> QueryCounter:
+def counter(world: World, monkeypatch: pytest.MonkeyPatch) -> Iterator[QueryCounter]:
     counter = QueryCounter()
     event.listen(world.state.database.engine, "before_cursor_execute", counter.statement)
     for owner, name in (
@@ -100,7 +100,8 @@ def counter(world: World, monkeypatch: pytest.MonkeyPatch) -> QueryCounter:
         (pymysql.connections.Connection, "_execute_command"),
     ):
         monkeypatch.setattr(owner, name, _counted(getattr(owner, name), counter))
-    return counter
+    yield counter
+    event.remove(world.state.database.engine, "before_cursor_execute", counter.statement)
 
 
 def _counted(original: Callable[..., Any], counter: QueryCounter) -> Callable[..., Any]:

@@ -103,6 +103,7 @@ def served(inbox: FakeInbox, *, heartbeat_seconds: float = 30.0) -> Iterator[Fak
 class Handler(BaseHTTPRequestHandler):
     fake: FakeServer
     protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True  # Otherwise each response body waits 40 ms for an ACK.
 
     def log_message(self, *_: object) -> None:
         pass

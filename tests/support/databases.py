@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pymysql
-from sqlalchemy import Engine, NullPool, create_engine, event
+from sqlalchemy import Engine, NullPool, QueuePool, create_engine, event
 from sqlalchemy.engine import make_url
+from sqlalchemy.util import LRUCache
 
 from restante.storage.engine import make_engine
 from restante.storage.tables import metadata
@@ -16,6 +17,12 @@ from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
 from tests.support.session import known_url
+
+CACHED_STATEMENTS = 5_000
+"""The tests use many more different statements than the 500 that SQLAlchemy keeps by default."""
+
+lasting_sqlite_urls: set[str] = set()
+"""The SQLite databases whose files no test deletes or replaces."""
 
 
 class TestDatabase(Database):
@@ -62,6 +69,7 @@ def create_migrated(kind: str, name: str, folder: Path) -> str:
     """Make a database as `restante db upgrade` does, and return its URL."""
     url = create_empty(kind, name, folder)
     engine = make_engine(url)
+    tune_engine(engine)
     migrate.upgrade(engine, MIGRATIONS)
     engine.dispose()
     return url
@@ -71,11 +79,27 @@ def create_with_tables(kind: str, name: str, folder: Path) -> tuple[str, Engine]
     """Create a database with the tables of the metadata, and return its URL and engine."""
     url = create_empty(kind, name, folder)
     engine = make_engine(url, slots=20)
-    if kind == "sqlite":
-        event.listen(engine, "connect", do_not_flush)
+    tune_engine(engine)
     event.listen(engine, "before_cursor_execute", refuse_returning)
     metadata.create_all(engine)
     return url, engine
+
+
+def tune_engine(engine: Engine) -> None:
+    """Make an engine keep its compiled statements, and stop SQLite from waiting for the disk."""
+    engine.update_execution_options(compiled_cache=LRUCache(CACHED_STATEMENTS))
+    if engine.dialect.name == "sqlite":
+        event.listen(engine, "connect", do_not_flush)
+
+
+def release_engine(engine: Engine) -> None:
+    """Close the connections of a test's application, unless the next test can use them.
+
+    A new SQLite connection must parse the schema and prepare every statement again.
+    """
+    is_idle = isinstance(engine.pool, QueuePool) and not engine.pool.checkedout()
+    if not (is_idle and str(engine.url) in lasting_sqlite_urls):
+        engine.dispose()
 
 
 def do_not_flush(driver: Any, _record: object) -> None:

@@ -5,23 +5,24 @@ Compiling them and loading the system's certificates takes most of an applicatio
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import is_dataclass
 from functools import cache
-from types import MethodType
 from typing import Any
 
 import pytest
 from flask import Flask
+from flask.blueprints import BlueprintSetupState
 from jinja2 import Undefined
 from jinja2.bccache import Bucket, BytecodeCache
 from jinja2.utils import missing
-from sqlalchemy import Engine, engine_from_config, event
+from sqlalchemy import Engine, engine_from_config
 from werkzeug.routing.rules import Rule
 
+from app import create_app
 from restante.egress.connection import create_tls_context
 from restante.storage.engine import configure_engine
-from tests.support.databases import do_not_flush
+from restante_server.config import Settings
+from tests.support.databases import tune_engine
 
 
 class _StrictAttributes(Undefined):
@@ -57,9 +58,8 @@ def share_what_is_compiled() -> None:
         "jinja_options",
         {**Flask.jinja_options, "bytecode_cache": _Templates(), "undefined": _StrictAttributes},
     )
-    patch.setattr(Rule, "compile", _compiled_once(Rule.compile))
     patch.setattr("restante_server.extensions.db._make_engine", _shared_engine)
-    patch.setattr("restante_server.extensions.configure_engine", cache(_configure_unflushed))
+    patch.setattr("restante_server.extensions.configure_engine", cache(_configure_and_tune))
     patch.setattr("restante_server.extensions.create_tls_context", cache(create_tls_context))
 
 
@@ -74,29 +74,31 @@ def _shared_engine(bind_key: str | None, options: dict[str, Any], app: Flask) ->
     return _engines[key]
 
 
-def _configure_unflushed(engine: Engine, url: str) -> Engine:
+def _configure_and_tune(engine: Engine, url: str) -> Engine:
     configure_engine(engine, url)
-    if engine.dialect.name == "sqlite":
-        event.listen(engine, "connect", do_not_flush)
+    tune_engine(engine)
     return engine
 
 
-def _compiled_once(compiles: Callable[[Rule], None]) -> Callable[[Rule], None]:
-    """Cache compiled routes by rule. Every application has the same converters."""
-    kept: dict[Any, dict[str, Any]] = {}
-
-    def compiled(rule: Rule) -> None:
-        key = (rule.rule, rule.subdomain, rule.host, rule.merge_slashes, str(rule.defaults))
-        if key not in kept:
-            compiles(rule)
-            kept[key] = {name: getattr(rule, name) for name in _COMPILED}
-            return
-        for name, made in kept[key].items():
-            # its builders are methods of the rule
-            bound = made.__func__.__get__(rule) if isinstance(made, MethodType) else made
-            setattr(rule, name, bound)
-
-    return compiled
+_first_app: Flask | None = None
 
 
-_COMPILED = ("_parts", "_trace", "_converters", "arguments", "_build", "_build_unknown")
+def create_app_with_shared_routes(settings: Settings) -> Flask:
+    """Create an application that has its own state, but the URL map of the first application.
+
+    No route depends on a setting. A test that adds a route must call `create_app` instead.
+    """
+    global _first_app  # noqa: PLW0603 - a cache for the whole process
+    if _first_app is None:
+        _first_app = create_app(settings)
+        pytest.MonkeyPatch().setattr(_first_app.url_map, "add", _refuse_route)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(BlueprintSetupState, "add_url_rule", lambda *_args, **_options: None)
+        app = create_app(settings)
+    app.url_map = _first_app.url_map
+    app.view_functions.update(_first_app.view_functions)
+    return app
+
+
+def _refuse_route(rule: Rule) -> None:
+    raise AssertionError(f"{rule} would be added to every test's application. Use create_app.")

@@ -24,7 +24,7 @@ from restante.storage.ids import Prefix, encode_id, new_id
 from restante_server import extensions
 from restante_server.config import Settings
 from tests.blueprints.oauth.login_helpers import Login, Operator
-from tests.support.databases import TestDatabase, empty_tables
+from tests.support.databases import TestDatabase, empty_tables, release_engine
 from tests.support.serving import SECRET_KEY
 
 ISSUER = "https://mail.example"
@@ -132,7 +132,7 @@ def server(database: TestDatabase) -> Iterator[Server]:
     one.state.authenticator._monotonic = lambda: one.moments[0]
     yield one
     with app.app_context():
-        extensions.db.engine.dispose()
+        release_engine(extensions.db.engine)
 
 
 @pytest.fixture

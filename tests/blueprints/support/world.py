@@ -14,7 +14,6 @@ from flask import Flask
 from flask.testing import FlaskClient
 from werkzeug.test import TestResponse
 
-from app import create_app
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
@@ -24,8 +23,9 @@ from restante.auth.access_tokens import LIFETIME_SECONDS
 from restante.storage.ids import Prefix, encode_id
 from restante_server import extensions
 from restante_server.config import Settings
+from tests.support.databases import release_engine
 from tests.support.serving import SECRET_KEY
-from tests.support.warm import share_what_is_compiled
+from tests.support.warm import create_app_with_shared_routes, share_what_is_compiled
 
 ALL_VERBS = ("read", "claim", "publish", "memory")
 
@@ -162,13 +162,14 @@ class World:
 @contextmanager
 def open_world(url: str, settings: dict[str, object], *, populate: bool = True) -> Iterator[World]:
     """Create the application on an existing schema, with tenant acme and projects main and other."""
-    app = create_app(Settings(**{"database_url": url, "secret_key": SECRET_KEY, **settings}))
+    values = {"database_url": url, "secret_key": SECRET_KEY, **settings}
+    app = create_app_with_shared_routes(Settings(**values))
     one = World(app, app.test_client())
     if populate:
         one.tenant("acme", "main", "other")
     yield one
     with app.app_context():
-        extensions.db.engine.dispose()
+        release_engine(extensions.db.engine)
 
 
 def unknown_id(prefix: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import lru_cache
 from html.parser import HTMLParser
 
 _INLINE = {"a", "abbr", "b", "bdi", "code", "mark", "span", "strong", "time"}
@@ -20,10 +21,12 @@ class Element:
 
     def __iter__(self) -> Iterator[Element]:
         """Yield this element and its descendants in document order."""
-        yield self
-        for child in self.children:
-            if isinstance(child, Element):
-                yield from child
+        pending: list[Element | str] = [self]
+        while pending:
+            node = pending.pop()
+            if isinstance(node, Element):
+                yield node
+                pending += reversed(node.children)
 
     @property
     def text(self) -> str:
@@ -95,8 +98,9 @@ class _Builder(HTMLParser):
         self.open[-1].children.append(data)
 
 
+@lru_cache(maxsize=8)
 def parse(text: str) -> Element:
-    """Parse a page. Unbalanced tags fail the test."""
+    """Parse a page. Unbalanced tags fail the test. The result is cached, so do not change it."""
     builder = _Builder()
     builder.feed(text)
     builder.close()
