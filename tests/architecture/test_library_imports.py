@@ -5,9 +5,12 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from tests.architecture.sources import ROOT
 
 
+@pytest.mark.slow
 def test_inbox_imports_without_server_libraries() -> None:
     # A None entry in sys.modules makes importing that name fail.
     blocked = ["authlib", "cachetools", "cryptography", "flask", "h11", "joserfc", "structlog"]

@@ -61,6 +61,7 @@ def take_charged_tenants(world: World) -> set[bytes]:
     return charged
 
 
+@pytest.mark.slow
 def test_no_route_holds_a_shared_resource_while_it_waits_for_a_stranger(
     world: World, routes: list[RouteCase]
 ) -> None:

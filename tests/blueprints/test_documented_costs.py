@@ -142,6 +142,7 @@ def _documented_costs() -> dict[str, tuple[int, int]]:
     return {name: (int(count), int(trips)) for name, count, trips in ROW.findall(section)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 def test_request_cost_matches_the_documentation(
     desk: Desk, counter: QueryCounter, name: str

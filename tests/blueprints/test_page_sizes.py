@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+import pytest
 from sqlalchemy import event
 
 from restante.context import PAGE_BYTES
@@ -12,6 +13,8 @@ from restante.inbox import retention, timers
 from restante.storage.ids import Prefix, decode_id
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World
+
+pytestmark = pytest.mark.slow
 
 T = TypeVar("T")
 LARGE = {"text": "x" * 250_000}

@@ -106,6 +106,7 @@ AWKWARD = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("payload", AWKWARD, ids=range(len(AWKWARD)))
 def test_awkward_values_stay_usable_after_the_limit_is_lowered(
     world: World, alice: Caller, payload: str

@@ -57,6 +57,7 @@ def test_names_are_prefixed_and_fit_the_mysql_limit() -> None:
             assert len(name) <= 64
 
 
+@pytest.mark.slow
 def test_autogenerate_ignores_foreign_tables_and_numbers_the_revision(tmp_path: Path) -> None:
     migrations = shutil.copytree(MIGRATIONS, tmp_path / "migrations")
     engine = make_engine(f"sqlite:///{tmp_path / 'shared.db'}")
@@ -89,6 +90,7 @@ def test_migrations_only_add(empty_database_url: str) -> None:
     engine.dispose()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wrong",
     [

@@ -22,7 +22,7 @@ from restante.storage.tables.sources import source, source_count
 from tests.query_plans.plans import cost_of, freeze_statistics
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 ROWS = 1_000
 OWN = 5
 """The tenant's sources, and its paused schedules. All of them cause an alert."""

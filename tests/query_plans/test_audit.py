@@ -17,7 +17,7 @@ from restante.storage.tables.audit import audit_entry
 from tests.query_plans.plans import cost_of
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 ENTRIES = 6_000
 PAGE = 20
 

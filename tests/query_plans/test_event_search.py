@@ -27,7 +27,7 @@ from tests.query_plans.plans import cost_of
 from tests.support.databases import TestDatabase
 from tests.support.search_entries import index_with_sql
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 PAGE = 25
 PAGE_ROWS = 15 * PAGE
 STATUS_ROWS = PAGE_ROWS + 8 * RECENT_CHANGES

@@ -16,6 +16,7 @@ from tests.query_plans.row_budgets import GUARDS, tried
 from tests.support.databases import TestDatabase, create_with_tables
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.servers_only,
     pytest.mark.timeout(900),
 ]

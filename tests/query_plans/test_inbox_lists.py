@@ -32,7 +32,7 @@ from restante.storage.tables.stats import inbox_depth
 from tests.query_plans.plans import cost_of, freeze_statistics, save_row_counts
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 AGENTS = 6_000
 PAGE = 20
 LINES = 30 * (PAGE + 1)

@@ -18,7 +18,7 @@ from tests.query_plans.plans import cost_of
 from tests.restante.coordination.memory_helpers import make_memory_agent
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 KEYS = 4_000
 
 

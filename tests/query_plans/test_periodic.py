@@ -43,7 +43,7 @@ from tests.query_plans.plans import Cost, cost_of_transactions
 from tests.support.databases import TestDatabase
 from tests.support.search_entries import index_with_sql
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 
 POLLED_ROUTES = ("/health/ready", "/metrics")
 SHORT_HISTORY, LONG_HISTORY = range(1, 11), range(11, 1_001)

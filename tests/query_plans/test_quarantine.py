@@ -26,7 +26,7 @@ from restante.storage.tables.quarantine import event_failure
 from tests.query_plans.plans import cost_of, freeze_statistics, save_row_counts
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 EVENTS = 6_000
 PAGE = 20
 LOOK = 150

@@ -15,7 +15,7 @@ from tests.factories import make_tenant
 from tests.query_plans.plans import cost_of
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 
 
 def test_open_questions_are_found_without_reading_whole_queues(database: TestDatabase) -> None:

@@ -72,6 +72,7 @@ def test_open_claim_does_not_block_ack_or_cancel(mail: Mailbox) -> None:
     assert len(claimer.commit().events) == 1
 
 
+@pytest.mark.slow
 def test_concurrent_claimers_take_every_event_once(mail: Mailbox) -> None:
     published = mail.publish_many(mail.publication(project="pq"[i % 2]) for i in range(120))
     taken: list[bytes] = []

@@ -60,6 +60,7 @@ def get_bound(field: str, *names: str) -> float:
     return bound
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", Settings.model_fields)
 def test_setting_loads_or_is_refused_by_name(field: str, monkeypatch: pytest.MonkeyPatch) -> None:
     name = PREFIX + field.upper()

@@ -130,6 +130,7 @@ def test_secrets_in_fields_and_cached_tracebacks_are_removed(formatter: logging.
     assert "planted" not in formatter.format(other_library)
 
 
+@pytest.mark.slow
 def test_control_characters_are_escaped() -> None:
     text = "\x1b[2J\x9b\r\u202e"
     record = raised(OSError(text))

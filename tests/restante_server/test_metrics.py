@@ -31,6 +31,7 @@ def many(number: int) -> Iterator[InboxDepth]:
         yield InboxDepth(n.to_bytes(16), b"t" * 16, {b"p" * 16: Depth(1 + n % 1_000, oldest_at=AT)})
 
 
+@pytest.mark.slow
 def test_metric_count_does_not_grow_with_inboxes() -> None:
     few, lots = (stats._compute_sample(many(number), AT, None) for number in (30, 100_000))
     assert len(few) == len(lots) == TOP_INBOXES + 4

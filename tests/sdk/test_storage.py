@@ -60,6 +60,7 @@ def test_journal_drops_the_oldest_entries_beyond_its_limit(tmp_path: Path) -> No
     journal.close()
 
 
+@pytest.mark.slow
 def test_processes_write_one_journal_concurrently(tmp_path: Path) -> None:
     path = tmp_path / "r"
     writers = [subprocess.Popen([sys.executable, "-c", WRITER, str(path), name]) for name in "abc"]

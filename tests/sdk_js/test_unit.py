@@ -60,6 +60,7 @@ def build_signed_webhooks() -> dict[str, object]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(110)
 def test_node_unit_tests_pass(tmp_path: Path) -> None:
     signed = tmp_path / "signed.json"

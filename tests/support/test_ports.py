@@ -7,6 +7,7 @@ import pytest
 from tests.support.ports import free_port
 
 
+@pytest.mark.slow
 def test_two_workers_never_draw_the_same_port(monkeypatch: pytest.MonkeyPatch) -> None:
     def drawn_by(worker: str) -> set[int]:
         monkeypatch.setenv("PYTEST_XDIST_WORKER", worker)

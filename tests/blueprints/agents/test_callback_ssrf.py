@@ -6,6 +6,7 @@ from dataclasses import replace
 from ipaddress import ip_network
 from typing import Any
 
+import pytest
 from sqlalchemy import delete
 
 from restante.egress.errors import FailureCause
@@ -56,6 +57,7 @@ def run_case(world: World, agent: Caller, case: dict[str, Any]) -> tuple[str, li
     return "allow" if resp.status_code == 201 else "reject", receiver.addresses
 
 
+@pytest.mark.slow
 def test_ssrf_cases_connect_only_to_allowed_addresses(world: World, hooked: Caller) -> None:
     wrong = []
     world.app.extensions["restante"] = replace(world.state)

@@ -75,6 +75,7 @@ def test_failed_challenge_returns_422_and_keeps_the_callback(
     assert again.json["challenge_reason"] is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "outside",
     [

@@ -34,6 +34,7 @@ def test_value_is_returned_byte_for_byte(alice: Caller) -> None:
     assert (read.headers["ETag"], read.headers["Cache-Control"]) == ('"1"', "private, no-cache")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [None, 0, False, "", [], {}, 1.5, "text", [1, {"a": None}]])
 def test_any_json_value_can_be_stored(alice: Caller, value: Any) -> None:
     assert put(alice, "k", value).json["value"] == value
@@ -144,6 +145,7 @@ KEYS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", KEYS)
 def test_keys_with_special_characters_work_in_urls(alice: Caller, key: str) -> None:
     for written in (quote(key), quote(key, safe="")):

@@ -58,6 +58,7 @@ def claimed(producer: Caller, agent: Caller, **fields: Any) -> str:
     return str(event["event_id"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ["ack", "settle", "turn"])
 def test_any_json_value_is_returned_exactly_also_from_the_archive(
     world: World, alice: Caller, bob: Caller, route: str
@@ -118,6 +119,7 @@ def test_result_limit_follows_the_payload_limit_setting(alice: Caller, bob: Call
     assert ack(alice, "ack", event_id, '"' + "x" * 1022 + '"').status_code == 200
 
 
+@pytest.mark.slow
 def test_results_count_towards_the_size_of_a_receipts_page(alice: Caller, bob: Caller) -> None:
     ids = [claimed(bob, alice, correlation_id="c") for _ in range(18)]
     for event_id in ids:

@@ -90,6 +90,7 @@ def test_only_publish_and_memory_writes_are_open_to_other_agents(
     assert shared == SHARED
 
 
+@pytest.mark.slow
 def test_missing_scope_returns_403_before_the_body_is_read(world: World) -> None:
     holders = {
         verb: world.agent("acme", f"only-{verb}", verbs("main", verb)) for verb in ScopeAction

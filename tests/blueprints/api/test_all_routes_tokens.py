@@ -66,6 +66,7 @@ def test_every_route_rejects_invalid_tokens(world: World, home: Resources) -> No
             pass
 
 
+@pytest.mark.slow
 def test_every_route_rejects_disabled_principals(world: World, home: Resources) -> None:
     admin = world.service("acme", "admin", ["tenant:agents:write"])
     for kind, caller in (("agents", home.agent), ("services", home.boss)):
@@ -77,6 +78,7 @@ def test_every_route_rejects_disabled_principals(world: World, home: Resources) 
         assert_problem(response, 401, "unauthenticated", str(route))
 
 
+@pytest.mark.slow
 def test_every_route_requires_one_of_its_scopes(world: World, home: Resources) -> None:
     watch, tried = ChangeWatcher(world), 0
     for route in routes(world.app):
@@ -120,6 +122,7 @@ def test_turn_requires_the_scopes_of_all_its_parts(world: World, home: Resources
         assert response.json["required_scope"].endswith(f":{verb}")
 
 
+@pytest.mark.slow
 def test_every_route_rejects_tokens_whose_grants_were_removed(
     world: World, home: Resources
 ) -> None:

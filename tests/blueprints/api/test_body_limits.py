@@ -104,6 +104,7 @@ def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str
             yield method, rule.rule, headers, path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunked", [False, True])
 def test_every_route_refuses_a_body_beyond_its_limit(world: World, *, chunked: bool) -> None:
     seen, wrong = set(), []
@@ -175,6 +176,7 @@ def post_measured(caller: Caller, path: str, body: str) -> Any:
     return response
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "template", "status"),
     [

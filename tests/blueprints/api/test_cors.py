@@ -83,6 +83,7 @@ def test_response_allows_only_origins_of_the_callers_tenant(
         assert cors_headers(response) == {"Vary": "Origin"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "origin",
     [
@@ -161,6 +162,7 @@ def test_options_without_preflight_headers_returns_405(world: World) -> None:
         )
 
 
+@pytest.mark.slow
 def test_cors_applies_only_to_the_agent_api(world: World, alice: Caller) -> None:
     others = {
         rule.rule

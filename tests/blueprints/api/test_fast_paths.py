@@ -85,6 +85,7 @@ _ALIKE = st.builds(
 BODIES = padded(OBJECTS | arrays(_ALIKE | VALUES).map('{{"events":{}}}'.format))
 
 
+@pytest.mark.slow
 @given(BODIES)
 @example('{"events":[{"payload":{"n":1}},null,{"payload":{"n":2}}]}')
 @example('{"a":[1],"a":[[]]}')
@@ -120,6 +121,7 @@ def raw_texts(body: bytes, **options: Any) -> Any:
         return None
 
 
+@pytest.mark.slow
 @given(BODIES, st.integers(0, 200), st.sampled_from(["", "", *'"\\[]{},:']))
 def test_outline_agrees_with_parsing_the_whole_body(body: str, at: int, damage: str) -> None:
     assume(depth(json.loads(body, object_pairs_hook=Pairs)) <= 6)
@@ -129,6 +131,7 @@ def test_outline_agrees_with_parsing_the_whole_body(body: str, at: int, damage: 
         assert raw_texts(text, largest_raw=len(text)) == raw_texts(text)
 
 
+@pytest.mark.slow
 @given(padded(OBJECTS))
 def test_members_agree_with_json_loads(text: str) -> None:
     members = list(iter_members(text.encode()))
@@ -212,6 +215,7 @@ def rfc3339(moment: datetime | None) -> str | None:
     return None if moment is None else f"{moment:%Y-%m-%dT%H:%M:%S.%f}Z"
 
 
+@pytest.mark.slow
 @given(_ROWS, TEXT, st.none() | OBJECTS, st.sampled_from(State), _TIMES)
 def test_event_text_agrees_with_building_a_dict(
     row: Any, text: str, payload: str | None, state: State, now: datetime

@@ -40,6 +40,7 @@ def assert_same(read: Any, meant: Any) -> None:
         assert read == meant
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(_names, _values, max_size=6),
     st.sampled_from([None, 0, 2]),

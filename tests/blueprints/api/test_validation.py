@@ -93,6 +93,7 @@ def test_all_validation_errors_are_reported_together(alice: Caller) -> None:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "body", "pointer"),
     [

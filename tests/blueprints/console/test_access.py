@@ -146,6 +146,7 @@ def test_wu_041_head_has_the_same_access_checks_as_get(world: World) -> None:
     assert platform.ask("HEAD", "/device").status_code == 403
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path",
     [

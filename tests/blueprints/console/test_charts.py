@@ -39,6 +39,7 @@ def read_column(browser: Browser, chart: str, column: int) -> list[str]:
     return [row.all("td")[column].text for row in rows]
 
 
+@pytest.mark.slow
 def test_charts_show_what_happened_in_every_range(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(bob, alice, "x")
     for _ in range(5):

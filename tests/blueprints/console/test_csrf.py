@@ -89,6 +89,7 @@ def test_wu_002_pre_login_token_is_invalid_after_sign_in(world: World) -> None:
     assert browser.post("/sign-out", {"csrf": token}).status_code == 403
 
 
+@pytest.mark.slow
 def test_wu_003_every_unsafe_route_requires_a_token(world: World) -> None:
     """Console routes need a CSRF token. Other routes ignore cookies and need their own credentials."""
     browser = signed_in(world)
@@ -140,6 +141,7 @@ def test_wu_004_cross_site_form_is_refused_despite_valid_token(
     assert browser.post("/sign-out", good, headers=own).status_code == 303
 
 
+@pytest.mark.slow
 def test_wu_005_get_and_head_change_nothing(world: World) -> None:
     role = Role.TENANT_ADMIN
     browser = signed_in(world, role=role)
@@ -159,6 +161,7 @@ def test_wu_005_get_and_head_change_nothing(world: World) -> None:
     assert dump_tables(world) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wanted",
     [

@@ -91,6 +91,7 @@ def test_preview_has_a_private_expiring_get_url(world: World, alice: Caller, bob
     assert browser.page.form(AMEND)["patch"] == "{\n  \n}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("to", ["", "x", "cancel", "../sign-out"])
 def test_unknown_switch_target_is_treated_as_a_submit(
     world: World, alice: Caller, bob: Caller, to: str

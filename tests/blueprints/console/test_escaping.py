@@ -70,6 +70,7 @@ def pages(world: World, browser: Browser, *, text: str, agent: str) -> dict[str,
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_wu_027_untrusted_text_is_escaped(world: World, attack: str) -> None:
     """Hostile and harmless text must produce the same elements and attributes."""

@@ -50,6 +50,7 @@ VENDORED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", PAGES)
 def test_page_passes_markup_checks(world: World, path: str) -> None:
     browser = signed_in(world)
@@ -57,6 +58,7 @@ def test_page_passes_markup_checks(world: World, path: str) -> None:
     check_markup(browser.page)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", [*PAGES, "/account", "/device"])
 def test_stylesheets_stay_within_the_size_limit(world: World, path: str) -> None:
     browser = signed_in(world)
@@ -74,6 +76,7 @@ def test_wu_052_vendored_files_match_published_hashes(world: World) -> None:
     assert [name for name in VENDORED if f"`{name.removeprefix('vendor/')}`" not in readme] == []
 
 
+@pytest.mark.slow
 def test_every_icon_used_exists_in_the_sprite(world: World) -> None:
     drawn = set(re.findall(r'<symbol id="([a-z]+)"', (STATIC / "img/icons.svg").read_text()))
     browser = signed_in(world)

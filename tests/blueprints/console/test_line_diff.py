@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -58,6 +59,7 @@ def test_changes_turn_the_old_lines_into_the_new(old: list[int], new: list[int])
     assert old == new
 
 
+@pytest.mark.slow
 def test_number_of_comparisons_is_bounded() -> None:
     comparisons = 0
 

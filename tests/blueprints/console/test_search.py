@@ -51,6 +51,7 @@ def test_search_finds_parts_of_names_and_event_fields(
     assert browser.get("/search?q=bob").headers["Location"] == f"/inboxes/{bob.id}"
 
 
+@pytest.mark.slow
 def test_every_id_leads_to_a_page_of_its_own_tenant_only(world: World) -> None:
     _, ids = seed_resources(world, "acme", "anna", slug="main")
     world.tenant("rival", "main")
@@ -91,6 +92,7 @@ def find_older_url(browser: Browser) -> str:
     return link.attributes["href"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_indexed", [False, True])
 def test_event_filter_matches_part_of_a_key_unless_it_is_a_whole_key(
     world: World, alice: Caller, bob: Caller, *, is_indexed: bool

@@ -44,6 +44,7 @@ def get_error(response: TestResponse) -> tuple[int, str]:
     return response.status_code, response.json.get("error")
 
 
+@pytest.mark.slow
 def test_rejected_redemption_changes_nothing(
     world: World, client: McpClient, alice: Caller
 ) -> None:

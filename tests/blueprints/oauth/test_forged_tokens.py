@@ -87,6 +87,7 @@ def test_unknown_or_missing_kid_is_rejected(server: Server, token: str, kid: obj
     assert is_rejected(server, sign_token(header, payload_of(token), server_private_key(server)))
 
 
+@pytest.mark.slow
 def test_unknown_kids_reload_keys_at_most_once_per_interval(server: Server, token: str) -> None:
     """JO-008."""
     assert not is_rejected(server, token)

@@ -46,6 +46,7 @@ def request_token(world: World, client_id: str, secret: str, address: str) -> An
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["token", "revoke", "introspect", "device_authorization"])
 def test_failures_from_other_addresses_do_not_lock_out_a_client(
     worlds: tuple[World, World], path: str

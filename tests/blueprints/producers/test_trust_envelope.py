@@ -10,6 +10,7 @@ from tests.blueprints.support.world import Caller
 FORGED = {"kind": "service", "id": "svc_" + "0" * 32, "name": "root", "signed": True}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "member",
     ["producer", "signed", "tenant", "tenant_id", "authenticated_by", "created_at", "event_id"],

@@ -81,6 +81,7 @@ def test_sidebar_marks_the_current_page(client: FlaskClient) -> None:
     assert re.findall(r'href="([^"]+)"\s+aria-current', client.get(path).text) == [path]
 
 
+@pytest.mark.slow
 def test_pages_load_only_local_assets_and_have_no_broken_links(
     app: Flask, client: FlaskClient
 ) -> None:

@@ -91,6 +91,7 @@ def contents(document: dict[str, Any]) -> Iterator[tuple[str, str, dict[str, Any
                 yield f"{label} {status}", media, content
 
 
+@pytest.mark.slow
 def test_document_is_valid_openapi_3_1(document: dict[str, Any]) -> None:
     assert document["openapi"].startswith("3.1.")
     validate(document)
@@ -139,6 +140,7 @@ def test_authenticated_operations_document_signatures(document: dict[str, Any]) 
             assert "signature-missing" in shown, label
 
 
+@pytest.mark.slow
 def test_examples_match_their_schemas(document: dict[str, Any]) -> None:
     checked = 0
     for where, media, content in contents(document):

@@ -127,6 +127,7 @@ def test_redirect_is_not_followed_and_large_body_is_truncated(
     assert len(server.requests) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("raw", "body"),
     [

@@ -224,6 +224,7 @@ def test_url_gets_expected_verdict(row: tuple[Purpose, Policy, str, str, str]) -
     assert bool(actual) is bool(expected)
 
 
+@pytest.mark.slow
 def test_removing_any_rule_changes_a_verdict() -> None:
     before = all_verdicts()
     survived = []

@@ -221,6 +221,7 @@ def test_identical_duplicate_content_length_is_accepted() -> None:
     assert parse_response(raw).body == b"ok"
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.sampled_from(

@@ -218,6 +218,7 @@ def index_all(session: Any) -> None:
         search_index.index_events(session, unindexed, limit=100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("source", "trigger", "target"), sorted(STATUS_CHANGES))
 def test_transition_has_all_its_consequences(
     tenant: Tenant, source: Status, trigger: Trigger, target: Status
@@ -262,6 +263,7 @@ def status(mail: Mailbox, event: bytes) -> Status:
     return Status(mail.read(event)["status"])
 
 
+@pytest.mark.slow
 def test_triggers_outside_the_table_change_no_status(tenant: Tenant) -> None:
     starts = {verb: {s for s, v, _ in STATUS_CHANGES if v is verb} for verb in Trigger}
     mail = tenant.agent()

@@ -49,6 +49,7 @@ def move(old: TestDatabase, new: TestDatabase) -> dict[str, Any]:
     return old.run(work)
 
 
+@pytest.mark.slow
 def test_events_in_every_state_are_copied_and_usable(
     old: TestDatabase, database: TestDatabase
 ) -> None:
@@ -111,6 +112,7 @@ def test_every_migrated_table_is_copied_or_explicitly_skipped(tmp_path: Path) ->
     engine.dispose()
 
 
+@pytest.mark.slow
 def test_snapshot_comparison_detects_an_omitted_table(
     old: TestDatabase, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -192,6 +194,7 @@ def test_activity_checksum_detects_writes(old: TestDatabase) -> None:
     assert old.run(copying.checksum_activity) != before
 
 
+@pytest.mark.slow
 def test_copy_back_from_server_to_sqlite(
     old: TestDatabase, database: TestDatabase, tmp_path: Path
 ) -> None:

@@ -77,6 +77,7 @@ def test_delete_removes_every_row_of_the_tenant_and_no_other(
     database.run(lambda session: create_tenant(session, full.marker, require_signatures=True))
 
 
+@pytest.mark.slow
 def test_delete_that_is_killed_after_every_batch_has_the_same_result(
     sqlite_database: TestDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -73,6 +73,7 @@ def test_export_has_all_rows_of_the_tenant_and_no_secrets(
     assert list_values("tenant", "created_at")[0].endswith("Z")
 
 
+@pytest.mark.slow
 def test_export_that_is_cut_off_anywhere_resumes_with_the_same_result(
     sqlite_database: TestDatabase, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

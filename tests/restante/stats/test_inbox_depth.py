@@ -70,6 +70,7 @@ def test_paging_continues_from_non_empty_to_empty_inboxes(seven: list[Mailbox], 
         assert found == [seven[int(n)].id for n in expected], backwards
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by", InboxSort)
 def test_each_inbox_appears_once_under_any_filter(seven: list[Mailbox], by: InboxSort) -> None:
     first = seven[0]

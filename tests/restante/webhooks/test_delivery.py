@@ -314,6 +314,7 @@ def test_delivery_carries_the_last_progress(hooks: Hooks, mail: Mailbox) -> None
     assert [body["progress"] for body in hooks.receiver.bodies] == [{"done": 2}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shortest_pauses", [False, True])
 def test_events_behind_two_minutes_of_404_are_all_delivered(
     hooks: Hooks, mail: Mailbox, monkeypatch: pytest.MonkeyPatch, *, shortest_pauses: bool

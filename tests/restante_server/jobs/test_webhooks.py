@@ -57,6 +57,7 @@ def is_done(box: Mailbox) -> bool:
     return {event["status"] for event in map(orjson.loads, box.page().events)} == {"completed"}
 
 
+@pytest.mark.slow
 def test_receivers_that_hang_delay_no_other(
     hooks: Hooks, database: TestDatabase, service: WebhookJob
 ) -> None:

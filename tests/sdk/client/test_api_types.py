@@ -76,6 +76,7 @@ def test_missing_field_is_named_in_the_error() -> None:
         decode(ClaimedEvent, None)
 
 
+@pytest.mark.slow
 @given(JSON)
 def test_json_round_trips_unchanged(value: Any) -> None:
     assert jsontext.loads(jsontext.dumps(value)) == value

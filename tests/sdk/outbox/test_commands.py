@@ -52,6 +52,7 @@ def test_init_creates_the_tables_once(tmp_path: Path) -> None:
     assert json.loads(run(url, "failed", "--json").stdout) == []
 
 
+@pytest.mark.slow
 def test_print_needs_neither_a_connection_nor_sqlalchemy() -> None:
     result = run_without("sqlalchemy", "init", "--print", "--database-url", "postgres://x.invalid")
 

@@ -75,6 +75,7 @@ def test_row_commits_and_rolls_back_with_the_transaction(outbox: Outbox) -> None
     assert read_publications(outbox) == dict.fromkeys(targets, TEXT)
 
 
+@pytest.mark.slow
 def test_django_and_sqlite3_work_without_sqlalchemy(sqlite_outbox: Outbox) -> None:
     path = sqlite_outbox.url.removeprefix("sqlite:///")
 

@@ -50,6 +50,7 @@ def test_agent_resumes_when_access_is_restored(
     assert run.error is None
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("short_backoff")
 def test_async_agent_resumes_when_access_is_restored(
     server: FakeServer,
@@ -90,6 +91,7 @@ def test_async_agent_resumes_when_access_is_restored(
     anyio.run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("short_backoff")
 def test_result_is_acked_when_access_is_restored(
     server: FakeServer, tmp_path: Path, deny_access: AccessDenial
@@ -112,6 +114,7 @@ def test_result_is_acked_when_access_is_restored(
     assert [row.generation for row in inbox.rows.values()] == [1]
 
 
+@pytest.mark.slow
 def test_sigterm_stops_an_agent_without_access(
     server: FakeServer, tmp_path: Path, deny_access: AccessDenial
 ) -> None:

@@ -8,6 +8,7 @@ from random import Random
 from threading import Condition
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,6 +18,8 @@ from tests.sdk.conftest import ManualClock, make_client
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.fake_server import ConnectionBroken, served
+
+pytestmark = pytest.mark.slow
 
 FAULTS = ("lost before", "lost after", "outcome unknown", "overloaded", "limited", "bad gateway")
 

@@ -17,6 +17,8 @@ from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 ODD = {
     "type": "odd",
     "text": 'Grüße \u2028 "quoted" \\ / 日本 🎈 \u0000\u001b',

@@ -184,6 +184,7 @@ def test_oversized_result_from_before_a_crash_rejects_the_event(
         finished.close()
 
 
+@pytest.mark.slow
 def test_javascript_rejects_an_oversized_result_from_before_a_crash(
     real_server: Server, tmp_path: Path
 ) -> None:
@@ -200,6 +201,7 @@ def test_javascript_rejects_an_oversized_result_from_before_a_crash(
         assert outcome(client, event_id) == TOO_LARGE
 
 
+@pytest.mark.slow
 def test_exec_output_is_stored_or_rejected(real_server: Server, tmp_path: Path) -> None:
     cases = [
         (b"two\nlines\n", "two\nlines"),
@@ -225,6 +227,7 @@ def test_exec_output_is_stored_or_rejected(real_server: Server, tmp_path: Path) 
         assert [outcome(client, event_id) for event_id in ids] == [result for _, result in cases]
 
 
+@pytest.mark.slow
 def test_commands_send_json_results_byte_for_byte(real_server: Server, tmp_path: Path) -> None:
     account = real_server.agent()
     with account.client() as client:
@@ -242,6 +245,7 @@ def test_commands_send_json_results_byte_for_byte(real_server: Server, tmp_path:
             assert re.search(f'"result":{re.escape(text)}[,}}]', client.perform(call).decode())
 
 
+@pytest.mark.slow
 def test_exec_command_reports_progress(real_server: Server, tmp_path: Path) -> None:
     account = real_server.agent()
     command = (
@@ -264,6 +268,7 @@ def test_record_keeps_a_result_byte_for_byte(tmp_path: Path, text: str) -> None:
     assert jsontext.dumps([known.result]) == f"[{text}]".encode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "code"), [(0, 0), (OVER_PAYLOAD_LIMIT, 3)])
 def test_ack_command_stores_or_rejects(
     real_server: Server, tmp_path: Path, size: int, code: int
@@ -331,6 +336,7 @@ def test_webhook_handler_settles_through_the_client(
     assert (status, receipt.status, receipt.result) == (202, *expected)
 
 
+@pytest.mark.slow
 def test_javascript_names_what_is_wrong_with_a_result(real_server: Server, tmp_path: Path) -> None:
     cases = {
         "(function* () {})()": "result is of type Generator,",

@@ -111,6 +111,7 @@ def test_lease_that_expired_during_suspend_stops_the_handler(
     wait_until(lambda: delivery.stop_reason, "the handler is told to stop")
 
 
+@pytest.mark.slow
 def test_handler_stops_after_suspend_while_the_renewal_hangs(
     machine: Machine, delivery: Delivery
 ) -> None:

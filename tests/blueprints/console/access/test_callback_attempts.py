@@ -122,6 +122,7 @@ def test_excerpt_is_bounded_and_hides_internal_addresses() -> None:
     assert build_excerpt(b"x" * 4096) == "x" * 1000 + "…"
 
 
+@pytest.mark.slow
 def test_network_causes_are_shown_only_to_admins(setup: CallbackSetup) -> None:
     callback_id = setup.approve_new()
     operator = signed_in(setup.world, email="operator@example.com")

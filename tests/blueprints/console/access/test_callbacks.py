@@ -83,6 +83,7 @@ def test_detail_shows_challenge_result_and_effect_of_approval(hooked: CallbackSe
     assert not {"pending_approval", "challenge_failed"} & set(hooked.admin.page.text.split())
 
 
+@pytest.mark.slow
 def test_admin_can_approve_suspend_resume_and_reject(hooked: CallbackSetup) -> None:
     callback_id = registered(hooked.agent)
     for step, action, status, mark in (

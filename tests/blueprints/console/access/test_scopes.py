@@ -48,6 +48,7 @@ def test_matrix_shows_direct_and_wildcard_grants(desk: ScopeSetup) -> None:
     assert kinds == ["through", "on", None, None, None, None]
 
 
+@pytest.mark.slow
 def test_agents_are_paginated_and_filtered(desk: ScopeSetup) -> None:
     for number in range(20):
         desk.world.agent("acme", f"agent-{number:02}", verbs("other", "read"))

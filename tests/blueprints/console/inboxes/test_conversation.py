@@ -127,6 +127,7 @@ def test_archived_and_scheduled_events_are_listed(world: World, alice: Caller, b
     assert "Scheduled for" in scheduled.text
 
 
+@pytest.mark.slow
 def test_untrusted_text_is_escaped(world: World, alice: Caller, bob: Caller) -> None:
     correlation_id = '"><script>&x=#/'
     for text in ATTACKS:

@@ -170,6 +170,7 @@ def test_wu_030_large_payload_is_truncated(world: World, alice: Caller, bob: Cal
     assert json.loads(browser.page.json_texts()[0])["text"] == "<&" * 100_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_wu_027_event_fields_are_escaped(world: World, attack: str) -> None:
     """Hostile and harmless field values must produce the same elements."""

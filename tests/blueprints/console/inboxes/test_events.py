@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from restante.accounts.projects import load_escalation_policies
 from restante.inbox.escalation import escalate
 from restante.permissions.roles import Role
@@ -64,6 +66,7 @@ def test_long_type_is_truncated_with_full_text_in_title(
     assert (cell.attributes["class"], cell.attributes["title"]) == ("truncate", type_)
 
 
+@pytest.mark.slow
 def test_every_value_in_a_row_is_a_filter(world: World, alice: Caller, bob: Caller) -> None:
     (wanted,) = bob.publish(alice, type="a.b", correlation_id=" 50% & <more>", ordering_key="k")
     alice.publish(bob)
@@ -95,6 +98,7 @@ def test_side_panel_hides_another_tenants_event(world: World, alice: Caller, bob
     assert "secret.type" not in rival.page.text
 
 
+@pytest.mark.slow
 def test_pagination_is_stable_when_events_arrive(world: World, alice: Caller, bob: Caller) -> None:
     ids = [bob.publish(who)[0]["event_id"] for _ in range(15) for who in (alice, bob)]
     browser = signed_in(world)
@@ -123,6 +127,7 @@ def test_page_reports_when_scan_limit_is_reached(
     assert list_event_ids(browser, more.attributes["href"]) == [wanted["event_id"]]
 
 
+@pytest.mark.slow
 def test_wu_039_list_excludes_other_tenants(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
     world.tenant("rival", "main")

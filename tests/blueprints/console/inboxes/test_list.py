@@ -59,6 +59,7 @@ def test_list_shows_counts_and_can_be_filtered(world: World, alice: Caller, bob:
         assert "State: This value is not one of the available options" in browser.page.text
 
 
+@pytest.mark.slow
 def test_inboxes_are_paginated_by_name(world: World) -> None:
     for number in range(30):
         world.agent("acme", f"agent-{number:02}", verbs("main"))
@@ -87,6 +88,7 @@ def names(browser) -> list[str]:
     return [item.text for item in browser.page.all("th", scope="row")]
 
 
+@pytest.mark.slow
 def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, bob: Caller) -> None:
     world.agent("acme", "carol", verbs("main"))
     quarantine_events(bob, alice, "x")
@@ -123,6 +125,7 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
     assert names(browser) == ["bob", "alice", "carol"]
 
 
+@pytest.mark.slow
 def test_pagination_keeps_the_sort_order(world: World, bob: Caller) -> None:
     agents = [world.agent("acme", f"agent-{n:02}", verbs("main")) for n in range(30)]
     for number, agent in enumerate(agents):
@@ -214,6 +217,7 @@ def test_sequence_gap_from_restore_is_not_counted_as_unread(
     assert "Read up to #1. The inbox has 1 newer event. Later events" in read
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["pending", "scheduled"])
 def test_inbox_events_are_paginated(world: World, alice: Caller, bob: Caller, state: str) -> None:
     later = {"delay_seconds": 600} if state == "scheduled" else {}
@@ -264,6 +268,7 @@ def test_wu_038_operator_cannot_pause_or_disable(world: World, alice: Caller) ->
     assert not [a for a, _ in actions(world) if a.startswith("agent.") and a != "agent.create"]
 
 
+@pytest.mark.slow
 def test_wu_039_inboxes_of_other_tenants_return_404(world: World, alice: Caller) -> None:
     world.tenant("rival", "main")
     service = world.service("acme", "ci", ["tenant:events:publish"])

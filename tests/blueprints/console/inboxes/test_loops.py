@@ -62,6 +62,7 @@ def test_stopped_loop_shows_its_cause_and_real_parents(world: World, chain: list
     assert not browser.page.all("section", id="chain")
 
 
+@pytest.mark.slow
 def test_long_chain_links_to_its_earlier_events(
     world: World, chain: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

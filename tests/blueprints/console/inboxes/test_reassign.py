@@ -138,6 +138,7 @@ def test_finished_assignment_cannot_be_reassigned(world: World, alice: Caller, b
     assert browser.post(f"{path}/reassign", form).status_code == 409
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.TENANT_ADMIN])
 def test_wu_039_reassign_does_not_reach_or_reveal_other_tenants(
     world: World, alice: Caller, bob: Caller, role: Role

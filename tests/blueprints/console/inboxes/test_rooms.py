@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
@@ -65,6 +67,7 @@ def test_posts_are_shown_on_request_and_audited(world: World, alice: Caller, bob
     assert browser.get(f"/rooms/{room}?before=x").status_code == 200
 
 
+@pytest.mark.slow
 def test_wu_027_room_names_and_posts_are_escaped(world: World, alice: Caller, bob: Caller) -> None:
     room = create_room(alice, bob, name=ATTACKS[0][:100])
     for text in ATTACKS:

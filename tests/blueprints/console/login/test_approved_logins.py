@@ -124,6 +124,7 @@ def test_admin_of_another_tenant_cannot_revoke_the_logins(
     assert can_refresh(world, alice, login)
 
 
+@pytest.mark.slow
 def test_disable_command_lists_the_logins_and_revokes_them_on_request(
     tmp_path: Path, restante_command: Callable[[str], RestanteCommand]
 ) -> None:

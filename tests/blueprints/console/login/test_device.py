@@ -183,6 +183,7 @@ def normalize_page(browser: Browser, code: str) -> str:
     return text
 
 
+@pytest.mark.slow
 def test_jo_080_ten_wrong_codes_trigger_rate_limit(
     world: World, browser: Browser, dock: Caller
 ) -> None:

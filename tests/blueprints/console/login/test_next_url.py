@@ -40,6 +40,7 @@ def referer(world: World, page: str) -> dict[str, str]:
     return {"Referer": f"{world.state.settings.public_url}{page}"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", PAGE_BY_POST_URL)
 def test_sign_in_returns_to_the_page_of_the_form(browser: Browser, world: World, path: str) -> None:
     form = {"csrf": browser.token(), "secret": "hush"}

@@ -126,6 +126,7 @@ def test_cross_site_form_cannot_start_sign_in(visitor: Visitor) -> None:
     assert response.status_code == 403
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wanted",
     [

@@ -100,6 +100,7 @@ def test_slow_provider_returns_502(
     assert_unavailable(visitor)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/token", "/jwks", "/userinfo"])
 @pytest.mark.parametrize("answer", [(500, b"x"), (200, b"x"), (200, b"{" * 70_000)], ids=str)
 def test_provider_failure_during_callback_signs_nobody_in(

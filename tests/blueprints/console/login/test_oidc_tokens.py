@@ -44,6 +44,7 @@ def encode_segment(content: Any) -> str:
 HOUR = timedelta(hours=1)  # from now on
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "claims",
     [
@@ -160,6 +161,7 @@ def _huge(provider: RogueProvider, claims: dict[str, Any]) -> str:
     return provider.sign({**claims, "x": "x" * 100_000})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [

@@ -152,6 +152,7 @@ def test_reauthentication_by_own_fresh_link(visitor: Visitor, world: World, who:
     assert isinstance(world.state.database.run(lambda s: consume_link(s, mine)), LinkRejected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wanted", ["//evil.example", "https://evil.example", "/sign-out", ""])
 def test_next_url_is_limited_to_console_pages(
     visitor: Visitor, provider: RogueProvider, who: Operator, wanted: str

@@ -224,6 +224,7 @@ def test_job_can_be_stopped(
     assert "Stop job" not in browser.page.buttons()
 
 
+@pytest.mark.slow
 def test_events_are_paginated_and_filtered(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, *("x" for _ in range(25)))
     browser = signed_in(world)

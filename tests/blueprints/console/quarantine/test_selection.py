@@ -47,6 +47,7 @@ def selected_ids(browser: Browser, action: str) -> list[str]:
     return [item.attributes["value"] for item in form.all("input", name="event")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize(
     "query", ["", "?draft=x", f"?draft={'0' * 32}", "?inbox=", "?counted=2031-05-01"]
@@ -105,6 +106,7 @@ def test_recount_stays_within_the_same_cause(browser: Browser, world: World) -> 
     assert browser.page.form(REDRIVE)["why"] == "late"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize("picked", [1, 3])
 def test_selection_and_input_survive_session_timeout(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from restante.accounts.services import create_service
 from restante.audit.chain import record
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry
@@ -61,6 +63,7 @@ def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str
     return seen
 
 
+@pytest.mark.slow
 def test_wu_027_untrusted_text_is_escaped_on_tenant_pages(world: World) -> None:
     """Hostile and harmless text must produce the same elements and attributes."""
     harmless = [f"harmless {number:02}" for number in range(len(ATTACKS))]

@@ -36,6 +36,7 @@ def test_text_written_by_others_appears_only_inside_a_block(model: Model, alice:
         assert model.content(result)[0]["value"] == HOSTILE * 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "result", ["text", "null", "[1]", "", 0, False, 2**70, [], {"review": "é" * 10_000}], ids=type
 )

@@ -77,6 +77,7 @@ def test_api_key_is_refused_as_a_secret(world: World) -> None:
         assert key not in response.text
 
 
+@pytest.mark.slow
 def test_flood_of_forgeries_causes_few_writes_and_blocks_no_delivery(
     world: World, counted: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -54,6 +54,7 @@ def test_forged_delivery_is_401_and_does_not_use_its_key(
     assert [event["type"] for event in alice.claim()] == [f"{prefix}.push"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_hostile_value_in_a_signed_header_is_401(world: World, scheme: str) -> None:
     sender = create_sender(world, scheme)

@@ -13,6 +13,8 @@ from restante.auth.signatures.errors import DigestError, SignatureError
 from restante.auth.signatures.verify import check_digest, verify
 from tests.vectors import rfc9421 as vectors
 
+pytestmark = pytest.mark.slow
+
 VECTOR = vectors.PROFILE["PV-10"]
 FIELDS = dict(VECTOR["message"]["headers"])
 KEYS = vectors.profile_keys()

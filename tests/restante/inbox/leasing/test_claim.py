@@ -59,6 +59,7 @@ def test_claim_merges_projects_and_applies_the_project_filter(mail: Mailbox) -> 
     assert [e.id for e in mail.take("q")] == [wanted.event_id]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [1, 7, 1000])
 @pytest.mark.parametrize("priorities", [(0,), (0, 0, 0, 0, 5, -3), range(-100, 101)])
 def test_order_across_projects_is_priority_then_sequence(

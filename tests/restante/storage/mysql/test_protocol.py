@@ -47,6 +47,7 @@ def test_values_are_those_of_pymysql_alone_and_together(connection: Any) -> None
     assert rows(connection, "SELECT 5") == [(5,)]
 
 
+@pytest.mark.slow
 def test_a_row_longer_than_a_packet(connection: Any) -> None:
     most = rows(connection, "SELECT @@max_allowed_packet")[0][0]
     for length in (0xFFFFFF - 5, 0xFFFFFF, 0xFFFFFF + 5):

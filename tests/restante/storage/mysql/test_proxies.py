@@ -150,6 +150,7 @@ def test_required_tls_sends_nothing_to_a_server_without_tls(
         assert connection.tls_version is None
 
 
+@pytest.mark.slow
 def test_every_surface_returns_503_while_the_database_refuses(
     proxy: DatabaseProxy, world: World
 ) -> None:
