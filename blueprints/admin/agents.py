@@ -177,8 +177,8 @@ def client_list_response(
         status=None if query.status is None else ClientStatus(query.status),
         name=query.name,
     )
-    rows = list(map(serialize, page.clients))
-    return ApiResponse({f"{kind}s": rows, "next_page_token": page.next_page_token})
+    rows = list(map(serialize, page.items))
+    return ApiResponse({f"{kind}s": rows, "next_page_token": page.next_token})
 
 
 def build_state_endpoint(

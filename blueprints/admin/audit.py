@@ -130,8 +130,8 @@ def list_audit_entries(session: Session, call: ApiRequest) -> ApiResponse:
         since=query.since,
         until=query.until,
     )
-    entries = [_serialize_entry(entry) for entry in page.entries]
-    return ApiResponse({"entries": entries, "next_page_token": page.next_page_token})
+    entries = [_serialize_entry(entry) for entry in page.items]
+    return ApiResponse({"entries": entries, "next_page_token": page.next_token})
 
 
 def _resolve_agent_name(session: Session, tenant_id: bytes, text: str | None) -> str | None:

@@ -83,8 +83,8 @@ def list_tenant_webhooks(session: Session, call: ApiRequest) -> ApiResponse:
         token=query.page_token,
         status=None if query.status is None else Status(query.status),
     )
-    callbacks = list(map(serialize_admin_callback, page.callbacks))
-    return ApiResponse({"callbacks": callbacks, "next_page_token": page.next_page_token})
+    callbacks = list(map(serialize_admin_callback, page.items))
+    return ApiResponse({"callbacks": callbacks, "next_page_token": page.next_token})
 
 
 @Endpoint(

@@ -130,8 +130,8 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
             limit=query.limit,
             token=query.page_token,
         )
-        credentials = list(map(_serialize_credential, page.credentials))
-        return ApiResponse({"credentials": credentials, "next_page_token": page.next_page_token})
+        credentials = list(map(_serialize_credential, page.items))
+        return ApiResponse({"credentials": credentials, "next_page_token": page.next_token})
 
     def create(session: Session, call: ApiRequest) -> ApiResponse:
         return _create_credential(session, call, kind, call.path[id_parameter])

@@ -175,8 +175,8 @@ def list_projects(session: Session, call: ApiRequest) -> ApiResponse:
     page = load_projects(session, current_admin(call), limit=query.limit, token=query.page_token)
     return ApiResponse(
         {
-            "projects": list(map(_serialize_project, page.projects)),
-            "next_page_token": page.next_page_token,
+            "projects": list(map(_serialize_project, page.items)),
+            "next_page_token": page.next_token,
         }
     )
 

@@ -213,8 +213,8 @@ def list_webhooks(session: Session, call: ApiRequest) -> ApiResponse:
     page = list_agent_callbacks(session, call.principal, limit=query.limit, token=query.page_token)
     return ApiResponse(
         {
-            "callbacks": list(map(serialize_callback, page.callbacks)),
-            "next_page_token": page.next_page_token,
+            "callbacks": list(map(serialize_callback, page.items)),
+            "next_page_token": page.next_token,
         }
     )
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
 from pydantic import Field
@@ -15,6 +14,7 @@ from blueprints.api.schemas import TimestampText
 from restante.errors import PageTokenInvalid
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.pagination import Page
 from restante.webhooks.attempts import DeliveryAttempt
 from restante.webhooks.callbacks import Callback
 
@@ -234,8 +234,8 @@ def attempts_endpoint(access: Access, tag: str, summary: str) -> Endpoint:
     )
 
 
-def serialize_attempts(page: tuple[Sequence[DeliveryAttempt], str | None]) -> dict[str, Any]:
-    """Serialize a page of delivery attempts, given as (attempts, next page token)."""
+def serialize_attempts(page: Page[DeliveryAttempt]) -> dict[str, Any]:
+    """Serialize a page of delivery attempts."""
     attempts, token = page
     return {"attempts": list(map(_serialize_attempt, attempts)), "next_page_token": token}
 

@@ -106,7 +106,7 @@ def index(session: Session) -> Response:
 
 def _callbacks_awaiting_approval(session: Session, admin: Administrator) -> Sequence[Callback]:
     status = CallbackStatus.PENDING_APPROVAL
-    return list_for_review(session, admin, limit=MAX_CALLBACKS_NAMED, status=status).callbacks
+    return list_for_review(session, admin, limit=MAX_CALLBACKS_NAMED, status=status).items
 
 
 def _load_figures(

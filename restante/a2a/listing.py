@@ -70,7 +70,7 @@ def list_tasks(
     tasks = [Task(**row._asdict()) for row in connection.execute(query.limit(limit + 1))]
     fitting = fit_page(tasks[:limit], lambda task: task.stored_bytes)
     page, next_token = pagination.paginate(
-        session, list_key, tasks, len(fitting), lambda task: [task.status_at, task.task_id.hex()]
+        session, list_key, tasks, len(fitting), lambda task: [task.status_at, task.task_id]
     )
     count = select(func.count()).select_from(a2a_task).where(*conditions)
     return TaskPage(page, next_token, connection.execute(count).scalar_one())

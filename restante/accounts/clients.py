@@ -6,7 +6,7 @@ Every process applies a status change within one second.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
@@ -24,9 +24,9 @@ from restante.audit.entries import Action, AuditEntry
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import credential, granted_scope, principal
 from restante.storage.tables.inbox import presence
 from restante.storage.text import contains_text
@@ -102,14 +102,6 @@ class Client:
         return encode_id(PREFIXES[self.kind], self.id)
 
 
-@dataclass(frozen=True, slots=True)
-class ClientPage:
-    """A page of clients, ordered by name. `next_page_token` is None on the last page."""
-
-    clients: Sequence[Client]
-    next_page_token: str | None
-
-
 def list_clients(
     session: Session,
     admin: Administrator,
@@ -120,7 +112,7 @@ def list_clients(
     status: ClientStatus | None = None,
     name: str | None = None,
     name_part: str | None = None,
-) -> ClientPage:
+) -> Page[Client]:
     """Return a page of the tenant's agents or services, ordered by name.
 
     Args:
@@ -132,7 +124,7 @@ def list_clients(
         PageTokenInvalid: `token` does not belong to this query.
     """
     admin.require(Permission.AGENTS_READ)
-    query_key = (
+    list_key = (
         "machines",
         admin.tenant_id.hex(),
         kind.value,
@@ -140,7 +132,6 @@ def list_clients(
         name or "",
         name_part or "",
     )
-    after = pagination.decode(session, query_key, token)
     query = select_clients().where(
         principal.c.tenant_id == admin.tenant_id,
         principal.c.kind == kind.value,
@@ -154,14 +145,10 @@ def list_clients(
         query = query.where(contains_text(principal.c.name, name_part))
     is_rare = status not in (None, ClientStatus.ACTIVE) and name is None
     query = query.with_hint(principal, STATUS_INDEX_HINT if is_rare else NAME_INDEX_HINT, "mysql")
-    if after is not None:
-        query = query.where(principal.c.name > after)
-    rows = session.connection().execute(query.order_by(principal.c.name).limit(limit + 1)).all()
+    page = fetch_page(session, query, list_key, by=principal.c.name, limit=limit, token=token)
     # Compare again, because utf8mb4_bin ignores trailing spaces.
-    clients = [client_from_row(row) for row in rows if name is None or row.name == name]
-    return ClientPage(
-        *pagination.paginate(session, query_key, clients, limit, lambda client: client.name)
-    )
+    clients = [client_from_row(row) for row in page.items if name in (None, row.name)]
+    return Page(clients, page.next_token)
 
 
 def find_client(

@@ -31,8 +31,8 @@ from restante.permissions.scopes import (
     covers,
     parse_scope,
 )
-from restante.storage import pagination
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.text import contains_text
 
@@ -307,8 +307,8 @@ def list_agent_grants(
     name_part: str = "",
     project: str | None = None,
     verb: ScopeAction | None = None,
-) -> tuple[list[AgentGrants], str | None]:
-    """Return a page of agents with their grants, ordered by name, and the next page token.
+) -> Page[AgentGrants]:
+    """Return a page of agents with their grants, ordered by name.
 
     Removed agents are left out. The `project` and `verb` filters also match grants for `*`.
 
@@ -321,8 +321,7 @@ def list_agent_grants(
         PageTokenInvalid: `token` does not belong to this query.
     """
     admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
-    query_key = ("granted", admin.tenant_id.hex(), name_part, project or "", verb or "")
-    after = pagination.decode(session, query_key, token)
+    list_key = ("granted", admin.tenant_id.hex(), name_part, project or "", verb or "")
     query = select(principal.c.principal_id, principal.c.name, principal.c.status).where(
         principal.c.tenant_id == admin.tenant_id,
         principal.c.kind == PrincipalKind.AGENT.value,
@@ -335,16 +334,13 @@ def list_agent_grants(
         query = _filter_by_grant(
             session, query, [*slugs, ALL_PROJECTS], [verb] if verb else list(ScopeAction)
         )
-    if after is not None:
-        query = query.where(principal.c.name > after)
-    rows = session.connection().execute(query.order_by(principal.c.name).limit(limit + 1)).all()
-    page, next_token = pagination.paginate(session, query_key, rows, limit, lambda row: row.name)
-    grants = load_grants_by_principal(session, [row.principal_id for row in page])
+    page = fetch_page(session, query, list_key, by=principal.c.name, limit=limit, token=token)
+    grants = load_grants_by_principal(session, [row.principal_id for row in page.items])
     agents = [
         AgentGrants(row.principal_id, row.name, ClientStatus(row.status), grants[row.principal_id])
-        for row in page
+        for row in page.items
     ]
-    return agents, next_token
+    return Page(agents, page.next_token)
 
 
 def load_grants_by_principal(

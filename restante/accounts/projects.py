@@ -7,7 +7,7 @@ the payloads of completed events are kept.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -27,10 +27,10 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import SLUG, ScopeAction
 from restante.quotas.counts import lock_tenant, reserve_object
 from restante.quotas.limits import Quota
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal, project, tenant
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
@@ -216,14 +216,6 @@ class ProjectSettings:
         return encode_id(Prefix.PROJECT, self.id)
 
 
-@dataclass(frozen=True, slots=True)
-class ProjectPage:
-    """A page of projects, ordered by slug. `next_page_token` is None on the last page."""
-
-    projects: Sequence[ProjectSettings]
-    next_page_token: str | None
-
-
 def add_project(
     session: Session, admin: Administrator, slug: str, *, keep_payload_seconds: int = 0
 ) -> ProjectSettings:
@@ -247,17 +239,13 @@ def read_project(
 
 def list_projects(
     session: Session, admin: Administrator, *, limit: int, token: str | None = None
-) -> ProjectPage:
+) -> Page[ProjectSettings]:
     """Return a page of the tenant's projects, or raise PageTokenInvalid."""
     admin.require(Permission.AGENTS_READ)
-    query_key = ("projects", admin.tenant_id.hex())
-    after = pagination.decode(session, query_key, token)
-    query = _SELECT_SETTINGS.where(
-        project.c.tenant_id == admin.tenant_id, project.c.slug > (after or "")
-    )
-    rows = session.connection().execute(query.order_by(project.c.slug).limit(limit + 1)).all()
-    page, next_token = pagination.paginate(session, query_key, rows, limit, lambda row: row.slug)
-    return ProjectPage(list(map(_settings_from_row, page)), next_token)
+    list_key = ("projects", admin.tenant_id.hex())
+    query = _SELECT_SETTINGS.where(project.c.tenant_id == admin.tenant_id)
+    page = fetch_page(session, query, list_key, by=project.c.slug, limit=limit, token=token)
+    return page.map(_settings_from_row)
 
 
 def change_project(

@@ -26,9 +26,9 @@ from restante.context import context
 from restante.errors import NotFound, TenantSuspended, ValidationFailed
 from restante.permissions.protocols import AgentProtocol, select_protocols
 from restante.permissions.roles import Permission, require, role_allows
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id, not_self_test
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal, project, tenant
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
 from restante.storage.transaction import RetryTransaction
@@ -169,8 +169,8 @@ class TenantSummary:
 
 def list_tenants(
     session: Session, operator: Operator, *, limit: int, token: str | None = None
-) -> tuple[list[TenantSummary], str | None]:
-    """Return a page of tenants, ordered by name, and the next page token.
+) -> Page[TenantSummary]:
+    """Return a page of tenants, ordered by name.
 
     Agents and services are counted up to `COUNT_CAP` + 1.
 
@@ -184,10 +184,9 @@ def list_tenants(
 
 def load_tenant_page(
     session: Session, *, limit: int, token: str | None = None, count_cap: int | None = None
-) -> tuple[list[TenantSummary], str | None]:
+) -> Page[TenantSummary]:
     """Return a page like `list_tenants`, without a permission check, for direct database access."""
-    query_key = ("tenants",)
-    after = pagination.decode(session, query_key, token)
+    list_key = ("tenants",)
     query = select(
         tenant.c.tenant_id,
         tenant.c.name,
@@ -195,20 +194,16 @@ def load_tenant_page(
         tenant.c.require_signatures,
         tenant.c.created_at,
     ).where(not_self_test(tenant.c.tenant_id))
-    if after is not None:
-        query = query.where(tenant.c.name > after)
-    connection = session.connection()
-    rows = connection.execute(query.order_by(tenant.c.name).limit(limit + 1)).all()
-    page, next_token = pagination.paginate(session, query_key, rows, limit, lambda row: row.name)
-    ids = [row.tenant_id for row in page]
-    projects = connection.execute(
+    page = fetch_page(session, query, list_key, by=tenant.c.name, limit=limit, token=token)
+    ids = [row.tenant_id for row in page.items]
+    projects = session.connection().execute(
         select(project.c.tenant_id, func.count().label("many"))
         .where(project.c.tenant_id.in_(ids))
         .group_by(project.c.tenant_id)
     )
     project_counts = {row.tenant_id: row.many for row in projects}
-    return [
-        TenantSummary(
+    return page.map(
+        lambda row: TenantSummary(
             tenant_id=encode_id(Prefix.TENANT, row.tenant_id),
             name=row.name,
             status=TenantStatus(row.status),
@@ -218,8 +213,7 @@ def load_tenant_page(
             agents=_count_clients(session, row.tenant_id, "agent", count_cap),
             services=_count_clients(session, row.tenant_id, "service", count_cap),
         )
-        for row in page
-    ], next_token
+    )
 
 
 def _count_clients(session: Session, tenant_id: bytes, kind: str, cap: int | None) -> int:

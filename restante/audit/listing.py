@@ -6,19 +6,18 @@ then uses an index that ends in the number, and all pages cost the same.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Protocol
 
-from sqlalchemy import select
+from sqlalchemy import false, select
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
 from restante.audit.entries import Action
 from restante.errors import NotFound
-from restante.storage import pagination
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.audit import audit_entry
 
 
@@ -70,14 +69,6 @@ class ChainedEntry:
     after: str | None
 
 
-@dataclass(frozen=True, slots=True)
-class EntryPage:
-    """A page of entries. `next_page_token` leads to older ones and is None on the last page."""
-
-    entries: Sequence[StoredEntry]
-    next_page_token: str | None
-
-
 def list_entries(
     session: Session,
     tenant_id: bytes | None,
@@ -89,7 +80,7 @@ def list_entries(
     target: str | None = None,
     since: datetime | None = None,
     until: datetime | None = None,
-) -> EntryPage:
+) -> Page[StoredEntry]:
     """Return a page of a tenant's entries, newest first. The caller must check permissions.
 
     A `tenant_id` of None selects the platform's entries. `since` is inclusive and `until` is
@@ -101,7 +92,6 @@ def list_entries(
     chain_id = tenant_id or PLATFORM_CHAIN_ID
     times = tuple("" if at is None else at.isoformat() for at in (since, until))
     list_key = ("audit", chain_id.hex(), action or "", actor or "", target or "", *times)
-    before = pagination.decode(session, list_key, token)
     query = select(audit_entry).where(audit_entry.c.chain_id == chain_id)
     for column, value in (
         (audit_entry.c.action, action and action.value),
@@ -112,21 +102,14 @@ def list_entries(
             query = query.where(column == value)
     if since is not None:
         first = _first_number_since(session, chain_id, since)
-        if first is None:
-            return EntryPage([], None)
-        query = query.where(audit_entry.c.number >= first)
+        query = query.where(false() if first is None else audit_entry.c.number >= first)
     if until is not None:
         end = _first_number_since(session, chain_id, until)
         query = query if end is None else query.where(audit_entry.c.number < end)
-    if before is not None:
-        query = query.where(audit_entry.c.number < before)
-    rows = (
-        session.connection()
-        .execute(query.order_by(audit_entry.c.number.desc()).limit(limit + 1))
-        .all()
+    page = fetch_page(
+        session, query, list_key, by=audit_entry.c.number, limit=limit, token=token, descending=True
     )
-    page, next_token = pagination.paginate(session, list_key, rows, limit, lambda row: row.number)
-    return EntryPage(list(map(_entry_from_row, page)), next_token)
+    return page.map(_entry_from_row)
 
 
 def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> ChainedEntry:

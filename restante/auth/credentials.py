@@ -8,7 +8,7 @@ way. Functions that take an `Administrator` also raise the errors of `Administra
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Protocol
@@ -32,9 +32,9 @@ from restante.auth.signatures.jwk import (
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import credential
 from restante.storage.tables.auth import refresh_family
 
@@ -120,14 +120,6 @@ class Credential:
         return encode_id(Prefix.KEY, self.id)
 
 
-@dataclass(frozen=True, slots=True)
-class CredentialPage:
-    """A page of credentials, oldest first. `next_page_token` is None on the last page."""
-
-    credentials: Sequence[Credential]
-    next_page_token: str | None
-
-
 def list_credentials(
     session: Session,
     admin: Administrator,
@@ -136,20 +128,16 @@ def list_credentials(
     *,
     limit: int,
     token: str | None = None,
-) -> CredentialPage:
+) -> Page[Credential]:
     """Return a page of live credentials, without secrets. Raises NotFound or PageTokenInvalid."""
     admin.require(Permission.AGENTS_READ)
     client = find_client(session, admin.tenant_id, kind, public_id)
-    listing = ("credentials", admin.tenant_id.hex(), client.public_id)
-    after = pagination.decode(session, listing, token)
+    list_key = ("credentials", admin.tenant_id.hex(), client.public_id)
     query = _select_live(session, client)
-    if after is not None:
-        query = query.where(credential.c.credential_id > bytes.fromhex(after))
-    rows = session.connection().execute(query.limit(limit + 1)).all()
-    page_rows, next_token = pagination.paginate(
-        session, listing, rows, limit, lambda row: row.credential_id.hex()
+    page = fetch_page(
+        session, query, list_key, by=credential.c.credential_id, limit=limit, token=token
     )
-    return CredentialPage(list(map(_build_credential, page_rows)), next_token)
+    return page.map(_build_credential)
 
 
 def read_credential(
@@ -208,8 +196,9 @@ def revoke_old_secrets(
     client = lock_live_client(session, admin.tenant_id, kind, public_id)
     query = _select_live(session, client).where(credential.c.kind == CLIENT_SECRET)
     # Ids come from the clocks of different hosts, but `created_at` comes from the database.
-    rows = sorted(session.connection().execute(query), key=lambda row: row.created_at)
-    revoked = [encode_id(Prefix.KEY, row.credential_id) for row in rows[::-1][keep:]]
+    query = query.order_by(credential.c.created_at.desc(), credential.c.credential_id.desc())
+    rows = session.connection().execute(query).all()
+    revoked = [encode_id(Prefix.KEY, row.credential_id) for row in rows[keep:]]
     for credential_id in revoked:
         revoke_credential(session, admin, kind, public_id, credential_id)
     return revoked
@@ -300,7 +289,7 @@ def _lock_for_new_credential(
 
 
 def _check_limit(session: Session, client: Client, kind: str, limit: int, noun: str) -> None:
-    live = _select_live(session, client).where(credential.c.kind == kind).order_by(None).subquery()
+    live = _select_live(session, client).where(credential.c.kind == kind).subquery()
     if session.connection().execute(select(func.count()).select_from(live)).scalar_one() >= limit:
         raise _limit_error(client, limit, noun)
 
@@ -358,7 +347,7 @@ def _select_live(session: Session, client: Client) -> Select[Any]:
         credential.c.principal_id == client.id,
         IS_UNREVOKED,
         or_(_EXPIRES_AT.is_(None), database_now(session) < _EXPIRES_AT),
-    ).order_by(credential.c.credential_id)
+    )
 
 
 def _build_credential(row: CredentialRow, secret: str | None = None) -> Credential:

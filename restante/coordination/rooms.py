@@ -23,10 +23,10 @@ from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.quotas.counts import reserve_object
 from restante.quotas.limits import Quota
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.coordination import room, room_member, room_post
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
@@ -124,10 +124,9 @@ def find_room(
 
 def list_rooms(
     session: Session, caller: Principal, *, limit: int, token: str | None = None
-) -> tuple[list[Room], str | None]:
-    """Return a page of the rooms that the caller may read, oldest first, and the next token."""
-    token_scope = ("rooms", caller.public_id)
-    after = pagination.decode(session, token_scope, token)
+) -> Page[Room]:
+    """Return a page of the rooms that the caller may read, oldest first."""
+    list_key = ("rooms", caller.public_id)
     projects = {project.id: project for project in _accessible_projects(caller, ScopeAction.READ)}
     query = select(room).where(
         room.c.tenant_id == caller.tenant_id, room.c.project_id.in_(sorted(projects))
@@ -136,15 +135,12 @@ def list_rooms(
         query = query.join(room_member, room_member.c.room_id == room.c.room_id).where(
             room_member.c.agent_id == caller.id
         )
-    if after is not None:
-        query = query.where(room.c.room_id > bytes.fromhex(after))
-    rows = session.connection().execute(query.order_by(room.c.room_id).limit(limit + 1)).all()
-    found = [
-        Room(r.room_id, projects[r.project_id], r.name, r.created_by, r.created_at, r.last_number)
-        for r in rows[:limit]
-    ]
-    more = len(rows) > limit
-    return found, pagination.encode(session, token_scope, found[-1].id.hex()) if more else None
+    page = fetch_page(session, query, list_key, by=room.c.room_id, limit=limit, token=token)
+    return page.map(
+        lambda r: Room(
+            r.room_id, projects[r.project_id], r.name, r.created_by, r.created_at, r.last_number
+        )
+    )
 
 
 def list_room_members(session: Session, room_id: bytes) -> list[RoomMember]:

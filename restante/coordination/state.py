@@ -41,8 +41,8 @@ def read_state(
 ) -> AgentStatePage:
     """Return a page of state for the projects that the agent can read. Raise PageTokenInvalid."""
     projects = agent.require_any(ScopeAction.READ)
-    token_scope = ("state", agent.public_id)
-    position = pagination.decode(session, token_scope, token)
+    list_key = ("state", agent.public_id)
+    position = pagination.decode(session, list_key, token)
     assignments = None
     if position is None:
         # Read the cursor first, so that the memory includes every write announced up to that
@@ -70,7 +70,7 @@ def read_state(
         claimable=claimable,
         assignments=assignments,
         memory=changes.entries,
-        next_page_token=pagination.encode(session, token_scope, next_position)
+        next_page_token=pagination.encode(session, list_key, next_position)
         if changes.has_more
         else None,
     )

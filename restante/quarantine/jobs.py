@@ -34,9 +34,9 @@ from restante.quarantine.selection import (
 )
 from restante.quarantine.waiting_events import WaitingFilter, select_waiting
 from restante.quotas.volume import Growth
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.quarantine import triage_item, triage_job
@@ -442,25 +442,17 @@ _JOB_COLUMNS = frozenset(triage_job.c.keys())
 
 def list_jobs(
     session: Session, administrator: Administrator, *, limit: int, token: str | None = None
-) -> tuple[list[TriageJob], str | None]:
-    """Return a page of the tenant's jobs, newest first, and the next page token."""
+) -> Page[TriageJob]:
+    """Return a page of the tenant's jobs, newest first."""
     administrator.require(Permission.QUARANTINE_READ)
-    token_scope = ("jobs", administrator.tenant_id.hex())
-    before = pagination.decode(session, token_scope, token)
+    list_key = ("jobs", administrator.tenant_id.hex())
     query = without_columns(select(triage_job), CLEARED_PAYLOADS).where(
         triage_job.c.tenant_id == administrator.tenant_id
     )
-    if before is not None:
-        query = query.where(triage_job.c.job_id < bytes.fromhex(before))
-    rows = (
-        session.connection()
-        .execute(query.order_by(triage_job.c.job_id.desc()).limit(limit + 1))
-        .all()
+    page = fetch_page(
+        session, query, list_key, by=triage_job.c.job_id, limit=limit, token=token, descending=True
     )
-    page, next_token = pagination.paginate(
-        session, token_scope, rows, limit, lambda row: row.job_id.hex()
-    )
-    return list(map(job_from_row, page)), next_token
+    return page.map(job_from_row)
 
 
 def find_cancelling_actor(

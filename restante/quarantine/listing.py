@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Any
 
 import orjson
 from sqlalchemy import and_, func, literal, or_, select
@@ -23,6 +23,7 @@ from restante.quarantine.selection import FailureFilter
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.pagination import Page
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.transaction import TransactionLocal
 
@@ -30,14 +31,6 @@ COUNT_CAP = 10_000
 """Counts are exact up to this number."""
 CAUSE_COUNT_CACHE: TransactionLocal[dict[str, int]] = TransactionLocal()
 """Counts by failure signature, cached for the rest of the transaction."""
-
-
-class QuarantinePositionRow(Protocol):
-    """The columns by which quarantined events are sorted."""
-
-    quarantined_at: datetime
-    failure_signature: str
-    event_id: bytes
 
 
 def count_quarantined(
@@ -98,8 +91,8 @@ def list_quarantined(
     limit: int,
     token: str | None = None,
     with_payloads: bool = True,
-) -> tuple[list[bytes], str | None]:
-    """Return a page of events as JSON objects, latest first, and the next page token.
+) -> Page[bytes]:
+    """Return a page of events as JSON objects, latest first.
 
     Raises:
         PageTokenInvalid: The token does not belong to this list.
@@ -107,9 +100,9 @@ def list_quarantined(
     administrator.require(Permission.QUARANTINE_READ)
     # The token ignores `since`, because a relative range such as "the last hour" moves between
     # pages.
-    token_scope = ("quarantined", administrator.tenant_id.hex(), repr(replace(filters, since=None)))
-    position = pagination.decode(session, token_scope, token)
-    at, signature, id_ = (event_failure.c[name] for name in _SORT_COLUMNS)
+    list_key = ("quarantined", administrator.tenant_id.hex(), repr(replace(filters, since=None)))
+    position = pagination.decode(session, list_key, token)
+    at, signature, id_ = event_failure.c["quarantined_at", "failure_signature", "event_id"]
     query = (
         select(at, signature, id_)
         .with_hint(event_failure, filters.index_hint(), "mysql")
@@ -118,11 +111,8 @@ def list_quarantined(
         .limit(limit + 1)
     )
     if position is not None:
-        last_at, last_signature, event_id = (
-            datetime.fromisoformat(position[0]),
-            position[1],
-            bytes.fromhex(position[2]),
-        )
+        last_at, last_signature = datetime.fromisoformat(position[0]), position[1]
+        event_id = bytes.fromhex(position[2])
         tie_break = or_(
             signature < last_signature, and_(signature == last_signature, id_ < event_id)
         )
@@ -142,25 +132,14 @@ def list_quarantined(
         event = _quarantined_json(session, found, row.quarantined_at)
         size += len(event)
         if events and size > PAGE_BYTES:
-            return events, _encode_token(session, token_scope, rows[n - 1])
+            limit = n
+            break
         events.append(event)
-    return events, _encode_token(session, token_scope, rows[limit - 1]) if len(
-        rows
-    ) > limit else None
-
-
-_SORT_COLUMNS = ("quarantined_at", "failure_signature", "event_id")
+    return Page(events, pagination.paginate(session, list_key, rows, limit, list).next_token)
 
 
 def _is_quarantined(tenant_id: bytes) -> Any:
     return and_(event_failure.c.tenant_id == tenant_id, event_failure.c.quarantined_at.is_not(None))
-
-
-def _encode_token(
-    session: Session, token_scope: tuple[str, ...], row: QuarantinePositionRow
-) -> str:
-    at, signature, event_id = (getattr(row, name) for name in _SORT_COLUMNS)
-    return pagination.encode(session, token_scope, [at.isoformat(), signature, event_id.hex()])
 
 
 def _quarantined_json(session: Session, found: LocatedEvent, at: datetime) -> bytes:

@@ -23,6 +23,7 @@ from restante.questions.payload import parse_question
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.pagination import Page
 from restante.storage.tables.accounts import principal, project
 from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.inbox import agent_inbox, queue_entry
@@ -102,8 +103,8 @@ def list_open(
     *,
     limit: int,
     token: str | None = None,
-) -> tuple[list[OpenQuestion], str | None]:
-    """Return a page of open questions, oldest first, and the next page's token or None.
+) -> Page[OpenQuestion]:
+    """Return a page of open questions, oldest first.
 
     The summaries are not redacted, so the caller must audit them with `audit_reads`.
 
@@ -114,11 +115,10 @@ def list_open(
     queue = find_queue(session, person, inboxes)
     if (after := _decode_position(session, key, token)) is not None:
         queue = [item for item in queue if item > after]
-    page, next_token = pagination.paginate(
-        session, key, queue, limit, lambda item: _encode_position(*item)
-    )
+    page, next_token = pagination.paginate(session, key, queue, limit, list)
     events = (rows.find_event(session, item.event_id) for item in page)
-    return [_build_open(event) for event in events if event.row.payload is not None], next_token
+    questions = [_build_open(event) for event in events if event.row.payload is not None]
+    return Page(questions, next_token)
 
 
 def list_answered(
@@ -128,7 +128,7 @@ def list_answered(
     *,
     limit: int,
     token: str | None = None,
-) -> tuple[Sequence[RecordedAnswer], str | None]:
+) -> Page[RecordedAnswer]:
     """Return a page of everyone's answers in these inboxes, newest first. See `list_open`."""
     key = ("answers", person.public_id)
     query = select(answer).order_by(answer.c.answered_at.desc(), answer.c.event_id.desc())
@@ -146,7 +146,7 @@ def list_answered(
     ]
     found.sort(key=lambda item: (item.answered_at, item.event_id), reverse=True)
     return pagination.paginate(
-        session, key, found, limit, lambda item: _encode_position(item.answered_at, item.event_id)
+        session, key, found, limit, lambda item: [item.answered_at, item.event_id]
     )
 
 
@@ -225,10 +225,6 @@ def _build_open(event: rows.LocatedEvent) -> OpenQuestion:
         available_at=event.row.available_at,
         expires_at=event.row.expires_at,
     )
-
-
-def _encode_position(at: datetime, event_id: bytes) -> list[str]:
-    return [at.isoformat(), event_id.hex()]
 
 
 def _decode_position(

@@ -22,6 +22,7 @@ from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.pagination import Page
 from restante.storage.tables.coordination import assignment, assignment_event
 
 COUNT_CAP = 1_000
@@ -92,24 +93,17 @@ def list_assignments(
     token: str | None = None,
     state: AssignmentState | None = None,
     agent_id: bytes | None = None,
-) -> tuple[list[AssignmentSummary], str | None]:
-    """Return a page of assignments and the next page token, in STATE_ORDER and then newest first.
+) -> Page[AssignmentSummary]:
+    """Return a page of assignments, in STATE_ORDER and then newest first.
 
     Pass `agent_id` to list only the assignments that this agent has, or had last.
     """
     administrator.require(Permission.EVENTS_READ)
-    token_scope = (
-        "assignments",
-        administrator.tenant_id.hex(),
-        state or "",
-        (agent_id or b"").hex(),
-    )
+    list_key = ("assignments", administrator.tenant_id.hex(), state or "", (agent_id or b"").hex())
     states, before = list(STATE_ORDER if state is None else (state,)), None
-    if (position := pagination.decode(session, token_scope, token)) is not None:
-        states, before = (
-            states[states.index(AssignmentState(position[0])) :],
-            bytes.fromhex(position[1]),
-        )
+    if (position := pagination.decode(session, list_key, token)) is not None:
+        states = states[states.index(AssignmentState(position[0])) :]
+        before = bytes.fromhex(position[1])
     rows: list[AssignmentSummaryRow] = []
     for current_state in states:
         query = select(*_SUMMARY_COLUMNS).where(
@@ -124,12 +118,11 @@ def list_assignments(
         rows += session.connection().execute(query)
         if len(rows) > limit:
             break
-    next_token = None
-    if len(rows) > limit:
-        last = rows[limit - 1]
-        next_token = pagination.encode(session, token_scope, [last.state, last.assignment_id.hex()])
+    page = pagination.paginate(
+        session, list_key, rows, limit, lambda row: [row.state, row.assignment_id]
+    )
     slugs = _slugs(session, administrator.tenant_id)
-    return [_build_summary(row, slugs) for row in rows[:limit]], next_token
+    return page.map(lambda row: _build_summary(row, slugs))
 
 
 def count_unroutable(session: Session, administrator: Administrator) -> int:

@@ -59,7 +59,7 @@ def load_checklist(session: Session, admin: Administrator) -> Checklist | None:
     states = connection.scalars(events).all()
     if State.COMPLETED in states or len(states) < sum(received.values()):
         return None
-    agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_AGENTS).clients
+    agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_AGENTS).items
     return Checklist(
         has_project=bool(load_projects(session, tenant_id)),
         agent=max(

@@ -19,6 +19,7 @@ from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.pagination import Page
 from restante.storage.tables.inbox import unread_escalation
 
 
@@ -47,11 +48,11 @@ class Escalation:
 
 def list_unread(
     session: Session, administrator: Administrator, *, limit: int, token: str | None = None
-) -> tuple[Sequence[Escalation], str | None]:
-    """Return a page of escalations to the operators, newest first, and the next page token."""
+) -> Page[Escalation]:
+    """Return a page of escalations to the operators, newest first."""
     administrator.require(Permission.EVENTS_READ)
-    token_scope = ("unread", administrator.tenant_id.hex())
-    before = pagination.decode(session, token_scope, token)
+    list_key = ("unread", administrator.tenant_id.hex())
+    before = pagination.decode(session, list_key, token)
     found = list_escalations(
         session,
         administrator.tenant_id,
@@ -59,9 +60,7 @@ def list_unread(
         before=None if before is None else bytes.fromhex(before),
         for_operators=True,
     )
-    return pagination.paginate(
-        session, token_scope, found, limit, lambda escalation: escalation.event_id.hex()
-    )
+    return pagination.paginate(session, list_key, found, limit, lambda item: item.event_id)
 
 
 def list_escalations(

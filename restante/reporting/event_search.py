@@ -192,8 +192,7 @@ def encode_position(
     """Return the token of the page that follows `key`, or None if `key` is None."""
     if key is None:
         return None
-    position = [key.available_at.isoformat(), key.event_id.hex()]
-    return pagination.encode(session, _list_key(administrator, filters), position)
+    return pagination.encode(session, _list_key(administrator, filters), list(key))
 
 
 def decode_position(

@@ -27,6 +27,7 @@ from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.numbering import load_numbering
+from restante.storage.pagination import Page
 from restante.storage.tables.inbox import (
     agent_inbox,
     event_content,
@@ -73,7 +74,7 @@ class InboxEvent:
     expires_at: datetime | None
 
 
-class _Page(NamedTuple):
+class _Range(NamedTuple):
     """The part of an inbox to read. `after` is the position of the previous page's last event.
 
     A position is a sequence number. For an event that has none, it is a list of its due time (None
@@ -103,8 +104,8 @@ def list_events(
     limit: int,
     token: str | None = None,
     newest_first: bool = True,
-) -> tuple[list[InboxEvent], str | None]:
-    """Return a page of an inbox's events, and the next page token.
+) -> Page[InboxEvent]:
+    """Return a page of an inbox's events.
 
     Events that have no sequence number yet count as the newest, in the order of their due time. A
     page of completed events ends after it has examined `COMPLETED_SCAN_LIMIT` events, so it can be
@@ -117,10 +118,10 @@ def list_events(
         PageTokenInvalid: The token does not belong to this list.
     """
     administrator.require(Permission.EVENTS_READ)
-    token_scope = ("inbox", agent.public_id, status or "", str(newest_first))
-    after = pagination.decode(session, token_scope, token)
+    list_key = ("inbox", agent.public_id, status or "", str(newest_first))
+    after = pagination.decode(session, list_key, token)
     statuses = set(Status) - FINAL_STATUSES if status is None else {status}
-    page = _Page(agent.id, newest_first, limit + 1)
+    page = _Range(agent.id, newest_first, limit + 1)
     numbered: Sequence[Any] = []
     unnumbered: Sequence[Any] = []
     next_position: Any = None
@@ -137,13 +138,12 @@ def list_events(
     rows = [*unnumbered, *numbered] if newest_first else [*numbered, *unnumbered]
     if len(rows) > limit:
         last = rows[limit - 1]
-        due_at = last.due_at and last.due_at.isoformat()
-        next_position = getattr(last, "sequence_number", [due_at, last.event_id.hex()])
+        next_position = getattr(last, "sequence_number", [last.due_at, last.event_id])
     now = database_now(session)
     events = [_build_event(row, now) for row in rows[:limit]]
     if next_position is None:
-        return events, None
-    return events, pagination.encode(session, token_scope, next_position)
+        return Page(events)
+    return Page(events, pagination.encode(session, list_key, next_position))
 
 
 def list_leases(
@@ -171,7 +171,7 @@ def list_leases(
         query = query.where(agent_inbox.c.event_id.in_(list(generations)))
     found = session.connection().execute(query.order_by(_NUMBER).limit(limit))
     numbers = [row.sequence_number for row in found]
-    rows = _load_events(session, _Page(agent.id, descending=False, limit=limit), numbers)
+    rows = _load_events(session, _Range(agent.id, descending=False, limit=limit), numbers)
     return [
         event
         for row in rows
@@ -255,7 +255,7 @@ def load_cursor_positions(session: Session, agent: Client) -> dict[str, int]:
 
 
 def _find_by_status(
-    session: Session, tenant_id: bytes, statuses: set[Status], page: _Page
+    session: Session, tenant_id: bytes, statuses: set[Status], page: _Range
 ) -> list[int]:
     """Return the next sequence numbers. Each project, state and priority is one index range."""
     states = [state for state, status in STATUS_BY_STATE.items() if status in statuses]
@@ -279,7 +279,7 @@ def _find_by_status(
     return sorted(numbers, reverse=page.descending)[: page.limit]
 
 
-def _find_completed(session: Session, page: _Page) -> tuple[Sequence[int], int | None]:
+def _find_completed(session: Session, page: _Range) -> tuple[Sequence[int], int | None]:
     """Scan for completed events. Return them, and the position of the scan if it hit its limit."""
     connection = session.connection()
     events = select_by_pk(_NUMBER).filter_by(recipient_id=page.recipient_id)
@@ -300,7 +300,7 @@ def _find_completed(session: Session, page: _Page) -> tuple[Sequence[int], int |
     return numbers, None if find_next(end) is None else end
 
 
-def _load_events(session: Session, page: _Page, numbers: Sequence[int]) -> Sequence[Any]:
+def _load_events(session: Session, page: _Range, numbers: Sequence[int]) -> Sequence[Any]:
     if not numbers:
         return []
     query = join_content(select_by_pk(agent_inbox, event_content.c.envelope)).where(
@@ -309,7 +309,7 @@ def _load_events(session: Session, page: _Page, numbers: Sequence[int]) -> Seque
     return session.connection().execute(page.read(query, _NUMBER)).all()
 
 
-def _load_unnumbered(session: Session, statuses: set[Status], page: _Page) -> Sequence[Any]:
+def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> Sequence[Any]:
     """Load scheduled events, or those that were cancelled while they were scheduled."""
     due_at, event_id = scheduled_event.c.due_at, scheduled_event.c.event_id
     query = without_columns(select(scheduled_event), CONTENT_COLUMNS).where(

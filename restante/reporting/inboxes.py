@@ -437,8 +437,8 @@ def list_inboxes(
     if project and project not in load_projects(session, tenant_id):
         return InboxOverviewPage([], None, None)
     listed = (category or "", name_part, project, sort_by, str(reverse))
-    token_scope = ("inboxes", tenant_id.hex(), *listed)
-    position = pagination.decode(session, token_scope, token)
+    list_key = ("inboxes", tenant_id.hex(), *listed)
+    position = pagination.decode(session, list_key, token)
     inbox_filter = InboxFilter(
         tenant_id=tenant_id,
         now=now,
@@ -460,7 +460,7 @@ def list_inboxes(
         rows += _load_without_value(
             session, inbox_filter, column, position, limit + 1 - len(rows), descending=descending
         )
-    page, next_token = pagination.paginate(session, token_scope, rows, limit, _token_position)
+    page, next_token = pagination.paginate(session, list_key, rows, limit, _token_position)
     sampled = load_fresh_depths(session, tenant_id, [row.principal_id for row in page], now)
     overviews = [load_inbox_overview(session, client_from_row(row), now, sampled) for row in page]
     return InboxOverviewPage(overviews, next_token, latest_slot(session, tenant_id))
@@ -536,10 +536,7 @@ def _all_have_value(category: InboxCategory | None, sort_by: InboxSort) -> bool:
 
 def _token_position(row: ListedInboxRow) -> list[Any]:
     """Return a row's position for a page token: its sort value and id, or None and its name."""
-    if row.place is None:
-        return [None, row.name]
-    sort_value = row.place.isoformat() if isinstance(row.place, datetime) else row.place
-    return [sort_value, row.principal_id.hex()]
+    return [None, row.name] if row.place is None else [row.place, row.principal_id]
 
 
 _SORT_COLUMNS: dict[InboxSort, ColumnElement[Any]] = {

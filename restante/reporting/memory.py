@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -20,7 +19,7 @@ from restante.audit.entries import Action, AuditEntry
 from restante.errors import NotFound
 from restante.inbox.publishing.publication import hash_key
 from restante.permissions.roles import Permission
-from restante.storage import pagination
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.coordination import memory_entry
 
 
@@ -46,8 +45,8 @@ def list_memory(
     token: str | None = None,
     project: str | None = None,
     key: str | None = None,
-) -> tuple[Sequence[MemoryKeyInfo], str | None]:
-    """Return a page of keys, most recently written first, and the next page token.
+) -> Page[MemoryKeyInfo]:
+    """Return a page of keys, most recently written first.
 
     Deleted keys are included.
 
@@ -55,8 +54,7 @@ def list_memory(
     only the keys in this project. Pass `key` to list only this exact key.
     """
     administrator.require(Permission.EVENTS_READ)
-    token_scope = ("memory", agent.public_id, project or "", key or "")
-    before = pagination.decode(session, token_scope, token)
+    list_key = ("memory", agent.public_id, project or "", key or "")
     slugs = {
         item.id: slug for slug, item in load_projects(session, administrator.tenant_id).items()
     }
@@ -64,12 +62,17 @@ def list_memory(
     query = _select_entries(agent).where(memory_entry.c.project_id.in_(sorted(project_ids)))
     if key is not None:
         query = query.where(memory_entry.c.key_hash == hash_key(key))
-    if before is not None:
-        query = query.where(memory_entry.c.revision < before)
-    newest = query.order_by(memory_entry.c.revision.desc()).limit(limit + 1)
-    rows = session.connection().execute(newest).all()
-    keys = [
-        MemoryKeyInfo(
+    page = fetch_page(
+        session,
+        query,
+        list_key,
+        by=memory_entry.c.revision,
+        limit=limit,
+        token=token,
+        descending=True,
+    )
+    return page.map(
+        lambda row: MemoryKeyInfo(
             slugs[row.project_id],
             row.entry_key,
             row.revision,
@@ -78,9 +81,7 @@ def list_memory(
             row.deleted_at is not None,
             row.writer,
         )
-        for row in rows
-    ]
-    return pagination.paginate(session, token_scope, keys, limit, lambda item: item.version)
+    )
 
 
 def read_value(

@@ -18,9 +18,9 @@ from restante.coordination.rooms import Room
 from restante.errors import NotFound
 from restante.permissions.roles import Permission
 from restante.reporting.content_access import grant_access, has_access
-from restante.storage import pagination
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.numbering import Numbering
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.coordination import room, room_member, room_post
 
 
@@ -64,20 +64,15 @@ class ListedPost:
 
 def list_rooms(
     session: Session, administrator: Administrator, *, limit: int, token: str | None = None
-) -> tuple[list[RoomOverview], str | None]:
-    """Return a page of the tenant's rooms, newest first, and the next page token."""
+) -> Page[RoomOverview]:
+    """Return a page of the tenant's rooms, newest first."""
     administrator.require(Permission.EVENTS_READ)
-    token_scope = ("rooms", administrator.tenant_id.hex())
-    before = pagination.decode(session, token_scope, token)
+    list_key = ("rooms", administrator.tenant_id.hex())
     query = select(room).where(room.c.tenant_id == administrator.tenant_id)
-    if before is not None:
-        query = query.where(room.c.room_id < bytes.fromhex(before))
-    connection = session.connection()
-    rows = connection.execute(query.order_by(room.c.room_id.desc()).limit(limit + 1)).all()
-    page, next_token = pagination.paginate(
-        session, token_scope, rows, limit, lambda row: row.room_id.hex()
+    page = fetch_page(
+        session, query, list_key, by=room.c.room_id, limit=limit, token=token, descending=True
     )
-    return _build_overviews(session, administrator.tenant_id, page), next_token
+    return Page(_build_overviews(session, administrator.tenant_id, page.items), page.next_token)
 
 
 def read_room(

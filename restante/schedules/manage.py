@@ -33,9 +33,9 @@ from restante.quotas.limits import Quota
 from restante.quotas.volume import Growth
 from restante.schedules.cron import Recurrence, parse_recurrence
 from restante.schedules.template import dump_template, load_template
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import project
 from restante.storage.tables.schedules import schedule
 
@@ -161,18 +161,13 @@ def load_publication(session: Session, found: Schedule) -> Publication:
 
 def list_schedules(
     session: Session, caller: Caller, *, limit: int, token: str | None = None
-) -> tuple[list[Schedule], str | None]:
-    """Return a page of the schedules that the caller may see, oldest first, and the next token."""
+) -> Page[Schedule]:
+    """Return a page of the schedules that the caller may see, oldest first."""
     reader = caller.public_id if isinstance(caller, Principal) else caller.tenant_id.hex()
     list_key = ("schedules", reader)
     query = _select_schedules(session, caller)
-    if (after := pagination.decode(session, list_key, token)) is not None:
-        query = query.where(schedule.c.schedule_id > bytes.fromhex(after))
-    rows = session.connection().execute(query.order_by(schedule.c.schedule_id).limit(limit + 1))
-    page, next_token = pagination.paginate(
-        session, list_key, rows.all(), limit, lambda row: row.schedule_id.hex()
-    )
-    return list(map(_build_schedule, page)), next_token
+    page = fetch_page(session, query, list_key, by=schedule.c.schedule_id, limit=limit, token=token)
+    return page.map(_build_schedule)
 
 
 def list_self_paused(session: Session, caller: Caller, *, limit: int) -> list[Schedule]:

@@ -44,9 +44,9 @@ from restante.sources.secrets import (
     load_old_secret_expiries,
 )
 from restante.sources.type_filter import check_patterns
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import project as project_table
 from restante.storage.tables.sources import source
 from restante.storage.tenant_status import not_suspended
@@ -277,16 +277,13 @@ def find_source_by_name(session: Session, admin: Administrator, name: str) -> So
 
 def list_sources(
     session: Session, admin: Administrator, *, limit: int, token: str | None = None
-) -> tuple[list[SourceDetails], str | None]:
-    """Return a page of the tenant's sources, sorted by name, and the token of the next page."""
+) -> Page[SourceDetails]:
+    """Return a page of the tenant's sources, sorted by name."""
     admin.require(Permission.SOURCES_READ)
     list_key = ("sources", admin.tenant_id.hex())
     query = _SELECT.where(source.c.tenant_id == admin.tenant_id)
-    if (after := pagination.decode(session, list_key, token)) is not None:
-        query = query.where(source.c.name > after)
-    rows = session.connection().execute(query.order_by(source.c.name).limit(limit + 1)).all()
-    page, next_token = pagination.paginate(session, list_key, rows, limit, lambda row: row.name)
-    return _load_details(session, page), next_token
+    page = fetch_page(session, query, list_key, by=source.c.name, limit=limit, token=token)
+    return Page(_load_details(session, page.items), page.next_token)
 
 
 def load_source(session: Session, source_id: bytes) -> Source:

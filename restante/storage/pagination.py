@@ -1,4 +1,4 @@
-"""Encode and decode signed page tokens.
+"""Read lists in pages, with signed page tokens.
 
 A token holds a position in a list. Its signature covers a `list_key`, which identifies the list,
 its filters and its reader, so that the token is invalid for any other list.
@@ -11,22 +11,67 @@ import binascii
 import hashlib
 import hmac
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import orjson
+from sqlalchemy import ColumnElement, Row, Select
 from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import PageTokenInvalid
 
-Row = TypeVar("Row")
+T = TypeVar("T")
+U = TypeVar("U")
 
 _MAC_BYTES = 16
 
 
+class Page(NamedTuple, Generic[T]):
+    """One page of a list. `next_token` leads to the next page, and is None on the last one."""
+
+    items: list[T]
+    next_token: str | None = None
+
+    def map(self, convert: Callable[[T], U]) -> Page[U]:
+        """Return the same page with each item converted."""
+        return Page([convert(item) for item in self.items], self.next_token)
+
+
+def fetch_page(
+    session: Session,
+    query: Select[Any],
+    list_key: tuple[str, ...],
+    *,
+    by: ColumnElement[Any],
+    limit: int,
+    token: str | None,
+    descending: bool = False,
+) -> Page[Row[Any]]:
+    """Return one page of a query's rows.
+
+    Args:
+        session: The open transaction.
+        query: The whole list, without an order or a limit.
+        list_key: Identifies the list, its filters and its reader.
+        by: The id, text or integer column to sort by. It must be unique within the list.
+        limit: The page size.
+        token: The previous page's `next_token`, or None for the first page.
+        descending: Whether the greatest value comes first.
+
+    Raises:
+        PageTokenInvalid: The token is malformed or was not issued for this list.
+    """
+    if (position := decode(session, list_key, token)) is not None:
+        last = bytes.fromhex(position) if by.type.python_type is bytes else position
+        query = query.where(by < last if descending else by > last)
+    query = query.add_columns(by.label("page_position")).order_by(by.desc() if descending else by)
+    rows = session.connection().execute(query.limit(limit + 1)).all()
+    return paginate(session, list_key, rows, limit, lambda row: row.page_position)
+
+
 def encode(session: Session, list_key: tuple[str, ...], position: Any) -> str:
-    """Return a token for `position`, which can be any JSON value."""
-    body = orjson.dumps(position)
+    """Return a token for `position`, which can be any JSON value. Bytes become hex digits."""
+    body = orjson.dumps(position, default=bytes.hex)
     return _to_base64(_compute_macs(session, list_key, body)[0] + body)
 
 
@@ -55,11 +100,11 @@ def decode(session: Session, list_key: tuple[str, ...], token: str | None) -> An
 def paginate(
     session: Session,
     list_key: tuple[str, ...],
-    rows: Sequence[Row],
+    rows: Sequence[T],
     limit: int,
-    position: Callable[[Row], Any],
-) -> tuple[Sequence[Row], str | None]:
-    """Return one page of rows and the token of the next page, or None on the last page.
+    position: Callable[[T], Any],
+) -> Page[T]:
+    """Cut rows to a page. Use it for lists that `fetch_page` cannot read with one query.
 
     Args:
         session: The session that provides the signing keys.
@@ -68,8 +113,8 @@ def paginate(
         limit: The page size.
         position: Returns the position of a row.
     """
-    page = rows[:limit]
-    return page, encode(session, list_key, position(page[-1])) if len(rows) > limit else None
+    next_token = encode(session, list_key, position(rows[limit - 1])) if len(rows) > limit else None
+    return Page(list(rows[:limit]), next_token)
 
 
 def _to_base64(raw: bytes) -> str:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Protocol
 
 import orjson
@@ -29,9 +30,9 @@ from restante.inbox.timeline import is_erased
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission, role_allows
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.webhooks import callback, callback_attempt
 from restante.webhooks.callbacks import Callback, NetworkCause, Status, find_callback
 from restante.webhooks.circuit_breaker import CIRCUIT_TRANSITIONS, Circuit, CircuitEvent
@@ -309,8 +310,8 @@ def list_attempts(
     limit: int,
     token: str | None = None,
     with_tests: bool = False,
-) -> tuple[list[DeliveryAttempt], str | None]:
-    """Return a page of a callback's retained attempts, newest first, and the next page token.
+) -> Page[DeliveryAttempt]:
+    """Return a page of a callback's retained attempts, newest first.
 
     Raises NotFound or PageTokenInvalid.
     """
@@ -324,7 +325,7 @@ def list_attempts(
 
 def list_own_attempts(
     session: Session, agent: Principal, public_id: str, *, limit: int, token: str | None = None
-) -> tuple[list[DeliveryAttempt], str | None]:
+) -> Page[DeliveryAttempt]:
     """Return a page like `list_attempts`, for one of the agent's own callbacks."""
     hook = find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
     return _load_page(session, hook, limit=limit, token=token)
@@ -338,20 +339,16 @@ def _load_page(
     token: str | None,
     with_tests: bool = False,
     with_cause: bool = False,
-) -> tuple[list[DeliveryAttempt], str | None]:
-    query_key = ("attempts", hook.tenant_id.hex(), hook.public_id)
-    before = pagination.decode(session, query_key, token)
+) -> Page[DeliveryAttempt]:
+    list_key = ("attempts", hook.tenant_id.hex(), hook.public_id)
     query = select(*ATTEMPT_COLUMNS).where(callback_attempt.c.callback_id == hook.id)
     if not with_tests:
         query = query.where(callback_attempt.c.is_test == false())
-    if before is not None:
-        query = query.where(callback_attempt.c.attempt_id < bytes.fromhex(before))
-    newest_first = query.order_by(callback_attempt.c.attempt_id.desc()).limit(limit + 1)
-    rows = session.connection().execute(newest_first).all()
-    page, next_token = pagination.paginate(
-        session, query_key, rows, limit, lambda row: row.attempt_id.hex()
+    attempt_id = callback_attempt.c.attempt_id
+    page = fetch_page(
+        session, query, list_key, by=attempt_id, limit=limit, token=token, descending=True
     )
-    return [attempt_from_row(row, with_cause=with_cause) for row in page], next_token
+    return page.map(partial(attempt_from_row, with_cause=with_cause))
 
 
 def may_diagnose(admin: Administrator, hook: Callback) -> bool:

@@ -6,13 +6,13 @@ Nothing here reads a callback's secrets.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from typing import Any, Protocol
 
-from sqlalchemy import Select, and_, func, literal, or_, select, true
+from sqlalchemy import Select, and_, func, literal, or_, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -20,8 +20,8 @@ from restante.egress.errors import CallFailed, EgressRefused
 from restante.errors import CallbackConflict, NotFound
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
-from restante.storage import pagination
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.webhooks import callback
 from restante.webhooks.circuit_breaker import Circuit
@@ -256,14 +256,6 @@ class Callback:
         return status
 
 
-@dataclass(frozen=True, slots=True)
-class CallbackPage:
-    """A page of callbacks, oldest first. `next_page_token` is None on the last page."""
-
-    callbacks: Sequence[Callback]
-    next_page_token: str | None
-
-
 def find_callback(
     session: Session, tenant_id: bytes, public_id: str, *, agent_id: bytes | None = None
 ) -> Callback:
@@ -296,12 +288,12 @@ def decode_callback_id(public_id: str) -> bytes:
 
 def list_agent_callbacks(
     session: Session, agent: Principal, *, limit: int, token: str | None = None
-) -> CallbackPage:
+) -> Page[Callback]:
     """Return a page of the agent's callbacks, except removed ones. Raises PageTokenInvalid."""
-    query_key = ("callbacks", agent.tenant_id.hex(), agent.public_id)
-    return _load_page(
-        session, query_key, callback.c.agent_id == agent.id, agent.tenant_id, limit, token
-    )
+    list_key = ("callbacks", agent.tenant_id.hex(), agent.public_id)
+    query = _select_callbacks(agent.tenant_id).where(callback.c.agent_id == agent.id)
+    page = fetch_page(session, query, list_key, by=callback.c.callback_id, limit=limit, token=token)
+    return page.map(callback_from_row)
 
 
 def list_all_callbacks(
@@ -311,12 +303,15 @@ def list_all_callbacks(
     limit: int,
     token: str | None = None,
     status: Status | None = None,
-) -> CallbackPage:
+) -> Page[Callback]:
     """Return a page of the tenant's callbacks, except removed ones. Raises PageTokenInvalid."""
     admin.require(Permission.CALLBACKS_READ)
-    query_key = ("callbacks", admin.tenant_id.hex(), "", status or "")
-    condition = True if status is None else callback.c.status == status.value
-    return _load_page(session, query_key, condition, admin.tenant_id, limit, token)
+    list_key = ("callbacks", admin.tenant_id.hex(), "", status or "")
+    query = _select_callbacks(admin.tenant_id)
+    if status is not None:
+        query = query.where(callback.c.status == status.value)
+    page = fetch_page(session, query, list_key, by=callback.c.callback_id, limit=limit, token=token)
+    return page.map(callback_from_row)
 
 
 def read_callback(session: Session, admin: Administrator, public_id: str) -> Callback:
@@ -335,27 +330,6 @@ def _find(
     if row is None:
         raise NotFound
     return callback_from_row(row)
-
-
-def _load_page(
-    session: Session,
-    query_key: tuple[str, ...],
-    condition: Any,
-    tenant_id: bytes,
-    limit: int,
-    token: str | None,
-) -> CallbackPage:
-    """Return a page of the tenant's callbacks that meet `condition`. Raises PageTokenInvalid."""
-    position = pagination.decode(session, query_key, token)
-    query = _select_callbacks(tenant_id).where(condition)
-    if position is not None:
-        query = query.where(callback.c.callback_id > bytes.fromhex(position))
-    query = query.order_by(callback.c.callback_id).limit(limit + 1)
-    rows = session.connection().execute(query).all()
-    page, next_token = pagination.paginate(
-        session, query_key, rows, limit, lambda row: row.callback_id.hex()
-    )
-    return CallbackPage(list(map(callback_from_row, page)), next_token)
 
 
 def _select_callbacks(tenant_id: bytes) -> Select[Any]:
@@ -445,7 +419,7 @@ def list_for_review(
     agent_id: bytes | None = None,
     include_pending: bool = True,
     failing: bool = False,
-) -> CallbackPage:
+) -> Page[Callback]:
     """Return a page of the tenant's callbacks, optionally filtered by status and agent.
 
     Args:
@@ -457,12 +431,15 @@ def list_for_review(
     """
     admin.require(Permission.CALLBACKS_READ)
     filters = (status or "", "" if agent_id is None else agent_id.hex(), str(include_pending))
-    query_key = ("callbacks-in-review", admin.tenant_id.hex(), *filters, str(failing))
-    conditions = [] if include_pending else [callback.c.status != Status.PENDING_APPROVAL.value]
+    list_key = ("callbacks-in-review", admin.tenant_id.hex(), *filters, str(failing))
+    query = _select_callbacks(admin.tenant_id)
     if status is not None:
-        conditions.append(callback.c.status == status.value)
+        query = query.where(callback.c.status == status.value)
+    if not include_pending:
+        query = query.where(callback.c.status != Status.PENDING_APPROVAL.value)
     if failing:
-        conditions.append(_IS_FAILING)
+        query = query.where(_IS_FAILING)
     if agent_id is not None:
-        conditions.append(callback.c.agent_id == agent_id)
-    return _load_page(session, query_key, and_(true(), *conditions), admin.tenant_id, limit, token)
+        query = query.where(callback.c.agent_id == agent_id)
+    page = fetch_page(session, query, list_key, by=callback.c.callback_id, limit=limit, token=token)
+    return page.map(callback_from_row)

@@ -20,6 +20,7 @@ from restante.lifecycle import State
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
+from restante.storage.pagination import Page
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.webhooks import callback_attempt
@@ -29,13 +30,7 @@ from restante.webhooks.attempts import (
     attempt_from_row,
     may_diagnose,
 )
-from restante.webhooks.callbacks import (
-    Callback,
-    CallbackPage,
-    NetworkCause,
-    Status,
-    list_for_review,
-)
+from restante.webhooks.callbacks import Callback, NetworkCause, Status, list_for_review
 from restante.webhooks.scheduler import load_delivery_permissions
 
 WINDOW = 50
@@ -140,9 +135,9 @@ def list_unhealthy(
 ) -> UnhealthyCallbacks:
     """Return the callbacks that need attention, except those of agents that are not active."""
 
-    def load(page: CallbackPage) -> list[Health]:
+    def load(page: Page[Callback]) -> list[Health]:
         conditions = (Condition.FAILING, Condition.CHALLENGE_FAILED)
-        found = load_health(session, admin, page.callbacks)
+        found = load_health(session, admin, page.items)
         return [health for health in found if health.condition in conditions]
 
     return UnhealthyCallbacks(

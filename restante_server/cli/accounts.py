@@ -101,7 +101,7 @@ def list_tenant_projects(tenant: str, *, limit: int, token: str | None, as_json:
 
     def work(session: Session) -> Page:
         page = list_projects(session, get_administrator(session, tenant), limit=limit, token=token)
-        return list(map(_serialize_project, page.projects)), page.next_page_token
+        return list(map(_serialize_project, page.items)), page.next_token
 
     print_page("projects", work, ("project_id", "slug", "keep_payload_seconds"), as_json=as_json)
 
@@ -294,7 +294,7 @@ def list_operators(tenant: str | None, *, limit: int, token: str | None, as_json
             page = list_members(
                 session, get_administrator(session, tenant), limit=limit, token=token
             )
-        return list(map(_serialize_operator, page.members)), page.next_page_token
+        return list(map(_serialize_operator, page.items)), page.next_token
 
     columns = ("operator_id", "email", "role", "status", "signed_in_at")
     print_page("operators", work, columns, as_json=as_json)
@@ -318,7 +318,7 @@ def _list_clients(
         token=token,
         status=None if status is None else ClientStatus(status),
     )
-    return list(map(serialize, page.clients)), page.next_page_token
+    return list(map(serialize, page.items)), page.next_token
 
 
 def get_administrator(session: Session, tenant: str) -> Administrator:

@@ -109,6 +109,6 @@ def test_failure_limit_and_audit_use_the_bare_address(
 
     statuses = [fail(form.format(number)) for number in range(MAX_FAILURES + 2)]
     assert statuses == [401] * MAX_FAILURES + [429] * 2
-    entries = world.state.database.run(lambda s: list_entries(s, None, limit=50)).entries
+    entries = world.state.database.run(lambda s: list_entries(s, None, limit=50)).items
     assert audited in {entry.address for entry in entries}
     assert fail("198.51.100.1:1") == 401

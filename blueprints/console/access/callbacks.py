@@ -109,10 +109,10 @@ def index(session: Session) -> Response:
         "access/callbacks.html",
         session,
         section="callbacks",
-        pending=[] if pending is None else load_health(session, admin, pending.callbacks),
-        more_pending=pending is not None and pending.next_page_token is not None,
-        listed=load_health(session, admin, page.callbacks),
-        page_token=page.next_page_token,
+        pending=[] if pending is None else load_health(session, admin, pending.items),
+        more_pending=pending is not None and pending.next_token is not None,
+        listed=load_health(session, admin, page.items),
+        page_token=page.next_token,
         is_first_page=is_first_page,
         selected_status=selected,
         statuses=FILTERS,
@@ -171,11 +171,9 @@ def _render_callback(
         attempts=attempts,
         page_token=token,
         is_first_page="page" not in request.args,
-        history=history.entries,
-        more_history=history.next_page_token is not None,
-        names=display_names(
-            session, admin.tenant_id, [entry.actor_id for entry in history.entries]
-        ),
+        history=history.items,
+        more_history=history.next_token is not None,
+        names=display_names(session, admin.tenant_id, [entry.actor_id for entry in history.items]),
         may_decide=current_user.can(Permission.CALLBACKS_WRITE),
         may_debug=current_user.can(Permission.CALLBACKS_DEBUG),
         max_failures=MAX_DELIVERY_FAILURES,
@@ -192,7 +190,7 @@ def _next_pending_id(session: Session, callback: Callback) -> str | None:
     if callback.status is not PENDING:
         return None
     page = list_for_review(session, current_user.admin, limit=CALLBACKS_PER_PAGE, status=PENDING)
-    ids = [other.public_id for other in page.callbacks]
+    ids = [other.public_id for other in page.items]
     if callback.public_id not in ids:
         return ids[0] if ids else None
     position = ids.index(callback.public_id)

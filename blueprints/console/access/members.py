@@ -48,8 +48,8 @@ def index(session: Session) -> Response:
         "access/members.html",
         session,
         section="members",
-        members=page.members,
-        page_token=page.next_page_token,
+        members=page.items,
+        page_token=page.next_token,
         is_first_page="page" not in request.args,
         roles_from_groups=_roles_come_from_groups(),
     )

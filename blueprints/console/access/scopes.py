@@ -122,14 +122,14 @@ def history(session: Session) -> Response:
         action=Action.GRANT_ASSIGN,
         target=agent,
     )
-    changes = group_grant_changes(page.entries)
+    changes = group_grant_changes(page.items)
     ids = [text for change in changes for text in (change.agent, change.actor)]
     return render_page(
         "access/scope_history.html",
         session,
         section="scopes",
         entries=changes,
-        page_token=page.next_page_token,
+        page_token=page.next_token,
         is_first_page="page" not in request.args,
         agent=agent,
         names=display_names(session, admin.tenant_id, [*ids, agent]),

@@ -91,8 +91,8 @@ def index(session: Session) -> Response:
         "access/services.html",
         session,
         section="services",
-        services=page.clients,
-        page_token=page.next_page_token,
+        services=page.items,
+        page_token=page.next_token,
         is_first_page="page" not in args,
         name_part=name_part,
         selected_status=status,
@@ -211,7 +211,7 @@ def _render_service(
     admin = current_user.admin
     service = read_client(session, admin, SERVICE, service_id)
     page = list_credentials(session, admin, SERVICE, service_id, limit=MAX_CREDENTIALS)
-    secrets = [credential for credential in page.credentials if credential.kind == "client_secret"]
+    secrets = [credential for credential in page.items if credential.kind == "client_secret"]
     return render_page(
         "access/service.html",
         session,
@@ -222,7 +222,7 @@ def _render_service(
             (text, _describe_scope(text))
             for text in sorted(map(str, get_grants(session, service.id)))
         ],
-        credentials=page.credentials,
+        credentials=page.items,
         error=error,
         form_key=new_form_key(),
         can_add_secret=len(secrets) < MAX_SECRETS,

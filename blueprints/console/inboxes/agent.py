@@ -185,7 +185,7 @@ def callbacks(session: Session, agent_id: str) -> Response:
         session,
         inbox,
         tab="callbacks",
-        listed=load_health(session, current_user.admin, page.callbacks),
+        listed=load_health(session, current_user.admin, page.items),
     )
 
 
@@ -206,10 +206,10 @@ def history(session: Session, agent_id: str) -> Response:
         session,
         inbox,
         tab="history",
-        entries=page.entries,
-        page_token=page.next_page_token,
+        entries=page.items,
+        page_token=page.next_token,
         is_first_page="page" not in request.args,
-        names=display_names(session, admin.tenant_id, [entry.actor_id for entry in page.entries]),
+        names=display_names(session, admin.tenant_id, [entry.actor_id for entry in page.items]),
     )
 
 
@@ -317,8 +317,8 @@ def _render_removal(
         in_flight=count_held(session, admin, inbox.agent.id),
         assignment_count_cap=COUNT_CAP,
         grants=len(get_grants(session, inbox.agent.id)),
-        credentials=len(credentials.credentials),
-        webhooks=len(webhooks.callbacks),
+        credentials=len(credentials.items),
+        webhooks=len(webhooks.items),
         reason=request.form.get("why", "")[:MAX_REMOVAL_REASON_LENGTH],
         max_reason_length=MAX_REMOVAL_REASON_LENGTH,
         error=error,

@@ -146,7 +146,7 @@ def _render_form(
     errors: Mapping[str, str] | None = None,
 ) -> Response:
     admin = current_user.admin
-    agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_SUGGESTIONS).clients
+    agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_SUGGESTIONS).items
     if len(agents) == 1 and not values["recipient"]:
         values = {**values, "recipient": agents[0].name}
     agent = _find_recipient(session, values["recipient"])

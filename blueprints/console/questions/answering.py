@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from flask import Blueprint, Response, request, url_for
@@ -32,6 +32,7 @@ from restante.questions.answering import (
     read_question,
 )
 from restante.storage.ids import Prefix, decode_id
+from restante.storage.pagination import Page
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("questions", __name__)
@@ -137,9 +138,7 @@ def _audit_reads(session: Session, event_ids: Collection[str], reason: str, *, o
     listing.audit_reads(session, person, audit, event_ids, reason=reason, once=once)
 
 
-def _render_list(
-    session: Session, template: str, load_page: Callable[..., tuple[Sequence[Any], str | None]]
-) -> Response:
+def _render_list(session: Session, template: str, load_page: Callable[..., Page[Any]]) -> Response:
     person, token = current_user.operator, request.args.get("page")
     inboxes = listing.list_inboxes(session, person)
     items, next_token = load_page(session, person, inboxes, limit=PAGE_SIZE, token=token)

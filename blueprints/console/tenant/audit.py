@@ -26,12 +26,13 @@ from restante.accounts.names import display_names, find_id_by_name
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
-from restante.audit.listing import EntryPage, StoredEntry, list_entries, read_entry
+from restante.audit.listing import StoredEntry, list_entries, read_entry
 from restante.audit.verify import VerificationProgress, begin_chain, verify_batch
 from restante.auth.login.sessions import resume_session
 from restante.permissions.roles import Permission, role_allows
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
+from restante.storage.pagination import Page
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
@@ -82,13 +83,13 @@ def index(session: Session) -> Response:
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
     audit_filter = parse_audit_filter(session, admin, request.args)
-    page = EntryPage([], None)
+    page: Page[StoredEntry] = Page([])
     if not audit_filter.errors:
         token = request.args.get("page")
         page = list_entries(
             session, admin.tenant_id, limit=PAGE_SIZE, token=token, **audit_filter.filters
         )
-    ids = [id_ for entry in page.entries for id_ in (entry.actor_id, entry.target)]
+    ids = [id_ for entry in page.items for id_ in (entry.actor_id, entry.target)]
     names = display_names(session, admin.tenant_id, ids)
     return render_page(
         "tenant/audit.html",
@@ -96,8 +97,8 @@ def index(session: Session) -> Response:
         section="audit",
         audit_filter=audit_filter,
         filter_labels=FILTER_LABELS,
-        entries=page.entries,
-        page_token=page.next_page_token,
+        entries=page.items,
+        page_token=page.next_token,
         is_first_page="page" not in request.args,
         actions=list(Action),
         names=names,
@@ -256,7 +257,7 @@ def export(session: Session) -> Response:
 
 
 def _stream_entries(
-    first_page: EntryPage, tenant_id: bytes, filters: Mapping[str, Any]
+    first_page: Page[StoredEntry], tenant_id: bytes, filters: Mapping[str, Any]
 ) -> Iterator[list[StoredEntry]]:
     """Return an iterator over pages of entries, which stops if the operator loses access.
 
@@ -269,13 +270,13 @@ def _stream_entries(
     def pages() -> Iterator[list[StoredEntry]]:
         current, sent = first_page, 0
         while True:
-            yield list(current.entries[: MAX_EXPORT_ENTRIES - sent])
-            sent += len(current.entries)
-            after = current.next_page_token
+            yield current.items[: MAX_EXPORT_ENTRIES - sent]
+            sent += len(current.items)
+            after = current.next_token
             if after is None or sent >= MAX_EXPORT_ENTRIES:
                 return
 
-            def read(session: Session, after: str = after) -> EntryPage | None:
+            def read(session: Session, after: str = after) -> Page[StoredEntry] | None:
                 login = resume_session(session, token, extend=False)
                 if login is None or not role_allows(login.operator.role, Permission.AUDIT_READ):
                     return None

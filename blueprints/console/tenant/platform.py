@@ -104,9 +104,9 @@ def audit(session: Session) -> Response:
         names=display_names(
             session,
             None,
-            [name for entry in page.entries for name in (entry.actor_id, entry.target)],
+            [name for entry in page.items for name in (entry.actor_id, entry.target)],
         )
-        | load_tenant_names(session, [entry.target for entry in page.entries]),
+        | load_tenant_names(session, [entry.target for entry in page.items]),
         is_first_page="page" not in request.args,
     )
 

@@ -181,11 +181,11 @@ def _render_list(
         session,
         section="projects",
         status=status,
-        projects=page.projects,
-        page_token=page.next_page_token,
+        projects=page.items,
+        page_token=page.next_token,
         is_first_page="page" not in request.args,
         names=display_names(
-            session, admin.tenant_id, [project.unread_escalate_to for project in page.projects]
+            session, admin.tenant_id, [project.unread_escalate_to for project in page.items]
         ),
         slug=slug,
         errors=errors or {},

@@ -144,8 +144,8 @@ def _render_settings(
         saved="set" in request.args,
         max_pending_limit=MAX_PENDING,
         server=app_state().settings,
-        projects=projects.projects,
-        more_projects=projects.next_page_token is not None,
+        projects=projects.items,
+        more_projects=projects.next_token is not None,
     )
 
 

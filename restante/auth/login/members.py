@@ -10,7 +10,6 @@ take a member's `public_id` raise NotFound if the tenant has no such member.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Protocol
@@ -47,9 +46,9 @@ from restante.auth.login.sessions import (
 )
 from restante.errors import NotFound, RestanteError, ValidationFailed
 from restante.permissions.roles import Permission, Role
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import operator, operator_session
 
 MEMBER_ROLES = (Role.OPERATOR, Role.TENANT_ADMIN)
@@ -83,23 +82,15 @@ class Member:
         return self.operator.public_id
 
 
-@dataclass(frozen=True, slots=True)
-class MemberPage:
-    """A page of members, ordered by email. `next_page_token` is None on the last page."""
-
-    members: Sequence[Member]
-    next_page_token: str | None
-
-
 def list_members(
     session: Session, admin: Administrator, *, limit: int, token: str | None = None
-) -> MemberPage:
+) -> Page[Member]:
     """Return a page of the tenant's members, in any status. Raises PageTokenInvalid."""
     admin.require(Permission.OPERATORS_READ)
     return _load_page(session, admin.tenant_id, limit=limit, token=token)
 
 
-def list_platform_admins(session: Session, *, limit: int, token: str | None = None) -> MemberPage:
+def list_platform_admins(session: Session, *, limit: int, token: str | None = None) -> Page[Member]:
     """Return a page of platform administrators. Raises PageTokenInvalid.
 
     No permission is checked, so this is only for callers with direct access to the database.
@@ -109,17 +100,11 @@ def list_platform_admins(session: Session, *, limit: int, token: str | None = No
 
 def _load_page(
     session: Session, tenant_id: bytes | None, *, limit: int, token: str | None
-) -> MemberPage:
-    listing = ("members", tenant_id.hex() if tenant_id else "")
-    after = pagination.decode(session, listing, token)
+) -> Page[Member]:
+    list_key = ("members", tenant_id.hex() if tenant_id else "")
     query = _select_members(session, tenant_id)
-    if after is not None:
-        query = query.where(operator.c.email > after)
-    rows = session.connection().execute(query.order_by(operator.c.email).limit(limit + 1)).all()
-    page_rows, next_token = pagination.paginate(
-        session, listing, rows, limit, lambda row: row.email
-    )
-    return MemberPage(list(map(_build_member, page_rows)), next_token)
+    page = fetch_page(session, query, list_key, by=operator.c.email, limit=limit, token=token)
+    return page.map(_build_member)
 
 
 def read_member(session: Session, admin: Administrator, public_id: str) -> Member:

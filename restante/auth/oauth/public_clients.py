@@ -21,9 +21,9 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.auth.oauth.redirect_uris import matches_redirect_uri, parse_redirect_uri
 from restante.errors import NotFound, ValidationFailed
-from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.auth import authorization_code, oauth_client
 
 MAX_REDIRECT_URIS = 20
@@ -94,17 +94,14 @@ def find_registered_client_by_name(session: Session, name: str) -> PublicClient 
 
 def list_registered_clients(
     session: Session, *, limit: int, token: str | None = None
-) -> tuple[list[PublicClient], str | None]:
-    """Return a page of clients, oldest first, and the next page token. Raises PageTokenInvalid."""
-    listing = ("oauth_clients",)
-    query = select(oauth_client).order_by(oauth_client.c.client_id).limit(limit + 1)
-    if (after := pagination.decode(session, listing, token)) is not None:
-        query = query.where(oauth_client.c.client_id > bytes.fromhex(after))
-    rows = session.connection().execute(query).all()
-    page, next_token = pagination.paginate(
-        session, listing, rows, limit, lambda row: row.client_id.hex()
+) -> Page[PublicClient]:
+    """Return a page of clients, oldest first. Raises PageTokenInvalid."""
+    list_key = ("oauth_clients",)
+    query = select(oauth_client)
+    page = fetch_page(
+        session, query, list_key, by=oauth_client.c.client_id, limit=limit, token=token
     )
-    return list(map(_build_client, page)), next_token
+    return page.map(_build_client)
 
 
 def delete_registered_client(session: Session, client_id: str, *, audit: AuditContext) -> int:

@@ -31,6 +31,7 @@ from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.mysql.statements import BulkInsert, CompiledStatement
+from restante.storage.pagination import Page
 from restante.storage.tables.inbox import agent_inbox, claim_record, event_content, lease_entry
 
 _GENERATED_PREFIX = "clm_"
@@ -139,7 +140,7 @@ def load_live_events(
 
 def list_live_claims(
     session: Session, agent: Principal, *, consumer: str | None, limit: int, token: str | None
-) -> tuple[list[bytes], str | None]:
+) -> Page[bytes]:
     """List one page of the events that an agent holds under a live lease, in claim order.
 
     Args:
@@ -150,7 +151,7 @@ def list_live_claims(
         token: The previous page's token, or None for the first page.
 
     Returns:
-        The events as JSON objects, and the next page's token or None.
+        The events as JSON objects.
 
     Raises:
         InsufficientScope: The agent may not claim in any project.
@@ -173,7 +174,7 @@ def list_live_claims(
         session, list_key, rows, len(fitting), lambda row: [row.rank, row.sequence_number]
     )
     numbers = [row.sequence_number for row in page]
-    return _load(session, live.where(number.in_(numbers)), now), next_token
+    return Page(_load(session, live.where(number.in_(numbers)), now), next_token)
 
 
 def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> Select[Any]:

@@ -25,6 +25,7 @@ from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.pagination import Page
 from restante.storage.tables.accounts import granted_scope, principal
 
 BATCH_SIZE = 100
@@ -45,8 +46,8 @@ class DirectoryQuery:
 
 def list_directory(
     session: Session, producer: Principal, query: DirectoryQuery
-) -> tuple[list[DirectoryEntry], str | None]:
-    """Return one page of agents, sorted by name, and the next page's token or None.
+) -> Page[DirectoryEntry]:
+    """Return one page of agents, sorted by name.
 
     A page also ends at `PAGE_BYTES`, or after `PAGE_EXAMINED` agents were examined. It can
     therefore be short, or even empty, although more pages follow.
@@ -73,7 +74,7 @@ def list_directory(
         if entry is not None:
             page[agent_id] = entry
     presences = get_presences(session, list(page))
-    return [entry | {"reachability": presences[key]} for key, entry in page.items()], token
+    return Page([entry | {"reachability": presences[key]} for key, entry in page.items()], token)
 
 
 def _scan(

@@ -33,6 +33,7 @@ from restante.storage import pagination
 from restante.storage.clock import clock_offset, database_now, format_timestamp, utc_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.pagination import Page
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
@@ -152,10 +153,8 @@ def _find_visible(
     return event, row.now + clock_offset(session)
 
 
-def list_receipts(
-    session: Session, producer: Principal, query: ReceiptQuery
-) -> tuple[list[Receipt], str | None]:
-    """Return one page of receipts, oldest first, and the next page's token or None."""
+def list_receipts(session: Session, producer: Principal, query: ReceiptQuery) -> Page[Receipt]:
+    """Return one page of receipts, oldest first."""
     _require_scope(producer)
     name = query.correlation_id or (query.recipient_id or b"").hex()
     list_key = ("receipts", producer.public_id, name)
@@ -178,7 +177,8 @@ def list_receipts(
             position = page[index - 1].position
             break
         receipts.append(item)
-    return receipts, None if position is None else pagination.encode(session, list_key, position)
+    next_token = None if position is None else pagination.encode(session, list_key, position)
+    return Page(receipts, next_token)
 
 
 def _scan_page(

@@ -169,7 +169,7 @@ def test_key_creation_and_revocation_are_audited(world: World, alice: Caller) ->
     page = world.state.database.run(
         lambda s: list_entries(s, world.tenants["acme"], limit=10, target=key_id)
     )
-    found = [(entry.action, entry.actor_id) for entry in page.entries]
+    found = [(entry.action, entry.actor_id) for entry in page.items]
     assert sorted(found) == [
         ("signing_key.create", alice.id),
         ("signing_key.revoke", alice.id),

@@ -227,7 +227,7 @@ def test_rejected_signature_is_audited_once(world: World, alice: Caller, signer:
     page = world.state.database.run(
         lambda s: list_entries(s, world.tenants["acme"], limit=10, action=Action.SIGNATURE_REFUSE)
     )
-    (entry,) = page.entries
+    (entry,) = page.items
     assert (entry.actor_id, entry.outcome, entry.reason) == (
         alice.id,
         "refused",

@@ -36,7 +36,7 @@ def audited(world: World, tenant: str = "acme", *, by: Caller) -> list[tuple[str
     page = state.database.run(lambda s: list_entries(s, world.tenants[tenant], limit=1000))
     return [
         (entry.action, entry.target or "", entry.reason or "")
-        for entry in reversed(page.entries)
+        for entry in reversed(page.items)
         if entry.actor_id == by.id
     ]
 

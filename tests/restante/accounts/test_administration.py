@@ -66,7 +66,7 @@ def changes(tenant_id: bytes, database: TestDatabase) -> dict[str, Verb]:
 
 def entries(database: TestDatabase, tenant_id: bytes) -> list[tuple[str, str | None, str | None]]:
     page = database.run(lambda s: list_entries(s, tenant_id, limit=100))
-    return [(e.action, e.actor_id, e.address) for e in page.entries]
+    return [(e.action, e.actor_id, e.address) for e in page.items]
 
 
 def refusal(database: TestDatabase, verb: Verb, who: Administrator) -> type[RestanteError]:
@@ -86,7 +86,7 @@ def test_operator_role_is_read_only(database: TestDatabase, tenant_id: bytes) ->
     page = database.run(
         lambda s: list_projects(s, operator(tenant_id, Role.OPERATOR, anew=False), limit=10)
     )
-    assert [project.slug for project in page.projects] == ["mail"]
+    assert [project.slug for project in page.items] == ["mail"]
 
 
 def test_tenant_admin_changes_are_allowed_and_audited(

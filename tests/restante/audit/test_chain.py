@@ -53,7 +53,7 @@ def rows(database: TestDatabase, chain_id: bytes = TENANT) -> list[Any]:
 def test_entry_stores_its_fields(database: TestDatabase) -> None:
     refused = AuditEntry(TENANT, BY, Action.TOKEN_REFUSE, "agt_1", AuditOutcome.REFUSED, "revoked")
     database.run(lambda s: record(s, refused, AuditEntry(None, SERVER, Action.KEYS_ROTATE)))
-    (recorded,) = database.run(lambda s: list_entries(s, TENANT, limit=5)).entries
+    (recorded,) = database.run(lambda s: list_entries(s, TENANT, limit=5)).items
     assert (recorded.actor_kind, recorded.actor_id, recorded.action) == (
         "operator",
         "opr_1",
@@ -62,7 +62,7 @@ def test_entry_stores_its_fields(database: TestDatabase) -> None:
     assert (recorded.target, recorded.outcome, recorded.reason) == ("agt_1", "refused", "revoked")
     assert (recorded.address, recorded.request_id) == ("192.0.2.7", "req-1")
     assert recorded.entry_id.startswith("aud_")
-    (other,) = database.run(lambda s: list_entries(s, None, limit=5)).entries
+    (other,) = database.run(lambda s: list_entries(s, None, limit=5)).items
     assert (other.actor_kind, other.actor_id, other.target) == ("server", None, None)
     assert database.run(verify) is None
 
@@ -129,11 +129,11 @@ def test_list_is_newest_first_paged_and_tenant_scoped(database: TestDatabase) ->
     add(database, *"abcde")
     add(database, "foreign", tenant_id=new_id())
     first = database.run(lambda s: list_entries(s, TENANT, limit=3))
-    token = first.next_page_token
+    token = first.next_token
     rest = database.run(lambda s: list_entries(s, TENANT, limit=3, token=token))
-    recorded = [entry.reason for entry in (*first.entries, *rest.entries)]
+    recorded = [entry.reason for entry in (*first.items, *rest.items)]
     assert recorded == list("edcba")
-    assert rest.next_page_token is None
+    assert rest.next_token is None
     for tenant_id, action in ((new_id(), None), (TENANT, Action.AGENT_PAUSE), (None, None)):
         with pytest.raises(PageTokenInvalid):
             database.run(
@@ -150,16 +150,16 @@ def test_list_filters_by_action_and_target(database: TestDatabase) -> None:
         ({"target": "agt_2", "action": Action.AGENT_PAUSE}, 0),
     ):
         found = database.run(lambda s, m=members: list_entries(s, TENANT, limit=9, **m))
-        assert len(found.entries) == number
+        assert len(found.items) == number
 
 
 def test_list_filters_by_actor_and_time(database: TestDatabase) -> None:
     other = AuditContext(Actor(ActorKind.OPERATOR, "opr_2"))
     database.run(lambda s: record(s, AuditEntry(TENANT, other, Action.AGENT_PAUSE, "agt_2")))
-    first = database.run(lambda s: list_entries(s, TENANT, limit=1)).entries[0].at
+    first = database.run(lambda s: list_entries(s, TENANT, limit=1)).items[0].at
     database.clock_offset += timedelta(hours=1)
     add(database, "b")
-    second = database.run(lambda s: list_entries(s, TENANT, limit=1)).entries[0].at
+    second = database.run(lambda s: list_entries(s, TENANT, limit=1)).items[0].at
     for members, number in (
         ({"actor": "opr_2"}, 1),
         ({"since": first}, 2),
@@ -171,20 +171,18 @@ def test_list_filters_by_actor_and_time(database: TestDatabase) -> None:
         ({"until": second + timedelta(hours=1)}, 2),
     ):
         found = database.run(lambda s, m=members: list_entries(s, TENANT, limit=9, **m))
-        assert len(found.entries) == number, members
+        assert len(found.items) == number, members
     page = database.run(lambda s: list_entries(s, TENANT, limit=1, since=first))
     for members in ({}, {"since": second}, {"since": first, "actor": "opr_2"}):
         with pytest.raises(PageTokenInvalid):
             database.run(
-                lambda s, m=members: list_entries(
-                    s, TENANT, limit=1, token=page.next_page_token, **m
-                )
+                lambda s, m=members: list_entries(s, TENANT, limit=1, token=page.next_token, **m)
             )
 
 
 def test_entry_is_read_with_its_chain_position(database: TestDatabase) -> None:
     add(database, "a", "b")
-    newest, oldest = database.run(lambda s: list_entries(s, TENANT, limit=2)).entries
+    newest, oldest = database.run(lambda s: list_entries(s, TENANT, limit=2)).items
     found = database.run(lambda s: read_entry(s, TENANT, newest.entry_id))
     before = database.run(lambda s: read_entry(s, TENANT, oldest.entry_id))
     assert (found.entry, found.number, found.intact) == (newest, 2, True)

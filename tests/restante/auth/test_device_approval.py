@@ -80,7 +80,7 @@ def test_decision_is_final_and_idempotent(
         assert (found.decided, found.agent_name) == (Decision.APPROVED, "dock")
         assert found.granted_scopes == "agent:p1:claim agent:p1:read"
     assert database.run(lambda s: deny(s, colleague, user_code=code, audit=FROM)) is None
-    entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).entries
+    entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).items
     audited = [(e.action, e.outcome) for e in entries if e.action.startswith("device")]
     assert audited == [("device.refuse", "refused"), ("device.approve", "done")]
 
@@ -185,5 +185,5 @@ def test_ending_other_sessions_takes_effect_immediately(
         assert database.run(lambda s: revoke_sessions_except_current(s, here, audit=FROM)) == ended
     alive = [database.run(lambda s, t=t: resume_session(s, t)) for t in (mine, lost, stolen, other)]
     assert [found is not None for found in alive] == [True, False, False, True]
-    entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).entries
+    entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).items
     assert [e.reason for e in entries if e.action == "session.revoke"] == [who.email] * 2

@@ -80,7 +80,7 @@ def administrator(who: Operator, *, role: Role = Role.TENANT_ADMIN, anew: bool =
 
 
 def audit_outcomes(database: Database, tenant_id: bytes) -> list[tuple[str, str]]:
-    entries = database.run(lambda s: list_entries(s, tenant_id, limit=50)).entries
+    entries = database.run(lambda s: list_entries(s, tenant_id, limit=50)).items
     return [(item.action, item.outcome) for item in reversed(entries)]
 
 
@@ -211,12 +211,12 @@ def test_members_are_paged_by_email_within_the_tenant(
         active(database, tenants[0], f"{name}@example.com", Role.OPERATOR)
     admin = administrator(boss, anew=False)
     first = database.run(lambda s: list_members(s, admin, limit=3))
-    rest = database.run(lambda s: list_members(s, admin, limit=3, token=first.next_page_token))
-    emails = [item.operator.email for item in (*first.members, *rest.members)]
+    rest = database.run(lambda s: list_members(s, admin, limit=3, token=first.next_token))
+    emails = [item.operator.email for item in (*first.items, *rest.items)]
     assert emails == ["a@example.com", "b@example.com", "boss@example.com", "c@example.com"]
     rival = administrator(foreign)
     with pytest.raises(PageTokenInvalid):
-        database.run(lambda s: list_members(s, rival, limit=3, token=first.next_page_token))
+        database.run(lambda s: list_members(s, rival, limit=3, token=first.next_token))
     sure = administrator(boss)
     before = audit_outcomes(database, tenants[1])
     for who in (foreign.public_id, platform.public_id, "opr_" + "0" * 32, "x"):
@@ -250,10 +250,10 @@ def test_platform_admins_are_listed_separately(
         active(database, None, f"{name}@example.com", Role.PLATFORM_ADMIN) for name in ("a", "b")
     ]
     first = database.run(lambda s: list_platform_admins(s, limit=1))
-    assert [item.operator.id for item in first.members] == [above[0].id]
-    token = first.next_page_token
+    assert [item.operator.id for item in first.items] == [above[0].id]
+    token = first.next_token
     rest = database.run(lambda s: list_platform_admins(s, limit=1, token=token))
-    assert [item.operator.id for item in rest.members] == [above[1].id]
-    assert rest.next_page_token is None
+    assert [item.operator.id for item in rest.items] == [above[1].id]
+    assert rest.next_token is None
     with pytest.raises(PageTokenInvalid):
         database.run(lambda s: list_members(s, administrator(member), limit=1, token=token))

@@ -257,7 +257,7 @@ def test_sign_in_is_audited_without_secrets(
     database.run(lambda s: consume_link(s, secret))
     database.run(lambda s: sign_in_by_link(s, secret, audit=FROM))
     database.run(lambda s: end_session(s, token, audit=FROM))
-    entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).entries
+    entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).items
     audited = [(e.action, e.outcome, e.actor_kind) for e in reversed(entries)][-6:]
     assert audited == [
         ("operator.invite", "done", "application"),

@@ -108,7 +108,7 @@ def test_job_patches_each_payload_and_counts_skips(mail: Mailbox) -> None:
         encode_id(Prefix.EVENT, ids[n]) for n in (0, 3)
     ]
     page = mail.run(lambda s: list_entries(s, mail.tenant.id, limit=10))
-    entry = page.entries[0]
+    entry = page.items[0]
     assert (entry.action, entry.reason) == ("event.amend", "4 events: the disk is larger now")
 
 

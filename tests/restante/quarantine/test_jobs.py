@@ -54,7 +54,7 @@ def test_job_redrives_in_order_and_records_actor_and_reason(mail: Mailbox) -> No
         "the disk is larger now",
     )
     page = mail.run(lambda s: list_entries(s, mail.tenant.id, limit=10))
-    result = page.entries[0]
+    result = page.items[0]
     assert (result.action, result.target) == ("event.redrive", encode_id(Prefix.JOB, job_id))
     assert result.reason == "3 events: the disk is larger now"
 

@@ -109,8 +109,8 @@ def test_callbacks_awaiting_approval_are_listed_separately(tenant: Tenant) -> No
 
     def listed(**said: Any) -> list[bytes]:
         page = tenant.database.run(lambda s: list_for_review(s, who, limit=10, **said))
-        assert page.next_page_token is None
-        return [found.id for found in page.callbacks]
+        assert page.next_token is None
+        return [found.id for found in page.items]
 
     assert listed() == [active[0].id, suspended.id]
     assert listed(agent_id=other.id) == [suspended.id]

@@ -113,7 +113,7 @@ def test_unknown_or_unverified_email_returns_403_with_reason(
     assert "<script>" not in refused.text
     assert not visitor.is_in()
     assert "prompt=login" in visitor.onward(visitor.post("/sign-in/oidc", another="yes"))
-    entry = world.state.database.run(lambda s: list_entries(s, None, limit=1)).entries[0]
+    entry = world.state.database.run(lambda s: list_entries(s, None, limit=1)).items[0]
     assert (entry.action, entry.outcome) == ("signin.refuse", "refused")
     assert entry.actor_id == (
         str(claims["email"]) if isinstance(claims.get("email"), str) else entry.actor_id

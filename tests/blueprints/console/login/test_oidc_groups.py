@@ -78,7 +78,7 @@ def test_group_changes_apply_at_next_sign_in(
     assert (refused.status_code, "not in a group" in refused.text) == (403, True)
     assert not changed.is_in(), "leaving all groups ends the sessions"
     tenant_id = world.tenants["acme"]
-    newest = world.state.database.run(lambda s: list_entries(s, tenant_id, limit=1)).entries[0]
+    newest = world.state.database.run(lambda s: list_entries(s, tenant_id, limit=1)).items[0]
     assert newest.action == "session.revoke"
 
 
@@ -138,7 +138,7 @@ def test_existing_operator_is_not_duplicated(visitor: Visitor, world: World) -> 
     who = invited(world)
     assert visitor.sign_in(groups=["on-call"]).status_code == 303
     assert world.state.database.run(lambda s: find_operator(s, EMAIL)).id == who.id
-    entries = world.state.database.run(lambda s: list_entries(s, who.tenant_id, limit=20)).entries
+    entries = world.state.database.run(lambda s: list_entries(s, who.tenant_id, limit=20)).items
     assert {"operator.bind", "session.begin"} <= {entry.action for entry in entries}
 
 

@@ -68,7 +68,7 @@ def _invite(world: World, options: dict[str, Any]) -> None:
 
 
 def last_reason(world: World) -> str:
-    return str(world.state.database.run(lambda s: list_entries(s, None, limit=1)).entries[0].reason)
+    return str(world.state.database.run(lambda s: list_entries(s, None, limit=1)).items[0].reason)
 
 
 def reauthenticate(visitor: Visitor, **claims: Any) -> tuple[dict[str, str], TestResponse]:

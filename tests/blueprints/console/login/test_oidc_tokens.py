@@ -33,7 +33,7 @@ def who(world: World) -> None:
 
 
 def last_reason(world: World) -> str:
-    return str(world.state.database.run(lambda s: list_entries(s, None, limit=1)).entries[0].reason)
+    return str(world.state.database.run(lambda s: list_entries(s, None, limit=1)).items[0].reason)
 
 
 def encode_segment(content: Any) -> str:

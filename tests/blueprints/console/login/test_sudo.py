@@ -77,7 +77,7 @@ def test_oidc_reauthentication_rotates_the_cookie(
     visitor.client.set_cookie("restante-session", before, domain="127.0.0.1")
     assert not visitor.is_in()
     visitor.client.set_cookie("restante-session", after, domain="127.0.0.1")
-    entries = world.state.database.run(lambda s: list_entries(s, who.tenant_id, limit=20)).entries
+    entries = world.state.database.run(lambda s: list_entries(s, who.tenant_id, limit=20)).items
     assert "session.sudo" in [entry.action for entry in entries]
     visitor.pass_time(12 * 3600 - 1800)
     assert not visitor.is_in(), "idle for too long, and older than twelve hours"
