@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
 
 from sqlalchemy import select
@@ -12,9 +11,10 @@ from restante.accounts.clients import ClientStatus
 from restante.accounts.grants import get_grants
 from restante.errors import NotFound
 from restante.permissions.principal import NoSingleScope, Principal, Project
-from restante.permissions.protocols import AgentProtocol, select_protocols
+from restante.permissions.protocols import AgentProtocol, parse_protocols
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id
+from restante.storage.loading import RowLoader, converted
 from restante.storage.tables.a2a import a2a_task
 from restante.storage.tables.accounts import principal, tenant
 from restante.storage.tenant_status import not_suspended
@@ -33,9 +33,17 @@ class A2AAgent:
     tenant_id: bytes
     name: str
     description: str | None
-    capabilities: list[str]
+    capabilities: tuple[str, ...]
     protocols: tuple[AgentProtocol, ...]
     is_removed: bool
+
+
+_AGENTS = RowLoader(
+    A2AAgent,
+    principal,
+    protocols=converted(tenant.c.protocols, parse_protocols),
+    is_removed=principal.c.status == ClientStatus.REMOVED.value,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,15 +82,7 @@ class Channel:
 def find_agent(session: Session, public_id: str, *, or_removed: bool = False) -> A2AAgent:
     """Return an agent of any tenant. Raises NotFound if it is unknown, not A2A or (by default) removed."""
     query = (
-        select(
-            principal.c.principal_id,
-            principal.c.tenant_id,
-            principal.c.name,
-            principal.c.description,
-            principal.c.capabilities,
-            principal.c.status,
-            tenant.c.protocols,
-        )
+        _AGENTS.select()
         .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
         .where(
             principal.c.principal_id == (decode_id(Prefix.AGENT, public_id) or bytes(16)),
@@ -90,18 +90,10 @@ def find_agent(session: Session, public_id: str, *, or_removed: bool = False) ->
             not_suspended(principal),
         )
     )
-    row = session.connection().execute(query).first()
-    if row is None or (row.status == ClientStatus.REMOVED and not or_removed):
+    agent = _AGENTS.first(session, query)
+    if agent is None or (agent.is_removed and not or_removed):
         raise NotFound(_NOT_FOUND)
-    return A2AAgent(
-        row.principal_id,
-        row.tenant_id,
-        row.name,
-        row.description,
-        json.loads(row.capabilities or "[]"),
-        select_protocols(row.protocols.split()),
-        row.status == ClientStatus.REMOVED,
-    )
+    return agent
 
 
 def open_channel(session: Session, caller: Principal, public_id: str) -> Channel:

@@ -10,13 +10,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
-from sqlalchemy import ColumnElement, delete, select, update
+from sqlalchemy import ColumnElement, delete, update
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import authorization_code, device_authorization, refresh_family
 
@@ -44,6 +45,14 @@ class ApprovedLogin:
         return encode_id(Prefix.KEY, self.id)
 
 
+_LOGINS = RowLoader(
+    ApprovedLogin,
+    refresh_family,
+    agent_id=as_public_id(refresh_family.c.principal_id, Prefix.AGENT),
+    agent_name=principal.c.name,
+)
+
+
 def list_approved_logins(
     session: Session, operator_id: bytes, *, limit: int | None = None
 ) -> list[ApprovedLogin]:
@@ -60,8 +69,8 @@ def _list_logins(
     session: Session, condition: ColumnElement[bool], limit: int | None
 ) -> list[ApprovedLogin]:
     family = refresh_family.c
-    rows = session.connection().execute(
-        select(refresh_family, principal.c.name)
+    query = (
+        _LOGINS.select()
         .join(credential, credential.c.credential_id == family.family_id)
         .join(principal, principal.c.principal_id == family.principal_id)
         .where(
@@ -72,20 +81,7 @@ def _list_logins(
         .order_by(family.family_id.desc())
         .limit(limit)
     )
-    return [
-        ApprovedLogin(
-            id=row.family_id,
-            tenant_id=row.tenant_id,
-            agent_id=encode_id(Prefix.AGENT, row.principal_id),
-            agent_name=row.name,
-            host=row.host,
-            address=row.address,
-            created_at=row.created_at,
-            refreshed_at=row.refreshed_at,
-            expires_at=row.expires_at,
-        )
-        for row in rows
-    ]
+    return _LOGINS.all(session, query)
 
 
 def revoke_approved_logins(

@@ -5,12 +5,11 @@ Every process applies a status change within one second.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Any
 
 from sqlalchemy import Select, delete, select, update
 from sqlalchemy.orm import Session
@@ -18,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.names import find_client_id
 from restante.accounts.offboarding import close_inbox, pause_schedules, release_rooms
 from restante.accounts.operators import Administrator
-from restante.accounts.throttle import THROTTLE_COLUMNS, Throttle
+from restante.accounts.throttle import Throttle
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.errors import NotFound
@@ -26,6 +25,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import credential, granted_scope, principal
 from restante.storage.tables.inbox import presence
@@ -37,27 +37,6 @@ PREFIXES = {PrincipalKind.AGENT: Prefix.AGENT, PrincipalKind.SERVICE: Prefix.SER
 NAME_INDEX_HINT = "FORCE INDEX (uq_restante_principal_tenant_id_kind_name)"
 STATUS_INDEX_HINT = "FORCE INDEX (ix_restante_principal_tenant_id_kind_status_paused)"
 """The index hint for rare statuses. Without it, MySQL sorts all of a tenant's clients for each page."""
-
-
-class ClientRow(Protocol):
-    """A client, as `select_clients` returns it."""
-
-    principal_id: bytes
-    kind: str
-    name: str
-    status: str
-    created_at: datetime
-    paused: bool
-    capabilities: str | None
-    description: str | None
-    a2a: bool
-    answered_by_people: bool
-    max_in_flight: int | None
-    max_pending: int | None
-    max_claims_per_hour: int | None
-    claims_in_hour: int
-    claim_hour_ends_at: datetime | None
-    last_seen_at: datetime | None
 
 
 class ClientStatus(StrEnum):
@@ -88,18 +67,23 @@ class Client:
     answered_by_people: bool
     max_in_flight: int | None
     max_pending: int | None
-    throttle: Throttle
+    max_claims_per_hour: int | None
+    claims_in_hour: int
+    claim_hour_ends_at: datetime | None
     last_seen_at: datetime | None
 
     @property
-    def max_claims_per_hour(self) -> int | None:
-        """Return the number of events that the agent may claim in an hour, or None for no limit."""
-        return self.throttle.limit
+    def throttle(self) -> Throttle:
+        """Return the agent's hourly limit of claims, if any, and how much of it is used."""
+        return Throttle(self.max_claims_per_hour, self.claims_in_hour, self.claim_hour_ends_at)
 
     @property
     def public_id(self) -> str:
         """Return the public id, `agt_…` or `svc_…`."""
         return encode_id(PREFIXES[self.kind], self.id)
+
+
+CLIENTS = RowLoader(Client, principal, last_seen_at=presence.c.last_seen_at)
 
 
 def list_clients(
@@ -124,14 +108,8 @@ def list_clients(
         PageTokenInvalid: `token` does not belong to this query.
     """
     admin.require(Permission.AGENTS_READ)
-    list_key = (
-        "machines",
-        admin.tenant_id.hex(),
-        kind.value,
-        status or "",
-        name or "",
-        name_part or "",
-    )
+    filters = (status or "", name or "", name_part or "")
+    list_key = ("machines", admin.tenant_id.hex(), kind.value, *filters)
     query = select_clients().where(
         principal.c.tenant_id == admin.tenant_id,
         principal.c.kind == kind.value,
@@ -147,7 +125,7 @@ def list_clients(
     query = query.with_hint(principal, STATUS_INDEX_HINT if is_rare else NAME_INDEX_HINT, "mysql")
     page = fetch_page(session, query, list_key, by=principal.c.name, limit=limit, token=token)
     # Compare again, because utf8mb4_bin ignores trailing spaces.
-    clients = [client_from_row(row) for row in page.items if name in (None, row.name)]
+    clients = [CLIENTS.build(row) for row in page.items if name in (None, row.name)]
     return Page(clients, page.next_token)
 
 
@@ -166,13 +144,11 @@ def find_client(
         principal.c.tenant_id == tenant_id,
         principal.c.kind == kind.value,
     )
-    connection = session.connection()
     if locked:
-        connection.execute(select(principal.c.principal_id).where(*conditions).with_for_update())
-    row = connection.execute(select_clients().where(*conditions)).one_or_none()
-    if client_id is None or row is None:
-        raise NotFound
-    return client_from_row(row)
+        session.connection().execute(
+            select(principal.c.principal_id).where(*conditions).with_for_update()
+        )
+    return CLIENTS.one(session, select_clients().where(*conditions))
 
 
 def lookup_client(
@@ -215,45 +191,8 @@ def read_client(
 
 
 def select_clients() -> Select[Any]:
-    """Return an unfiltered query for the columns that `client_from_row` needs."""
-    return select(
-        principal.c.principal_id,
-        principal.c.kind,
-        principal.c.name,
-        principal.c.status,
-        principal.c.created_at,
-        principal.c.paused,
-        principal.c.capabilities,
-        principal.c.description,
-        principal.c.a2a,
-        principal.c.answered_by_people,
-        principal.c.max_in_flight,
-        principal.c.max_pending,
-        *THROTTLE_COLUMNS,
-        presence.c.last_seen_at,
-    ).select_from(
-        principal.outerjoin(presence, presence.c.recipient_id == principal.c.principal_id)
-    )
-
-
-def client_from_row(row: ClientRow) -> Client:
-    """Build a client from a row of `select_clients`."""
-    return Client(
-        id=row.principal_id,
-        kind=PrincipalKind(row.kind),
-        name=row.name,
-        status=ClientStatus(row.status),
-        created_at=row.created_at,
-        paused=bool(row.paused),
-        capabilities=tuple(json.loads(row.capabilities or "[]")),
-        description=row.description,
-        a2a=bool(row.a2a),
-        answered_by_people=bool(row.answered_by_people),
-        max_in_flight=row.max_in_flight,
-        max_pending=row.max_pending,
-        throttle=Throttle(row.max_claims_per_hour, row.claims_in_hour, row.claim_hour_ends_at),
-        last_seen_at=row.last_seen_at,
-    )
+    """Return an unfiltered query for `CLIENTS`."""
+    return CLIENTS.select().outerjoin(presence, presence.c.recipient_id == principal.c.principal_id)
 
 
 _ACTIONS: Mapping[tuple[PrincipalKind, ClientStatus], Action] = {

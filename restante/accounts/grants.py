@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from sqlalchemy import Select, delete, func, insert, select
+from sqlalchemy import Select, delete, insert, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus, find_client, lock_live_client
@@ -32,6 +32,7 @@ from restante.permissions.scopes import (
     parse_scope,
 )
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.loading import count_rows
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.text import contains_text
@@ -378,8 +379,7 @@ def count_reachable(
     reachable = _filter_by_grant(
         session, others, [project, ALL_PROJECTS], [ScopeAction.READ, ScopeAction.CLAIM]
     )
-    query = select(func.count()).select_from(reachable.limit(limit + 1).subquery())
-    return int(session.connection().execute(query).scalar_one())
+    return count_rows(session, reachable.limit(limit + 1))
 
 
 def _filter_by_grant(

@@ -12,9 +12,9 @@ import string
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Any
 
-from sqlalchemy import Select, delete, insert, select, update
+from sqlalchemy import Select, and_, delete, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -36,6 +36,7 @@ from restante.permissions.roles import (
 from restante.permissions.scopes import Scope, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import operator, operator_session, sign_in_link, tenant
 from restante.storage.tenant_status import TenantStatus
 from restante.storage.transaction import RetryTransaction
@@ -43,19 +44,6 @@ from restante.storage.transaction import RetryTransaction
 MAX_EMAIL_LENGTH = 254
 _EMAIL = re.compile(r"[^@\s]+@[^@\s]+")
 _ASCII_LOWERCASE = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
-
-
-class OperatorRow(Protocol):
-    """An operator, as `select_operators` returns it."""
-
-    operator_id: bytes
-    tenant_id: bytes | None
-    tenant_name: str | None
-    tenant_status: str | None
-    email: str
-    role: str
-    status: str
-    oidc_hash: bytes | None
 
 
 class OperatorStatus(StrEnum):
@@ -94,6 +82,18 @@ class Operator:
     def actor(self) -> Actor:
         """Return the operator as an actor for the audit log."""
         return Actor(ActorKind.OPERATOR, self.public_id)
+
+
+OPERATORS = RowLoader(
+    Operator,
+    operator,
+    tenant_name=tenant.c.name,
+    subject_key=operator.c.oidc_hash,
+    tenant_suspended=and_(
+        operator.c.tenant_id.is_not(None),
+        tenant.c.status.is_distinct_from(TenantStatus.ACTIVE.value),
+    ),
+)
 
 
 class AmbiguousOperator(NotFound):
@@ -177,14 +177,7 @@ def lookup_operator(session: Session, email: str, tenant_id: bytes | None) -> Op
 
 def get_operator(session: Session, operator_id: bytes) -> Operator:
     """Return the operator with this id, or raise NotFound."""
-    row = (
-        session.connection()
-        .execute(select_operators().where(operator.c.operator_id == operator_id))
-        .one_or_none()
-    )
-    if row is None:
-        raise NotFound
-    return operator_from_row(row)
+    return OPERATORS.one(session, select_operators().where(operator.c.operator_id == operator_id))
 
 
 def lock_operator(session: Session, operator_id: bytes) -> Operator:
@@ -297,38 +290,13 @@ def change_role(
 
 def select_operators(*extra_columns: Any) -> Select[Any]:
     """Return a query for operators with their tenants' names and any extra columns."""
-    return select(
-        operator.c.operator_id,
-        operator.c.tenant_id,
-        tenant.c.name.label("tenant_name"),
-        tenant.c.status.label("tenant_status"),
-        operator.c.email,
-        operator.c.role,
-        operator.c.status,
-        operator.c.oidc_hash,
-        *extra_columns,
-    ).select_from(operator.outerjoin(tenant, tenant.c.tenant_id == operator.c.tenant_id))
-
-
-def operator_from_row(row: OperatorRow) -> Operator:
-    """Build an operator from a row of `select_operators`."""
-    return Operator(
-        id=row.operator_id,
-        tenant_id=row.tenant_id,
-        tenant_name=row.tenant_name,
-        email=row.email,
-        role=Role(row.role),
-        status=OperatorStatus(row.status),
-        subject_key=row.oidc_hash,
-        tenant_suspended=row.tenant_id is not None and row.tenant_status != TenantStatus.ACTIVE,
-    )
+    in_tenant = tenant.c.tenant_id == operator.c.tenant_id
+    return OPERATORS.select(*extra_columns).outerjoin(tenant, in_tenant)
 
 
 def _find_by_email(session: Session, email: str, *where: Any) -> list[Operator]:
-    rows = session.connection().execute(
-        select_operators().where(operator.c.email == email, *where).order_by(operator.c.operator_id)
-    )
-    return [operator_from_row(row) for row in rows]
+    query = select_operators().where(operator.c.email == email, *where)
+    return OPERATORS.all(session, query.order_by(operator.c.operator_id))
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
-from sqlalchemy import Select, bindparam, insert, select, update
+from sqlalchemy import bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -29,6 +29,7 @@ from restante.quotas.counts import lock_tenant, reserve_object
 from restante.quotas.limits import Quota
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal, project, tenant
@@ -44,19 +45,6 @@ class TenantProjectRow(NamedTuple):
     on_quarantine: str
     max_hops: int
     keep_payload_seconds: int
-
-
-class ProjectSettingsRow(Protocol):
-    """A stored project, with its settings."""
-
-    project_id: bytes
-    slug: str
-    on_quarantine: str
-    unread_after_seconds: int | None
-    unread_escalate_to: bytes | None
-    max_hops: int
-    keep_payload_seconds: int
-    created_at: datetime
 
 
 def create_project(
@@ -101,6 +89,11 @@ def load_projects(session: Session, tenant_id: bytes) -> dict[str, Project]:
         )
         for row in rows
     }
+
+
+def load_project_slugs(session: Session, tenant_id: bytes) -> dict[bytes, str]:
+    """Return the slugs of the tenant's projects, by id."""
+    return {found.id: slug for slug, found in load_projects(session, tenant_id).items()}
 
 
 def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
@@ -216,6 +209,13 @@ class ProjectSettings:
         return encode_id(Prefix.PROJECT, self.id)
 
 
+_SETTINGS = RowLoader(
+    ProjectSettings,
+    project,
+    unread_escalate_to=as_public_id(project.c.unread_escalate_to, Prefix.AGENT, if_null=OPERATORS),
+)
+
+
 def add_project(
     session: Session, admin: Administrator, slug: str, *, keep_payload_seconds: int = 0
 ) -> ProjectSettings:
@@ -232,9 +232,7 @@ def read_project(
 ) -> ProjectSettings:
     """Return a project's settings, or raise NotFound. `locked` locks the row for an update."""
     admin.require(Permission.AGENTS_READ)
-    return _find_settings(
-        session, admin, slug, _SELECT_SETTINGS.with_for_update() if locked else _SELECT_SETTINGS
-    )
+    return _find_settings(session, admin, slug, locked=locked)
 
 
 def list_projects(
@@ -243,9 +241,9 @@ def list_projects(
     """Return a page of the tenant's projects, or raise PageTokenInvalid."""
     admin.require(Permission.AGENTS_READ)
     list_key = ("projects", admin.tenant_id.hex())
-    query = _SELECT_SETTINGS.where(project.c.tenant_id == admin.tenant_id)
+    query = _SETTINGS.select().where(project.c.tenant_id == admin.tenant_id)
     page = fetch_page(session, query, list_key, by=project.c.slug, limit=limit, token=token)
-    return page.map(_settings_from_row)
+    return page.map(_SETTINGS.build)
 
 
 def change_project(
@@ -270,7 +268,7 @@ def change_project(
     admin.require(Permission.AGENTS_WRITE)
     if not changes:
         raise ValidationFailed.at("", f"must include at least one of {', '.join(_SETTING_NAMES)}")
-    settings = _find_settings(session, admin, slug, _SELECT_SETTINGS.with_for_update())
+    settings = _find_settings(session, admin, slug, locked=True)
     changed = {name: changes[name] for name in _SETTING_NAMES if name in changes}
     address = changed.get("unread_escalate_to", OPERATORS)
     if address != OPERATORS:
@@ -340,39 +338,12 @@ _SETTING_NAMES = (
     "max_hops",
     "keep_payload_seconds",
 )
-_SELECT_SETTINGS = select(
-    project.c.project_id,
-    project.c.slug,
-    project.c.on_quarantine,
-    project.c.unread_after_seconds,
-    project.c.unread_escalate_to,
-    project.c.max_hops,
-    project.c.keep_payload_seconds,
-    project.c.created_at,
-)
 
 
 def _find_settings(
-    session: Session, admin: Administrator, slug: str, base_query: Select[Any] = _SELECT_SETTINGS
+    session: Session, admin: Administrator, slug: str, *, locked: bool = False
 ) -> ProjectSettings:
     if not SLUG.fullmatch(slug):  # No project can have this slug.
         raise NotFound
-    query = base_query.where(project.c.tenant_id == admin.tenant_id, project.c.slug == slug)
-    row = session.connection().execute(query).one_or_none()
-    if row is None:
-        raise NotFound
-    return _settings_from_row(row)
-
-
-def _settings_from_row(row: ProjectSettingsRow) -> ProjectSettings:
-    agent_id = row.unread_escalate_to
-    return ProjectSettings(
-        row.project_id,
-        row.slug,
-        OnQuarantine(row.on_quarantine),
-        row.unread_after_seconds,
-        OPERATORS if agent_id is None else encode_id(Prefix.AGENT, agent_id),
-        row.max_hops,
-        row.keep_payload_seconds,
-        row.created_at,
-    )
+    query = _SETTINGS.select().where(project.c.tenant_id == admin.tenant_id, project.c.slug == slug)
+    return _SETTINGS.one(session, query.with_for_update() if locked else query)

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from fnmatch import fnmatchcase
-from typing import Any, Protocol
+from typing import Any
 
 from sqlalchemy import delete, func, insert, select
 from sqlalchemy.exc import IntegrityError
@@ -28,21 +28,12 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.loading import RowLoader, converted
 from restante.storage.tables.accounts import scope_template
 
 MAX_TEMPLATES = 100
 MAX_RULES = 50
 _PATTERN = re.compile(r"[A-Za-z0-9_*-]{1,64}")
-
-
-class ScopeTemplateRow(Protocol):
-    """A stored scope template. `rules` is JSON."""
-
-    template_id: bytes
-    name: str
-    rules: str
-    created_by: str
-    created_at: datetime
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -127,8 +118,7 @@ def rules_from_grants(grants: Iterable[Scope]) -> list[TemplateRule]:
 def list_templates(session: Session, admin: Administrator) -> list[ScopeTemplate]:
     """Return all of the tenant's templates, ordered by name."""
     admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
-    rows = session.connection().execute(_select_templates(admin).order_by(scope_template.c.name))
-    return [_template_from_row(row) for row in rows]
+    return _TEMPLATES.all(session, _select_templates(admin).order_by(scope_template.c.name))
 
 
 def read_template(session: Session, admin: Administrator, public_id: str) -> ScopeTemplate:
@@ -221,22 +211,23 @@ def _record_audit(
 
 
 def _select_templates(admin: Administrator) -> Any:
-    return select(scope_template).where(scope_template.c.tenant_id == admin.tenant_id)
+    return _TEMPLATES.select().where(scope_template.c.tenant_id == admin.tenant_id)
 
 
 def _find_template(session: Session, admin: Administrator, public_id: str) -> ScopeTemplate:
     query = _select_templates(admin).where(
         scope_template.c.template_id == decode_id(Prefix.TEMPLATE, public_id)
     )
-    row = session.connection().execute(query).first()
-    if row is None:
-        raise NotFound
-    return _template_from_row(row)
+    return _TEMPLATES.one(session, query)
 
 
-def _template_from_row(row: ScopeTemplateRow) -> ScopeTemplate:
-    rules = [
+def _parse_rules(stored: str) -> list[TemplateRule]:
+    return [
         TemplateRule(pattern, tuple(verb for verb in ScopeAction if verb.value in verbs))
-        for pattern, verbs in json.loads(row.rules)
+        for pattern, verbs in json.loads(stored)
     ]
-    return ScopeTemplate(row.template_id, row.name, rules, row.created_by, row.created_at)
+
+
+_TEMPLATES = RowLoader(
+    ScopeTemplate, scope_template, rules=converted(scope_template.c.rules, _parse_rules)
+)

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import Select, func, insert, literal, select, update
+from sqlalchemy import func, insert, literal, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -24,10 +24,11 @@ from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
 from restante.context import context
 from restante.errors import NotFound, TenantSuspended, ValidationFailed
-from restante.permissions.protocols import AgentProtocol, select_protocols
+from restante.permissions.protocols import AgentProtocol, parse_protocols, select_protocols
 from restante.permissions.roles import Permission, require, role_allows
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id, not_self_test
+from restante.storage.loading import RowLoader, as_public_id, converted, count_rows
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal, project, tenant
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
@@ -167,6 +168,11 @@ class TenantSummary:
     services: int
 
 
+_SUMMARIES = RowLoader(
+    TenantSummary, tenant, tenant_id=as_public_id(tenant.c.tenant_id, Prefix.TENANT)
+)
+
+
 def list_tenants(
     session: Session, operator: Operator, *, limit: int, token: str | None = None
 ) -> Page[TenantSummary]:
@@ -187,15 +193,11 @@ def load_tenant_page(
 ) -> Page[TenantSummary]:
     """Return a page like `list_tenants`, without a permission check, for direct database access."""
     list_key = ("tenants",)
-    query = select(
-        tenant.c.tenant_id,
-        tenant.c.name,
-        tenant.c.status,
-        tenant.c.require_signatures,
-        tenant.c.created_at,
-    ).where(not_self_test(tenant.c.tenant_id))
+    query = _SUMMARIES.select(tenant.c.tenant_id.label("id")).where(
+        not_self_test(tenant.c.tenant_id)
+    )
     page = fetch_page(session, query, list_key, by=tenant.c.name, limit=limit, token=token)
-    ids = [row.tenant_id for row in page.items]
+    ids = [row.id for row in page.items]
     projects = session.connection().execute(
         select(project.c.tenant_id, func.count().label("many"))
         .where(project.c.tenant_id.in_(ids))
@@ -203,15 +205,11 @@ def load_tenant_page(
     )
     project_counts = {row.tenant_id: row.many for row in projects}
     return page.map(
-        lambda row: TenantSummary(
-            tenant_id=encode_id(Prefix.TENANT, row.tenant_id),
-            name=row.name,
-            status=TenantStatus(row.status),
-            require_signatures=row.require_signatures,
-            created_at=row.created_at,
-            projects=project_counts.get(row.tenant_id, 0),
-            agents=_count_clients(session, row.tenant_id, "agent", count_cap),
-            services=_count_clients(session, row.tenant_id, "service", count_cap),
+        lambda row: _SUMMARIES.build(
+            row,
+            projects=project_counts.get(row.id, 0),
+            agents=_count_clients(session, row.id, "agent", count_cap),
+            services=_count_clients(session, row.id, "service", count_cap),
         )
     )
 
@@ -227,11 +225,7 @@ def _count_clients(session: Session, tenant_id: bytes, kind: str, cap: int | Non
         )
         .limit(cap)
     )
-    return (
-        session.connection()
-        .execute(select(func.count()).select_from(clients.subquery()))
-        .scalar_one()
-    )
+    return count_rows(session, clients)
 
 
 def add_tenant(
@@ -283,6 +277,11 @@ class TenantSettings:
         }
 
 
+_SETTINGS = RowLoader(
+    TenantSettings, tenant, protocols=converted(tenant.c.protocols, parse_protocols)
+)
+
+
 def load_redacted_paths(session: Session, admin: Administrator) -> tuple[str, ...]:
     """Return the payload paths to hide from the caller. Services and tenant admins see everything."""
     if admin.role is None or role_allows(admin.role, Permission.PAYLOADS_UNREDACTED):
@@ -296,9 +295,8 @@ def read_settings(
 ) -> TenantSettings:
     """Return the settings of the caller's tenant. `locked` locks the row for an update."""
     admin.require(Permission.SETTINGS_WRITE)
-    return _load_settings(
-        session, admin, _SELECT_SETTINGS.with_for_update() if locked else _SELECT_SETTINGS
-    )
+    query = _SETTINGS.select().where(tenant.c.tenant_id == admin.tenant_id)
+    return _SETTINGS.one(session, query.with_for_update() if locked else query)
 
 
 def change_settings(
@@ -313,7 +311,7 @@ def change_settings(
     """
     admin.require(Permission.SETTINGS_WRITE)
     changes = _check_changes(changes)
-    before = _load_settings(session, admin, _SELECT_SETTINGS.with_for_update())
+    before = read_settings(session, admin, locked=True)
     after = replace(before, **changes)
     changed = [name for name in changes if getattr(after, name) != getattr(before, name)]
     if not changed:
@@ -374,27 +372,3 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
             "/max_pending", f"must be between 1 and {MAX_PENDING}, or null for no tenant-wide limit"
         )
     return checked
-
-
-def _load_settings(session: Session, admin: Administrator, query: Select[Any]) -> TenantSettings:
-    row = session.connection().execute(query.where(tenant.c.tenant_id == admin.tenant_id)).one()
-    return TenantSettings(
-        tenant_id=row.tenant_id,
-        name=row.name,
-        require_signatures=bool(row.require_signatures),
-        allowed_origins=tuple(orjson.loads(row.allowed_origins or "[]")),
-        max_pending=row.max_pending,
-        redacted_paths=tuple(orjson.loads(row.redacted_paths or "[]")),
-        protocols=select_protocols(row.protocols.split()),
-    )
-
-
-_SELECT_SETTINGS = select(
-    tenant.c.tenant_id,
-    tenant.c.name,
-    tenant.c.require_signatures,
-    tenant.c.allowed_origins,
-    tenant.c.max_pending,
-    tenant.c.redacted_paths,
-    tenant.c.protocols,
-)

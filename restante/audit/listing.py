@@ -8,32 +8,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Protocol
 
-from sqlalchemy import false, select
+from sqlalchemy import and_, false, select
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
 from restante.audit.entries import Action
-from restante.errors import NotFound
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.loading import RowLoader, as_public_id, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.audit import audit_entry
-
-
-class AuditEntryRow(Protocol):
-    """A stored audit entry, without its position in the chain."""
-
-    entry_id: bytes
-    at: datetime
-    actor_kind: str
-    actor_id: str | None
-    action: str
-    target: str | None
-    outcome: str
-    reason: str | None
-    address: str | None
-    request_id: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +34,11 @@ class StoredEntry:
     reason: str | None
     address: str | None
     request_id: str | None
+
+
+_ENTRIES = RowLoader(
+    StoredEntry, audit_entry, entry_id=as_public_id(audit_entry.c.entry_id, Prefix.AUDIT)
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +81,7 @@ def list_entries(
     chain_id = tenant_id or PLATFORM_CHAIN_ID
     times = tuple("" if at is None else at.isoformat() for at in (since, until))
     list_key = ("audit", chain_id.hex(), action or "", actor or "", target or "", *times)
-    query = select(audit_entry).where(audit_entry.c.chain_id == chain_id)
+    query = _ENTRIES.select().where(audit_entry.c.chain_id == chain_id)
     for column, value in (
         (audit_entry.c.action, action and action.value),
         (audit_entry.c.actor_id, actor),
@@ -109,25 +98,16 @@ def list_entries(
     page = fetch_page(
         session, query, list_key, by=audit_entry.c.number, limit=limit, token=token, descending=True
     )
-    return page.map(_entry_from_row)
+    return page.map(_ENTRIES.build)
 
 
 def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> ChainedEntry:
     """Return one of a tenant's entries, or raise NotFound. The caller must check permissions."""
-    raw = decode_id(Prefix.AUDIT, public_id)
-    row: Any = (
-        session.connection()
-        .execute(
-            select(audit_entry).where(
-                audit_entry.c.entry_id == raw,
-                audit_entry.c.chain_id == (tenant_id or PLATFORM_CHAIN_ID),
-            )
-        )
-        .one_or_none()
-    )
-    if raw is None or row is None:
-        raise NotFound
-    intact = entry_hash(row._mapping) == row.entry_hash  # noqa: SLF001 - public API in SQLAlchemy
+    query = _ENTRIES.select(*audit_entry.c["chain_id", "number", "previous_hash", "entry_hash"])
+    raw, chain_id = decode_id(Prefix.AUDIT, public_id), tenant_id or PLATFORM_CHAIN_ID
+    is_entry = and_(audit_entry.c.entry_id == raw, audit_entry.c.chain_id == chain_id)
+    row = fetch_one(session, query.where(is_entry))
+    intact = entry_hash(row._asdict() | {"entry_id": raw}) == row.entry_hash
     neighbors = (
         session.connection()
         .execute(
@@ -143,7 +123,7 @@ def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> Cha
         for neighbor in neighbors
     }
     return ChainedEntry(
-        _entry_from_row(row),
+        _ENTRIES.build(row),
         row.number,
         row.previous_hash,
         row.entry_hash,
@@ -163,18 +143,3 @@ def _first_number_since(session: Session, chain_id: bytes, at: datetime) -> int 
     )
     number: int | None = session.connection().execute(query).scalar_one_or_none()
     return number
-
-
-def _entry_from_row(row: AuditEntryRow) -> StoredEntry:
-    return StoredEntry(
-        entry_id=encode_id(Prefix.AUDIT, row.entry_id),
-        at=row.at,
-        actor_kind=row.actor_kind,
-        actor_id=row.actor_id,
-        action=row.action,
-        target=row.target,
-        outcome=row.outcome,
-        reason=row.reason,
-        address=row.address,
-        request_id=row.request_id,
-    )

@@ -56,7 +56,7 @@ from restante.auth.token_state import (
 from restante.cache import LRUCache
 from restante.errors import QuotaExceeded, TenantSuspended, Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
-from restante.permissions.protocols import select_protocols
+from restante.permissions.protocols import parse_protocols
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.quotas.limits import Quota, QuotaLimits, decode_limits
 from restante.quotas.volume import build_claim_error
@@ -340,7 +340,7 @@ class Authenticator:
             must_sign=bool(account.require_signatures)
             and claims.kind is PrincipalKind.AGENT
             and not is_browser_login,
-            protocols=select_protocols(account.protocols.split()),
+            protocols=parse_protocols(account.protocols),
             answered_by_people=bool(account.answered_by_people),
         )
         return _Assumption(state, revision, principal, principal.as_signer())

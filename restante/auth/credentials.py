@@ -11,7 +11,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Any
 
 from sqlalchemy import Select, func, insert, or_, select, update
 from sqlalchemy.orm import Session
@@ -29,28 +29,17 @@ from restante.auth.signatures.jwk import (
     thumbprint,
     validate_public_key,
 )
-from restante.errors import NotFound, TooManyKeys, ValidationFailed
+from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.loading import RowLoader, count_rows, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import credential
 from restante.storage.tables.auth import refresh_family
 
 _MAX_KID_LENGTH = 128
-
-
-class CredentialRow(Protocol):
-    """A stored credential, without its secret."""
-
-    credential_id: bytes
-    kind: str
-    created_at: datetime
-    public_jwk: str | None
-    host: str | None
-    expires_at: datetime | None
-    description: str | None
 
 
 def add_client_key(session: Session, principal_id: bytes, jwk: Mapping[str, Any]) -> bytes:
@@ -137,7 +126,7 @@ def list_credentials(
     page = fetch_page(
         session, query, list_key, by=credential.c.credential_id, limit=limit, token=token
     )
-    return page.map(_build_credential)
+    return page.map(_CREDENTIALS.build)
 
 
 def read_credential(
@@ -146,11 +135,7 @@ def read_credential(
     """Return a credential, even if it is revoked or expired. Raises NotFound."""
     admin.require(Permission.CREDENTIALS_WRITE, Permission.AGENTS_READ)
     client = find_client(session, admin.tenant_id, kind, public_id)
-    raw_id = decode_id(Prefix.KEY, credential_id)
-    row = session.connection().execute(_select_by_id(client, raw_id)).one_or_none()
-    if raw_id is None or row is None:
-        raise NotFound
-    return _build_credential(row)
+    return _CREDENTIALS.one(session, _select_by_id(client, decode_id(Prefix.KEY, credential_id)))
 
 
 def add_secret(
@@ -197,8 +182,7 @@ def revoke_old_secrets(
     query = _select_live(session, client).where(credential.c.kind == CLIENT_SECRET)
     # Ids come from the clocks of different hosts, but `created_at` comes from the database.
     query = query.order_by(credential.c.created_at.desc(), credential.c.credential_id.desc())
-    rows = session.connection().execute(query).all()
-    revoked = [encode_id(Prefix.KEY, row.credential_id) for row in rows[keep:]]
+    revoked = [old.public_id for old in _CREDENTIALS.all(session, query)[keep:]]
     for credential_id in revoked:
         revoke_credential(session, admin, kind, public_id, credential_id)
     return revoked
@@ -223,12 +207,9 @@ def add_key(
         ValidationFailed: The key is weak, a published test key or already registered.
     """
     client = _lock_for_new_credential(session, admin, kind, public_id)
-    live = session.connection().execute(
-        _select_live(session, client).where(credential.c.kind == PUBLIC_JWK)
-    )
-    by_thumbprint = {
-        thumbprint(existing.public_jwk or {}): existing for existing in map(_build_credential, live)
-    }
+    live = _select_live(session, client).where(credential.c.kind == PUBLIC_JWK)
+    keys = _CREDENTIALS.all(session, live)
+    by_thumbprint = {thumbprint(key.public_jwk or {}): key for key in keys}
     duplicate = by_thumbprint.get(thumbprint(normalize_public_key(public_jwk)))
     if duplicate is not None:
         raise ValidationFailed.at(
@@ -260,17 +241,12 @@ def revoke_credential(
     client = find_client(session, admin.tenant_id, kind, public_id, locked=True)
     raw_id = decode_id(Prefix.KEY, credential_id)
     conditions = (credential.c.credential_id == raw_id, credential.c.principal_id == client.id)
-    connection = session.connection()
-    row = connection.execute(
-        select(credential.c.kind, credential.c.revoked_at).where(*conditions)
-    ).one_or_none()
-    if raw_id is None or row is None:
-        raise NotFound
+    row = fetch_one(session, select(credential.c.kind, credential.c.revoked_at).where(*conditions))
     if row.revoked_at is not None:
         revoked_at: datetime = row.revoked_at
         return revoked_at
     now = database_now(session)
-    connection.execute(update(credential).where(*conditions).values(revoked_at=now))
+    session.connection().execute(update(credential).where(*conditions).values(revoked_at=now))
     _record_change(session, admin, Action.CREDENTIAL_REVOKE, client, f"{row.kind} {credential_id}")
     return now
 
@@ -289,8 +265,7 @@ def _lock_for_new_credential(
 
 
 def _check_limit(session: Session, client: Client, kind: str, limit: int, noun: str) -> None:
-    live = _select_live(session, client).where(credential.c.kind == kind).subquery()
-    if session.connection().execute(select(func.count()).select_from(live)).scalar_one() >= limit:
+    if count_rows(session, _select_live(session, client).where(credential.c.kind == kind)) >= limit:
         raise _limit_error(client, limit, noun)
 
 
@@ -311,9 +286,7 @@ def _audit_and_load(
 ) -> Credential:
     name = encode_id(Prefix.KEY, raw_id)
     _record_change(session, admin, Action.CREDENTIAL_CREATE, client, f"{kind} {name}")
-    return _build_credential(
-        session.connection().execute(_select_by_id(client, raw_id)).one(), secret
-    )
+    return _CREDENTIALS.build(fetch_one(session, _select_by_id(client, raw_id)), secret=secret)
 
 
 def _record_change(
@@ -325,39 +298,21 @@ def _record_change(
 
 
 _EXPIRES_AT = func.coalesce(credential.c.expires_at, refresh_family.c.expires_at)
-_CREDENTIALS = select(
-    credential.c.credential_id,
-    credential.c.kind,
-    credential.c.created_at,
-    credential.c.public_jwk,
-    refresh_family.c.host,
-    credential.c.description,
-    _EXPIRES_AT.label("expires_at"),
-).outerjoin(refresh_family, refresh_family.c.family_id == credential.c.credential_id)
+_CREDENTIALS = RowLoader(Credential, credential, host=refresh_family.c.host, expires_at=_EXPIRES_AT)
+_SELECT = _CREDENTIALS.select().outerjoin(
+    refresh_family, refresh_family.c.family_id == credential.c.credential_id
+)
 
 
 def _select_by_id(client: Client, raw_id: bytes | None) -> Select[Any]:
-    return _CREDENTIALS.where(
+    return _SELECT.where(
         credential.c.principal_id == client.id, credential.c.credential_id == raw_id
     )
 
 
 def _select_live(session: Session, client: Client) -> Select[Any]:
-    return _CREDENTIALS.where(
+    return _SELECT.where(
         credential.c.principal_id == client.id,
         IS_UNREVOKED,
         or_(_EXPIRES_AT.is_(None), database_now(session) < _EXPIRES_AT),
-    )
-
-
-def _build_credential(row: CredentialRow, secret: str | None = None) -> Credential:
-    return Credential(
-        id=row.credential_id,
-        kind=row.kind,
-        created_at=row.created_at,
-        public_jwk=None if row.public_jwk is None else json.loads(row.public_jwk),
-        host=row.host,
-        expires_at=row.expires_at,
-        description=row.description,
-        secret=secret,
     )

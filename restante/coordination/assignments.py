@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from sqlalchemy import delete, insert, or_, select, update
 from sqlalchemy.orm import Session
@@ -43,22 +43,34 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.quotas.volume import Growth
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.loading import RowLoader
 from restante.storage.tables.coordination import assignment, assignment_event, assignment_routing
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
 from restante.storage.types import not_null
 
 
-class AssignmentRow(Protocol):
-    """A stored assignment."""
+class AssignmentState(StrEnum):
+    """The state of an assignment. Redriving its event can still complete an unroutable one."""
+
+    ASSIGNED = "assigned"
+    COMPLETED = "completed"
+    UNROUTABLE = "unroutable"
+    CANCELLED = "cancelled"
+    EXPIRED = "expired"
+
+
+@dataclass(frozen=True, slots=True)
+class Assignment:
+    """A stored assignment. `candidates` are agent ids in hexadecimal."""
 
     assignment_id: bytes
     tenant_id: bytes
     project_id: bytes
-    state: str
-    policy: str
+    state: AssignmentState
+    policy: RoutingPolicy
     capability: str | None
-    candidates: str | None
+    candidates: tuple[str, ...] | None
     sticky_hash: bytes | None
     max_candidates: int
     unread_ms: int | None
@@ -78,14 +90,7 @@ class AssignmentRow(Protocol):
     report: str | None
 
 
-class AssignmentState(StrEnum):
-    """The state of an assignment. Redriving its event can still complete an unroutable one."""
-
-    ASSIGNED = "assigned"
-    COMPLETED = "completed"
-    UNROUTABLE = "unroutable"
-    CANCELLED = "cancelled"
-    EXPIRED = "expired"
+ASSIGNMENTS = RowLoader(Assignment, assignment)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -186,22 +191,15 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
     return assignment_id
 
 
-def find_assignment(
-    session: Session, caller: Principal, assignment_id: bytes | None
-) -> AssignmentRow:
-    """Return the row if the caller may read or cancel it. Raises NotFound otherwise."""
-    row = (
-        session.connection()
-        .execute(
-            select(assignment).where(
-                assignment.c.tenant_id == caller.tenant_id,
-                assignment.c.assignment_id == assignment_id,
-            )
-        )
-        .first()
-    )
-    if row is None:
-        raise NotFound
+def get_assignment(session: Session, tenant_id: bytes, assignment_id: bytes | None) -> Assignment:
+    """Return one of a tenant's assignments without checking access, or raise NotFound."""
+    query = ASSIGNMENTS.select().where(assignment.c.tenant_id == tenant_id)
+    return ASSIGNMENTS.one(session, query.where(assignment.c.assignment_id == assignment_id))
+
+
+def find_assignment(session: Session, caller: Principal, assignment_id: bytes | None) -> Assignment:
+    """Return the assignment if the caller may read or cancel it. Raises NotFound otherwise."""
+    row = get_assignment(session, caller.tenant_id, assignment_id)
     if not caller.has(TenantScope.EVENTS_CANCEL) and not may_read(caller, row):
         raise NotFound
     return row
@@ -234,7 +232,7 @@ def watch_assignment(
     return waiting.recheck_at_timer(event, now)
 
 
-def may_read(caller: Principal, row: AssignmentRow) -> bool:
+def may_read(caller: Principal, row: Assignment) -> bool:
     """Return whether the caller created or holds the assignment, or has `tenant:events:read`."""
     if caller.has(TenantScope.EVENTS_READ):
         return True
@@ -266,7 +264,7 @@ def cancel(session: Session, caller: Principal, assignment_id: bytes | None, rea
     return cancel_unchecked(session, row, by=caller.public_id, reason=reason)
 
 
-def cancel_unchecked(session: Session, row: AssignmentRow, *, by: str, reason: str) -> bool:
+def cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str) -> bool:
     """Cancel an assignment without checking permissions. See `cancel` for the result."""
     if row.state not in (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE):
         raise EventFinal(
@@ -331,7 +329,7 @@ def build_end_values(session: Session, state: AssignmentState) -> dict[str, Any]
 
 def send_end_report(
     session: Session,
-    row: AssignmentRow,
+    row: Assignment,
     state: AssignmentState,
     *,
     reason: str | None = None,
@@ -378,12 +376,12 @@ def _build_publication(
     )
 
 
-def _may_cancel(caller: Principal, row: AssignmentRow) -> bool:
+def _may_cancel(caller: Principal, row: Assignment) -> bool:
     publishes = {project.id for project in caller.allowed_projects(ScopeAction.PUBLISH)}
     return row.created_by == caller.public_id and row.project_id in publishes
 
 
-def _parties(row: AssignmentRow) -> set[str]:
+def _parties(row: Assignment) -> set[str]:
     agent = set() if row.agent_id is None else {encode_id(Prefix.AGENT, row.agent_id)}
     return {row.created_by, *agent}
 

@@ -29,6 +29,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.quotas.volume import Growth
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.loading import RowLoader
 from restante.storage.tables.coordination import room, room_member, room_post
 
 EVENT_TYPE = "meeting_room_post"
@@ -45,6 +46,9 @@ class Post:
     author: str
     content: bytes
     created_at: datetime
+
+
+_POSTS = RowLoader(Post, room_post, id=room_post.c.post_id)
 
 
 def add_post(
@@ -129,16 +133,8 @@ def add_operator_post(
 
 def read_post(session: Session, room_id: bytes, number: int) -> Post:
     """Return a post without checking access. Raise NotFound if retention has deleted it."""
-    row = (
-        session.connection()
-        .execute(
-            select(room_post).where(room_post.c.room_id == room_id, room_post.c.number == number)
-        )
-        .first()
-    )
-    if row is None:
-        raise NotFound
-    return Post(row.post_id, row.number, row.author, row.content, row.created_at)
+    query = _POSTS.select().where(room_post.c.room_id == room_id, room_post.c.number == number)
+    return _POSTS.one(session, query)
 
 
 def list_posts(
@@ -161,14 +157,11 @@ def list_posts(
         )
     connection = session.connection()
     number = room_post.c.number
-    later = select(room_post).where(room_post.c.room_id == target_room.id, number > after)
+    later = _POSTS.select().where(room_post.c.room_id == target_room.id, number > after)
     sizes = later.with_only_columns(number, stored_size(room_post.c.content))
     fitting = fit_page(iter_sizes(session, sizes, number, limit), lambda row: row.size)
     last = fitting[-1].number if fitting else after
-    posts = [
-        Post(row.post_id, row.number, row.author, row.content, row.created_at)
-        for row in connection.execute(later.where(number <= last).order_by(number))
-    ]
+    posts = _POSTS.all(session, later.where(number <= last).order_by(number))
     following = later.with_only_columns(number).where(number > last).limit(1)
     has_more = connection.execute(following).first() is not None
     if reader.kind is PrincipalKind.AGENT and after:

@@ -12,13 +12,17 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
-from restante.coordination.assignments import AssignmentRow, AssignmentState, cancel_unchecked
+from restante.coordination.assignments import (
+    Assignment,
+    AssignmentState,
+    cancel_unchecked,
+    get_assignment,
+)
 from restante.coordination.rerouting import (
     choose_next_candidate,
     get_project_slug,
@@ -36,7 +40,6 @@ from restante.permissions.roles import Permission
 from restante.quarantine import redrive
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.coordination import assignment
 from restante.storage.transaction import RetryTransaction
 
 OPEN_STATES = (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE)
@@ -173,7 +176,7 @@ def cancel_assignment(
         EventFinal: The assignment has already ended.
     """
     administrator.require(Permission.EVENTS_CANCEL)
-    row = _find_assignment(session, administrator, assignment_id)
+    row = get_assignment(session, administrator.tenant_id, assignment_id)
     actor = administrator.audit.actor
     has_ended = cancel_unchecked(session, row, by=actor.id or actor.kind, reason=reason)
     target = encode_id(Prefix.ASSIGNMENT, row.assignment_id)
@@ -190,24 +193,11 @@ def _require_permissions(administrator: Administrator) -> None:
     administrator.require(Permission.EVENTS_CANCEL)
 
 
-def _find_assignment(
-    session: Session, administrator: Administrator, assignment_id: bytes | None
-) -> AssignmentRow:
-    query = select(assignment).where(
-        assignment.c.tenant_id == administrator.tenant_id,
-        assignment.c.assignment_id == assignment_id,
-    )
-    row = session.connection().execute(query).first()
-    if row is None:
-        raise NotFound
-    return row
-
-
 def _find_open_assignment(
     session: Session, administrator: Administrator, assignment_id: bytes | None
-) -> AssignmentRow:
+) -> Assignment:
     """Return the tenant's assignment if it can still be reassigned."""
-    row = _find_assignment(session, administrator, assignment_id)
+    row = get_assignment(session, administrator.tenant_id, assignment_id)
     if row.state not in OPEN_STATES:
         raise EventFinal(
             f"The assignment cannot be reassigned, because its state is already {row.state}. "
@@ -221,7 +211,7 @@ def _find_open_assignment(
     return row
 
 
-def _plan(session: Session, row: AssignmentRow, agent_id: bytes | None) -> ReassignmentPlan:
+def _plan(session: Session, row: Assignment, agent_id: bytes | None) -> ReassignmentPlan:
     event = _find_current_event(session, row)
     status = None
     if event is not None:
@@ -250,7 +240,7 @@ def _plan(session: Session, row: AssignmentRow, agent_id: bytes | None) -> Reass
 
 
 def _withdraw_event(
-    session: Session, row: AssignmentRow, *, by: str, reason: str, force: bool
+    session: Session, row: Assignment, *, by: str, reason: str, force: bool
 ) -> bool:
     """Cancel the current event. Return True if it is quarantined and so stays as it is."""
     event = _find_current_event(session, row)
@@ -268,7 +258,7 @@ def _withdraw_event(
     return False
 
 
-def _load_payload(session: Session, row: AssignmentRow) -> bytes:
+def _load_payload(session: Session, row: Assignment) -> bytes:
     """Return the assignment's payload, falling back to that of its last event."""
     payload: bytes = row.payload
     if not payload and (event := _find_current_event(session, row)) is not None:
@@ -280,7 +270,7 @@ def _load_payload(session: Session, row: AssignmentRow) -> bytes:
     return payload
 
 
-def _find_current_event(session: Session, row: AssignmentRow) -> rows.LocatedEvent | None:
+def _find_current_event(session: Session, row: Assignment) -> rows.LocatedEvent | None:
     if row.event_id is None:
         return None
     with suppress(NotFound):

@@ -6,7 +6,6 @@ before commit, as for all follow-up events (see `append_before_commit`).
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
@@ -17,7 +16,8 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.coordination.assignments import (
-    AssignmentRow,
+    ASSIGNMENTS,
+    Assignment,
     AssignmentState,
     build_end_values,
     link_event,
@@ -25,7 +25,6 @@ from restante.coordination.assignments import (
 )
 from restante.coordination.routing import (
     Candidate,
-    RoutingPolicy,
     choose_candidate,
     find_candidates,
     get_sticky_agent,
@@ -65,7 +64,7 @@ def update_assignments(session: Session, changes: Sequence[transitions.Change]) 
             _follow_event(session, row, ended[event_id])
 
 
-def _follow_event(session: Session, row: AssignmentRow, change: transitions.Change) -> None:
+def _follow_event(session: Session, row: Assignment, change: transitions.Change) -> None:
     if change.state is State.COMPLETED:
         if row.state in (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE):
             end_assignment(session, row, AssignmentState.COMPLETED, result=change.result)
@@ -98,18 +97,16 @@ def due_assignments(
 
 def run_timer(session: Session, assignment_id: bytes) -> bool:
     """Reroute an assignment that was not claimed in time. Return whether its timer was due."""
-    snapshot = (
-        session.connection()
-        .execute(select(assignment).where(assignment.c.assignment_id == assignment_id))
-        .first()
-    )
+    query = ASSIGNMENTS.select().where(assignment.c.assignment_id == assignment_id)
+    snapshot = ASSIGNMENTS.first(session, query)
     if snapshot is None or snapshot.due_at is None:
         return False
     # Lock order: the inbox, the event, then the assignment.
-    lock_inboxes(session, [snapshot.agent_id])
+    lock_inboxes(session, [not_null(snapshot.agent_id)])
     if snapshot.due_at > database_now(session):
         return False
-    unread = locks.lock_by_id(session, [snapshot.event_id]).where(lambda e: not e.first_claimed_at)
+    locked = locks.lock_by_id(session, [not_null(snapshot.event_id)])
+    unread = locked.where(lambda event: not event.first_claimed_at)
     withdrawn = transitions.apply_trigger(
         session, unread, Trigger.CANCEL, note=UNREAD_REASON, actor=SERVER_ACTOR
     )
@@ -124,7 +121,7 @@ def run_timer(session: Session, assignment_id: bytes) -> bool:
     return True
 
 
-def _handle_quarantined(session: Session, row: AssignmentRow, failure: failures.Failure) -> None:
+def _handle_quarantined(session: Session, row: Assignment, failure: failures.Failure) -> None:
     failed = row.failed + 1
     _update_assignment(session, row, failed=failed)
     if is_loop_rejection(failure.code, failure.message):  # Every other candidate would fail too.
@@ -141,7 +138,7 @@ def _handle_quarantined(session: Session, row: AssignmentRow, failure: failures.
         failures.mark_superseded(session, row.event_id, event_id)  # type: ignore[arg-type]  # it had an event
 
 
-def _reroute(session: Session, row: AssignmentRow, cause: str) -> bytes | None:
+def _reroute(session: Session, row: Assignment, cause: str) -> bytes | None:
     """Send the work to the next candidate. Return the event id, or None if the assignment ends."""
     if row.deadline_at is not None and row.deadline_at <= database_now(session):
         end_assignment(session, row, AssignmentState.EXPIRED, reason=cause)
@@ -155,7 +152,7 @@ def _reroute(session: Session, row: AssignmentRow, cause: str) -> bytes | None:
 
 
 def choose_next_candidate(
-    session: Session, row: AssignmentRow
+    session: Session, row: Assignment
 ) -> tuple[list[Candidate], Candidate | None, str]:
     """Choose among the agents not yet tried. Return the candidates, the choice and the reason."""
     tried = (
@@ -173,16 +170,12 @@ def choose_next_candidate(
         get_project_slug(session, row.project_id),
         project_id=row.project_id,
         capability=row.capability,
-        named=None
-        if row.candidates is None
-        else list(map(bytes.fromhex, json.loads(row.candidates))),
+        named=None if row.candidates is None else list(map(bytes.fromhex, row.candidates)),
         tried=set(tried),
     )
     sticky = row.sticky_hash
     previous_agent = None if sticky is None else get_sticky_agent(session, row.project_id, sticky)
-    chosen, reason = choose_candidate(
-        RoutingPolicy(row.policy), candidates, previous_agent=previous_agent
-    )
+    chosen, reason = choose_candidate(row.policy, candidates, previous_agent=previous_agent)
     return candidates, chosen, reason
 
 
@@ -195,7 +188,7 @@ def get_project_slug(session: Session, project_id: bytes) -> str:
 
 def send_to_candidate(
     session: Session,
-    row: AssignmentRow,
+    row: Assignment,
     chosen: Candidate,
     *,
     envelope: bytes,
@@ -237,21 +230,16 @@ def send_to_candidate(
     return event_id
 
 
-def lock_assignment(session: Session, assignment_id: bytes | None) -> AssignmentRow | None:
+def lock_assignment(session: Session, assignment_id: bytes | None) -> Assignment | None:
     """Lock and return the assignment row, or None if it does not exist."""
     if assignment_id is None:
         return None
-    return (
-        session.connection()
-        .execute(
-            select(assignment).where(assignment.c.assignment_id == assignment_id).with_for_update()
-        )
-        .first()
-    )
+    query = ASSIGNMENTS.select().where(assignment.c.assignment_id == assignment_id)
+    return ASSIGNMENTS.first(session, query.with_for_update())
 
 
 def end_assignment(
-    session: Session, row: AssignmentRow, state: AssignmentState, **values: Any
+    session: Session, row: Assignment, state: AssignmentState, **values: Any
 ) -> None:
     """End a locked assignment, and tell its creator. `values` are its `reason` or `result`."""
     _update_assignment(session, row, **build_end_values(session, state), **values)
@@ -260,7 +248,7 @@ def end_assignment(
         notify_outcome(session, row.assignment_id)
 
 
-def _update_assignment(session: Session, row: AssignmentRow, **values: Any) -> None:
+def _update_assignment(session: Session, row: Assignment, **values: Any) -> None:
     session.connection().execute(
         update(assignment).where(assignment.c.assignment_id == row.assignment_id).values(values)
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, delete, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
@@ -25,6 +25,7 @@ from restante.quotas.counts import reserve_object
 from restante.quotas.limits import Quota
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
+from restante.storage.loading import RowLoader, fetch_one
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.coordination import room, room_member, room_post
@@ -59,6 +60,10 @@ class Room:
     created_by: str
     created_at: datetime
     last_number: int
+
+
+ROOMS = RowLoader(Room, room)
+_MEMBERS = RowLoader(RoomMember, room_member)
 
 
 def create_room(
@@ -101,25 +106,14 @@ def find_room(
     session: Session, caller: Principal, room_id: bytes | None, verb: ScopeAction
 ) -> Room:
     """Return the room if the caller may read or publish in it, as given. Raise NotFound if not."""
-    row = (
-        session.connection()
-        .execute(
-            select(room).where(room.c.tenant_id == caller.tenant_id, room.c.room_id == room_id)
-        )
-        .first()
-    )
-    if row is None:
-        raise NotFound
-    room_project = {project.id: project for project in _accessible_projects(caller, verb)}.get(
-        row.project_id
-    )
-    if room_project is None or not (
-        _has_tenant_scope(caller, verb) or is_member(session, row.room_id, caller.id)
+    query = ROOMS.select(room.c.project_id).where(room.c.tenant_id == caller.tenant_id)
+    row = fetch_one(session, query.where(room.c.room_id == room_id))
+    project = _accessible_projects(caller, verb).get(row.project_id)
+    if project is None or not (
+        _has_tenant_scope(caller, verb) or is_member(session, row.id, caller.id)
     ):
         raise NotFound
-    return Room(
-        row.room_id, room_project, row.name, row.created_by, row.created_at, row.last_number
-    )
+    return ROOMS.build(row, project=project)
 
 
 def list_rooms(
@@ -127,8 +121,8 @@ def list_rooms(
 ) -> Page[Room]:
     """Return a page of the rooms that the caller may read, oldest first."""
     list_key = ("rooms", caller.public_id)
-    projects = {project.id: project for project in _accessible_projects(caller, ScopeAction.READ)}
-    query = select(room).where(
+    projects = _accessible_projects(caller, ScopeAction.READ)
+    query = ROOMS.select(room.c.project_id).where(
         room.c.tenant_id == caller.tenant_id, room.c.project_id.in_(sorted(projects))
     )
     if not _has_tenant_scope(caller, ScopeAction.READ):
@@ -136,21 +130,13 @@ def list_rooms(
             room_member.c.agent_id == caller.id
         )
     page = fetch_page(session, query, list_key, by=room.c.room_id, limit=limit, token=token)
-    return page.map(
-        lambda r: Room(
-            r.room_id, projects[r.project_id], r.name, r.created_by, r.created_at, r.last_number
-        )
-    )
+    return page.map(lambda row: ROOMS.build(row, project=projects[row.project_id]))
 
 
 def list_room_members(session: Session, room_id: bytes) -> list[RoomMember]:
     """Return the room's members in the order in which they joined."""
-    rows = session.connection().execute(
-        select(room_member)
-        .where(room_member.c.room_id == room_id)
-        .order_by(room_member.c.joined_at, room_member.c.agent_id)
-    )
-    return [RoomMember(row.agent_id, row.joined_at, row.read_number) for row in rows]
+    query = _MEMBERS.select().where(room_member.c.room_id == room_id)
+    return _MEMBERS.all(session, query.order_by(room_member.c.joined_at, room_member.c.agent_id))
 
 
 def member_ids(session: Session, room_id: bytes) -> list[bytes]:
@@ -229,9 +215,7 @@ def prune_rooms(session: Session) -> int:
 
 
 def _lock_room(session: Session, room_id: bytes) -> None:
-    query = select(room.c.room_id).where(room.c.room_id == room_id).with_for_update()
-    if session.connection().execute(query).first() is None:
-        raise NotFound
+    fetch_one(session, select(room.c.room_id).where(room.c.room_id == room_id).with_for_update())
 
 
 def is_member(session: Session, room_id: bytes, agent_id: bytes) -> bool:
@@ -273,9 +257,7 @@ def _has_tenant_scope(caller: Principal, verb: ScopeAction) -> bool:
     return caller.has(_TENANT_SCOPES[verb])
 
 
-def _accessible_projects(caller: Principal, verb: ScopeAction) -> Sequence[Any]:
-    return (
-        tuple(caller.projects.values())
-        if _has_tenant_scope(caller, verb)
-        else caller.allowed_projects(verb)
-    )
+def _accessible_projects(caller: Principal, verb: ScopeAction) -> dict[bytes, Project]:
+    has_all = _has_tenant_scope(caller, verb)
+    projects = caller.projects.values() if has_all else caller.allowed_projects(verb)
+    return {project.id: project for project in projects}

@@ -22,3 +22,8 @@ class ProtocolDisabled(RestanteError):
 def select_protocols(names: Collection[str]) -> tuple[AgentProtocol, ...]:
     """Return the protocols with these names, without duplicates and always in the same order."""
     return tuple(protocol for protocol in AgentProtocol if protocol in names)
+
+
+def parse_protocols(stored: str) -> tuple[AgentProtocol, ...]:
+    """Return the protocols in the value of a tenant's `protocols` column."""
+    return select_protocols(stored.split())

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Any
 
 from sqlalchemy import delete, func, insert, select, update
 from sqlalchemy.orm import Session
@@ -20,8 +20,7 @@ from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry, AuditOutcome
-from restante.errors import NotFound, ValidationFailed
-from restante.inbox.page_size import without_columns
+from restante.errors import ValidationFailed
 from restante.inbox.publishing.reachability import get_presences
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import CLEARED_PAYLOADS, PatchPreview, check_may_write, preview_patch
@@ -36,17 +35,11 @@ from restante.quarantine.waiting_events import WaitingFilter, select_waiting
 from restante.quotas.volume import Growth
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.loading import RowLoader, converted, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.quarantine import triage_item, triage_job
-
-
-class TriageJobRow(Protocol):
-    """A stored triage job. `job_from_row` copies its other columns by name."""
-
-    action: str
-    state: str
 
 
 class TriageAction(StrEnum):
@@ -203,6 +196,13 @@ class TriageJob:
         return None if self.canary_id is None else encode_id(Prefix.EVENT, self.canary_id)
 
 
+JOBS = RowLoader(
+    TriageJob,
+    triage_job,
+    action=converted(triage_job.c.action, lambda text: _public_action(TriageAction(text))),
+)
+
+
 class SelectionChanged(ValidationFailed):
     """The selection has changed since the dry run, so no job was started."""
 
@@ -314,7 +314,7 @@ def insert_job(
 def read_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
     """Return one of the tenant's jobs, or raise NotFound."""
     administrator.require(Permission.QUARANTINE_READ, *REQUIRED_PERMISSIONS.values())
-    job = job_from_row(find_job_row(session, administrator.tenant_id, job_id))
+    job = _get_job(session, administrator.tenant_id, job_id)
     administrator.require(Permission.QUARANTINE_READ, REQUIRED_PERMISSIONS[job.action])
     return job
 
@@ -325,9 +325,9 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
     Raises:
         ValidationFailed: The job is cancelling the events of a removed agent.
     """
-    found = find_job_row(session, administrator.tenant_id, job_id)
-    administrator.require(REQUIRED_PERMISSIONS[TriageAction(found.action)])
-    if found.state == JobState.RUNNING and not job_from_row(found).can_be_stopped:
+    found = _get_job(session, administrator.tenant_id, job_id)
+    administrator.require(REQUIRED_PERMISSIONS[found.action])
+    if found.state == JobState.RUNNING and not found.can_be_stopped:
         raise ValidationFailed.at(
             "job_id", "cancels the events of a removed agent and cannot be stopped. Let it finish."
         )
@@ -347,9 +347,9 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
         )
     )
     if ended.rowcount:
-        by, target = administrator.audit, encode_id(Prefix.JOB, found.job_id)
+        by, target = administrator.audit, found.public_id
         record(session, AuditEntry(administrator.tenant_id, by, Action.JOB_CANCEL, target=target))
-    return job_from_row(find_job_row(session, administrator.tenant_id, job_id))
+    return _get_job(session, administrator.tenant_id, job_id)
 
 
 def _format_total(total: int, *, canary: bool) -> str:
@@ -414,22 +414,12 @@ def _summarize(request: TriageRequest, selection: TriageSelection) -> TriageJob:
 
 def find_job_row(session: Session, tenant_id: bytes, job_id: bytes | None) -> Any:
     """Return the row of one of the tenant's jobs, or raise NotFound."""
-    query = select(triage_job).filter_by(tenant_id=tenant_id, job_id=job_id)
-    row = session.connection().execute(query).first()
-    if row is None:
-        raise NotFound
-    return row
+    return fetch_one(session, select(triage_job).filter_by(tenant_id=tenant_id, job_id=job_id))
 
 
-def job_from_row(row: TriageJobRow) -> TriageJob:
-    """Convert a `triage_job` row to a TriageJob."""
-    values = {
-        name: getattr(row, name) for name in TriageJob.__dataclass_fields__ if name in _JOB_COLUMNS
-    }
-    return TriageJob(
-        **values
-        | {"action": _public_action(TriageAction(row.action)), "state": JobState(row.state)}
-    )
+def _get_job(session: Session, tenant_id: bytes, job_id: bytes | None) -> TriageJob:
+    query = JOBS.select().where(triage_job.c.tenant_id == tenant_id, triage_job.c.job_id == job_id)
+    return JOBS.one(session, query)
 
 
 def _public_action(action: TriageAction) -> TriageAction:
@@ -437,7 +427,6 @@ def _public_action(action: TriageAction) -> TriageAction:
 
 
 _COUNT_COLUMNS = ("matched", "later_settled", "beyond_dedup_horizon", "capped", "total")
-_JOB_COLUMNS = frozenset(triage_job.c.keys())
 
 
 def list_jobs(
@@ -446,13 +435,11 @@ def list_jobs(
     """Return a page of the tenant's jobs, newest first."""
     administrator.require(Permission.QUARANTINE_READ)
     list_key = ("jobs", administrator.tenant_id.hex())
-    query = without_columns(select(triage_job), CLEARED_PAYLOADS).where(
-        triage_job.c.tenant_id == administrator.tenant_id
-    )
+    query = JOBS.select().where(triage_job.c.tenant_id == administrator.tenant_id)
     page = fetch_page(
         session, query, list_key, by=triage_job.c.job_id, limit=limit, token=token, descending=True
     )
-    return page.map(job_from_row)
+    return page.map(JOBS.build)
 
 
 def find_cancelling_actor(

@@ -9,10 +9,8 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.inbox.page_size import without_columns
 from restante.permissions.roles import Permission
-from restante.quarantine.amend import CLEARED_PAYLOADS
-from restante.quarantine.jobs import QUARANTINE_ACTIONS, TriageJob, job_from_row
+from restante.quarantine.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
 from restante.quarantine.selection import FailureFilter
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 
@@ -74,14 +72,14 @@ def list_job_progress(
     report only this job.
     """
     administrator.require(Permission.QUARANTINE_READ)
-    query = without_columns(select(triage_job), CLEARED_PAYLOADS).where(
+    query = JOBS.select().where(
         triage_job.c.tenant_id == administrator.tenant_id, triage_job.c.due_at.is_not(None)
     )
     if job_id is not None:
         query = query.where(triage_job.c.job_id == job_id)
     query = query.where(triage_job.c.action.in_(sorted(QUARANTINE_ACTIONS)))
-    rows = session.connection().execute(query.order_by(triage_job.c.job_id.desc()).limit(MAX_JOBS))
-    return [_load_progress(session, job_from_row(row), target) for row in rows.all()]
+    jobs = JOBS.all(session, query.order_by(triage_job.c.job_id.desc()).limit(MAX_JOBS))
+    return [_load_progress(session, job, target) for job in jobs]
 
 
 def _load_progress(

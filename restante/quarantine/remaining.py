@@ -15,16 +15,15 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
-from restante.inbox.page_size import without_columns
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import CLEARED_PAYLOADS, check_may_write
 from restante.quarantine.jobs import (
+    JOBS,
     JobState,
     TriageAction,
     TriageJob,
     find_job_row,
     insert_job,
-    job_from_row,
 )
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -137,13 +136,8 @@ def list_stopped_jobs(
 ) -> list[TriageJob]:
     """Return the jobs that their first event stopped and that need a decision, newest first."""
     administrator.require(Permission.QUARANTINE_READ)
-    query = (
-        without_columns(select(triage_job), CLEARED_PAYLOADS)
-        .where(*_needs_attention(administrator.tenant_id))
-        .order_by(triage_job.c.job_id.desc())
-        .limit(limit)
-    )
-    return [job_from_row(row) for row in session.connection().execute(query)]
+    query = JOBS.select().where(*_needs_attention(administrator.tenant_id))
+    return JOBS.all(session, query.order_by(triage_job.c.job_id.desc()).limit(limit))
 
 
 def has_remaining(session: Session, job_id: bytes | None) -> bool:

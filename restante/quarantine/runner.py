@@ -35,7 +35,7 @@ from restante.quarantine.amend import (
     amend,
     patch_payload,
 )
-from restante.quarantine.jobs import JobState, TriageAction, job_from_row
+from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.remaining import close_resolved_jobs
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import agent_inbox
@@ -194,7 +194,7 @@ def run_batch(
         return _run_scan(session, job, not_null(erase), limit)
     if job.action == TriageAction.CANCEL and job.agent_id is not None:
         return _run_scan(session, job, _cancel_for_removal, limit)
-    if job_from_row(job).awaits_canary:
+    if job.canary_id is not None and job.resumed_at is None:
         changes = check_canary(session, job)
         # An operator may have chosen to continue in the meantime.
         _update_job(session, job_id, triage_job.c.resumed_at.is_(None), **changes)

@@ -18,11 +18,11 @@ from restante.accounts.agents import change_agent
 from restante.accounts.clients import Client, ClientStatus, lock_live_client
 from restante.accounts.operators import (
     MAX_EMAIL_LENGTH,
+    OPERATORS,
     Administrator,
     Operator,
     OperatorStatus,
     lookup_operator,
-    operator_from_row,
     select_operators,
 )
 from restante.accounts.projects import load_projects
@@ -136,7 +136,7 @@ def _load_answerers(session: Session, agent_id: bytes) -> dict[str, Operator]:
         .join(answerer, answerer.c.operator_id == operator.c.operator_id)
         .where(answerer.c.agent_id == agent_id)
     )
-    return {row.email: operator_from_row(row) for row in rows}
+    return {row.email: OPERATORS.build(row) for row in rows}
 
 
 def check_emails(

@@ -11,7 +11,7 @@ import orjson
 from sqlalchemy import Select, and_, func, or_, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, ClientStatus, client_from_row, select_clients
+from restante.accounts.clients import CLIENTS, Client, ClientStatus, select_clients
 from restante.accounts.operators import Operator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry
@@ -72,7 +72,7 @@ def list_inboxes(session: Session, person: Operator) -> list[Client]:
         .join(answerer, answerer.c.agent_id == principal.c.principal_id)
         .where(answerer.c.operator_id == person.id, principal.c.status != ClientStatus.REMOVED)
     )
-    return sorted(map(client_from_row, found), key=lambda agent: agent.name)
+    return sorted(map(CLIENTS.build, found), key=lambda agent: agent.name)
 
 
 def count_open(session: Session, person: Operator) -> int:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, ClientStatus, client_from_row, find_client
+from restante.accounts.clients import CLIENTS, Client, ClientStatus, find_client
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.context import context
@@ -91,7 +91,7 @@ def list_nearly_full_inboxes(
         rows = session.connection().execute(
             query.add_columns(DEPTH.unsettled, limit.label("limit")).limit(MAX_NEARLY_FULL)
         )
-        found += [NearlyFullInbox(client_from_row(row), row.unsettled, row.limit) for row in rows]
+        found += [NearlyFullInbox(CLIENTS.build(row), row.unsettled, row.limit) for row in rows]
     found.sort(key=lambda item: (-item.unsettled / item.limit, item.agent.name))
     return found[:MAX_NEARLY_FULL]
 

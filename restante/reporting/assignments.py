@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Any
 
-from sqlalchemy import ColumnElement, func, literal, select
+from sqlalchemy import ColumnElement, Row, func, literal, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import load_projects
+from restante.accounts.projects import load_project_slugs
 from restante.coordination.assignments import AssignmentState
 from restante.coordination.routing import list_decisions
 from restante.errors import NotFound
@@ -22,6 +22,7 @@ from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import RowLoader, as_public_id, fetch_one
 from restante.storage.pagination import Page
 from restante.storage.tables.coordination import assignment, assignment_event
 
@@ -34,16 +35,6 @@ STATE_ORDER = (
     AssignmentState.EXPIRED,
 )
 """The list order: assignments that need an operator, then running ones, then ended ones."""
-
-
-class AssignmentSummaryRow(Protocol):
-    """A listed assignment. The columns in `_COPIED_COLUMNS` are read by name."""
-
-    assignment_id: bytes
-    project_id: bytes
-    state: str
-    agent_id: bytes | None
-    event_id: bytes | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,6 +56,16 @@ class AssignmentSummary:
     failed: int
     max_candidates: int
     unread_ms: int | None
+
+
+_SUMMARIES = RowLoader(
+    AssignmentSummary,
+    assignment,
+    assignment_id=as_public_id(assignment.c.assignment_id, Prefix.ASSIGNMENT),
+    agent_id=as_public_id(assignment.c.agent_id, Prefix.AGENT),
+    event_id=as_public_id(assignment.c.event_id, Prefix.EVENT),
+)
+_SELECT = _SUMMARIES.select(assignment.c.assignment_id.label("id"), assignment.c.project_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,9 +105,9 @@ def list_assignments(
     if (position := pagination.decode(session, list_key, token)) is not None:
         states = states[states.index(AssignmentState(position[0])) :]
         before = bytes.fromhex(position[1])
-    rows: list[AssignmentSummaryRow] = []
+    rows: list[Row[Any]] = []
     for current_state in states:
-        query = select(*_SUMMARY_COLUMNS).where(
+        query = _SELECT.where(
             assignment.c.tenant_id == administrator.tenant_id, assignment.c.state == current_state
         )
         if agent_id is not None:
@@ -118,11 +119,9 @@ def list_assignments(
         rows += session.connection().execute(query)
         if len(rows) > limit:
             break
-    page = pagination.paginate(
-        session, list_key, rows, limit, lambda row: [row.state, row.assignment_id]
-    )
-    slugs = _slugs(session, administrator.tenant_id)
-    return page.map(lambda row: _build_summary(row, slugs))
+    page = pagination.paginate(session, list_key, rows, limit, lambda row: [row.state, row.id])
+    slugs = load_project_slugs(session, administrator.tenant_id)
+    return page.map(lambda row: _SUMMARIES.build(row, project=slugs[row.project_id]))
 
 
 def count_unroutable(session: Session, administrator: Administrator) -> int:
@@ -155,16 +154,18 @@ def read_assignment(
 ) -> AssignmentDetail:
     """Return one of the tenant's assignments, or raise NotFound."""
     administrator.require(Permission.EVENTS_READ)
-    row = _find(session, administrator, assignment_id)
+    query = _SELECT.where(assignment.c.tenant_id == administrator.tenant_id)
+    row = fetch_one(session, query.where(assignment.c.assignment_id == assignment_id))
+    slugs = load_project_slugs(session, administrator.tenant_id)
     event_rows = session.connection().execute(
         select(assignment_event.c.event_id, assignment_event.c.agent_id)
-        .where(assignment_event.c.assignment_id == row.assignment_id)
+        .where(assignment_event.c.assignment_id == row.id)
         .order_by(assignment_event.c.event_id)
     )
     now = database_now(session)
     return AssignmentDetail(
-        _build_summary(row, _slugs(session, administrator.tenant_id)),
-        list_decisions(session, row.assignment_id),
+        _SUMMARIES.build(row, project=slugs[row.project_id]),
+        list_decisions(session, row.id),
         [
             AssignmentEvent(
                 encode_id(Prefix.EVENT, event_row.event_id),
@@ -176,46 +177,9 @@ def read_assignment(
     )
 
 
-def _find(session: Session, administrator: Administrator, assignment_id: bytes | None) -> Any:
-    query = select(*_SUMMARY_COLUMNS, assignment.c.report, assignment.c.envelope).where(
-        assignment.c.tenant_id == administrator.tenant_id,
-        assignment.c.assignment_id == assignment_id,
-    )
-    row = session.connection().execute(query).first()
-    if row is None:
-        raise NotFound
-    return row
-
-
-def _slugs(session: Session, tenant_id: bytes) -> dict[bytes, str]:
-    return {project.id: slug for slug, project in load_projects(session, tenant_id).items()}
-
-
-def _build_summary(row: AssignmentSummaryRow, slugs: dict[bytes, str]) -> AssignmentSummary:
-    return AssignmentSummary(
-        assignment_id=encode_id(Prefix.ASSIGNMENT, row.assignment_id),
-        project=slugs[row.project_id],
-        state=AssignmentState(row.state),
-        agent_id=row.agent_id and encode_id(Prefix.AGENT, row.agent_id),  # type: ignore[arg-type]  # ids are never empty
-        event_id=row.event_id and encode_id(Prefix.EVENT, row.event_id),  # type: ignore[arg-type]  # ids are never empty
-        **{name: getattr(row, name) for name in _COPIED_COLUMNS},
-    )
-
-
 def _status(session: Session, event_id: bytes, now: datetime) -> Status | None:
     try:
         found = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
     except NotFound:
         return None
     return STATUS_BY_STATE[effective_state(found.row, now)]
-
-
-_COPIED_COLUMNS = (
-    *("policy", "capability", "created_by", "created_at", "deadline_at", "ended_at"),
-    *("reason", "failed", "max_candidates", "unread_ms"),
-)
-_SUMMARY_COLUMNS = (
-    *(assignment.c[name] for name in ("assignment_id", "project_id", "state")),
-    *(assignment.c[name] for name in ("agent_id", "event_id", *_COPIED_COLUMNS)),
-)
-"""The columns to load. The payload and the result are left out because they are large."""

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from datetime import datetime
 
 import orjson
-from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -19,6 +18,7 @@ from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page
 from restante.storage.tables.inbox import unread_escalation
 
@@ -44,6 +44,9 @@ class Escalation:
     def recipient(self) -> str:
         """The `agt_…` id of the event's recipient."""
         return encode_id(Prefix.AGENT, self.recipient_id)
+
+
+_ESCALATIONS = RowLoader(Escalation, unread_escalation)
 
 
 def list_unread(
@@ -76,7 +79,7 @@ def list_escalations(
     Pass `before` to return only events older than this event id. Pass `for_operators` to exclude
     escalations that were sent to an agent.
     """
-    query = select(unread_escalation).where(unread_escalation.c.tenant_id == tenant_id)
+    query = _ESCALATIONS.select().where(unread_escalation.c.tenant_id == tenant_id)
     if before is not None:
         query = query.where(unread_escalation.c.event_id < before)
     if for_operators:
@@ -89,15 +92,7 @@ def list_escalations(
             found = find_event(session, row.event_id, without=CONTENT_COLUMNS)
         except NotFound:
             continue
-        escalations.append(
-            Escalation(
-                event_id=row.event_id,
-                recipient_id=row.recipient_id,
-                project_id=row.project_id,
-                created_at=row.created_at,
-                escalated_to=row.escalated_to,
-                status=STATUS_BY_STATE[effective_state(found.row, now)],
-                type=orjson.loads(found.row.envelope)["type"],
-            )
-        )
+        status = STATUS_BY_STATE[effective_state(found.row, now)]
+        event_type = orjson.loads(found.row.envelope)["type"]
+        escalations.append(_ESCALATIONS.build(row, status=status, type=event_type))
     return escalations

@@ -11,12 +11,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Any
 
 from sqlalchemy import (
     ColumnElement,
     FromClause,
     Integer,
+    Row,
     Select,
     and_,
     bindparam,
@@ -33,14 +34,12 @@ from sqlalchemy import (
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import (
+    CLIENTS,
     NAME_INDEX_HINT,
     STATUS_INDEX_HINT,
     Client,
-    ClientRow,
     ClientStatus,
-    client_from_row,
     read_client,
-    select_clients,
 )
 from restante.accounts.grants import ALL_PROJECTS, load_grants_by_principal
 from restante.accounts.operators import Administrator
@@ -72,12 +71,6 @@ ONLINE_WINDOW = timedelta(seconds=90)
 
 The API's reachability waits longer, because it also decides where work is routed.
 """
-
-
-class ListedInboxRow(ClientRow, Protocol):
-    """An agent in the list of inboxes. `place` is the value that the list is sorted by."""
-
-    place: datetime | int | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -313,7 +306,7 @@ class InboxFilter:
         for table in (inbox_depth, presence):
             if table is not joined:
                 source = source.outerjoin(table, _join_condition(table))
-        query = select(*select_clients().selected_columns).select_from(source)
+        query = select(*CLIENTS.columns).select_from(source)
         query = query.where(
             principal.c.tenant_id == self.tenant_id,
             principal.c.kind == PrincipalKind.AGENT.value,
@@ -447,7 +440,7 @@ def list_inboxes(
         name_part=name_part,
         project=project,
     )
-    rows: list[ListedInboxRow] = []
+    rows: list[Row[Any]] = []
     column = _SORT_COLUMNS.get(sort_by)
     if column is not None and (position is None or position[0] is not None):
         descending = (sort_by is not InboxSort.OLDEST) is not reverse
@@ -461,8 +454,8 @@ def list_inboxes(
             session, inbox_filter, column, position, limit + 1 - len(rows), descending=descending
         )
     page, next_token = pagination.paginate(session, list_key, rows, limit, _token_position)
-    sampled = load_fresh_depths(session, tenant_id, [row.principal_id for row in page], now)
-    overviews = [load_inbox_overview(session, client_from_row(row), now, sampled) for row in page]
+    sampled = load_fresh_depths(session, tenant_id, [row.id for row in page], now)
+    overviews = [load_inbox_overview(session, CLIENTS.build(row), now, sampled) for row in page]
     return InboxOverviewPage(overviews, next_token, latest_slot(session, tenant_id))
 
 
@@ -485,7 +478,7 @@ def _load_with_value(
     limit: int,
     *,
     descending: bool,
-) -> Sequence[ListedInboxRow]:
+) -> Sequence[Row[Any]]:
     """Return the next agents that have a value in the sort column. Ties are sorted by id."""
     query, id_ = inbox_filter.select_by_index(column), column.table.c.recipient_id
     query = query.add_columns(column.label("place")).where(_has_value(column))
@@ -508,7 +501,7 @@ def _load_without_value(
     limit: int,
     *,
     descending: bool,
-) -> Sequence[ListedInboxRow]:
+) -> Sequence[Row[Any]]:
     """Return the next agents that have no value in the sort column, by name."""
     name = principal.c.name
     query = inbox_filter.select_agents().add_columns(null().label("place"))
@@ -534,9 +527,9 @@ def _all_have_value(category: InboxCategory | None, sort_by: InboxSort) -> bool:
     )
 
 
-def _token_position(row: ListedInboxRow) -> list[Any]:
+def _token_position(row: Row[Any]) -> list[Any]:
     """Return a row's position for a page token: its sort value and id, or None and its name."""
-    return [None, row.name] if row.place is None else [row.place, row.principal_id]
+    return [None, row.name] if row.place is None else [row.place, row.id]
 
 
 _SORT_COLUMNS: dict[InboxSort, ColumnElement[Any]] = {

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 
-from sqlalchemy import Select, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import load_projects
+from restante.accounts.projects import load_project_slugs, load_projects
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
@@ -19,6 +18,7 @@ from restante.audit.entries import Action, AuditEntry
 from restante.errors import NotFound
 from restante.inbox.publishing.publication import hash_key
 from restante.permissions.roles import Permission
+from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.coordination import memory_entry
 
@@ -34,6 +34,15 @@ class MemoryKeyInfo:
     updated_at: datetime
     deleted: bool
     writer: str
+
+
+_KEYS = RowLoader(
+    MemoryKeyInfo,
+    memory_entry,
+    key=memory_entry.c.entry_key,
+    version=memory_entry.c.revision,
+    deleted=memory_entry.c.deleted_at.is_not(None),
+)
 
 
 def list_memory(
@@ -55,11 +64,11 @@ def list_memory(
     """
     administrator.require(Permission.EVENTS_READ)
     list_key = ("memory", agent.public_id, project or "", key or "")
-    slugs = {
-        item.id: slug for slug, item in load_projects(session, administrator.tenant_id).items()
-    }
+    slugs = load_project_slugs(session, administrator.tenant_id)
     project_ids = [id_ for id_, slug in slugs.items() if project in (None, slug)]
-    query = _select_entries(agent).where(memory_entry.c.project_id.in_(sorted(project_ids)))
+    query = _KEYS.select(memory_entry.c.project_id).where(
+        memory_entry.c.agent_id == agent.id, memory_entry.c.project_id.in_(sorted(project_ids))
+    )
     if key is not None:
         query = query.where(memory_entry.c.key_hash == hash_key(key))
     page = fetch_page(
@@ -71,17 +80,7 @@ def list_memory(
         token=token,
         descending=True,
     )
-    return page.map(
-        lambda row: MemoryKeyInfo(
-            slugs[row.project_id],
-            row.entry_key,
-            row.revision,
-            row.value_bytes,
-            row.updated_at,
-            row.deleted_at is not None,
-            row.writer,
-        )
-    )
+    return page.map(lambda row: _KEYS.build(row, project=slugs[row.project_id]))
 
 
 def read_value(
@@ -115,15 +114,3 @@ def read_value(
     )
     record(session, entry)
     return RedactedJson(value, load_redacted_paths(session, administrator))
-
-
-def _select_entries(agent: Client) -> Select[Any]:
-    return select(
-        memory_entry.c.project_id,
-        memory_entry.c.entry_key,
-        memory_entry.c.revision,
-        memory_entry.c.value_bytes,
-        memory_entry.c.updated_at,
-        memory_entry.c.deleted_at,
-        memory_entry.c.writer,
-    ).where(memory_entry.c.agent_id == agent.id)

@@ -5,35 +5,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Protocol
+from typing import Any
 
-from sqlalchemy import func, null, or_, select
+from sqlalchemy import Row, Select, func, null, or_, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
-from restante.coordination.rooms import Room
-from restante.errors import NotFound
+from restante.coordination.rooms import ROOMS, Room
 from restante.permissions.roles import Permission
 from restante.reporting.content_access import grant_access, has_access
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import fetch_one
 from restante.storage.numbering import Numbering
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.coordination import room, room_member, room_post
-
-
-class RoomRow(Protocol):
-    """A stored room."""
-
-    room_id: bytes
-    project_id: bytes
-    name: str
-    created_by: str
-    created_at: datetime
-    last_number: int
-    skips: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +56,7 @@ def list_rooms(
     """Return a page of the tenant's rooms, newest first."""
     administrator.require(Permission.EVENTS_READ)
     list_key = ("rooms", administrator.tenant_id.hex())
-    query = select(room).where(room.c.tenant_id == administrator.tenant_id)
+    query = _select_rooms(administrator)
     page = fetch_page(
         session, query, list_key, by=room.c.room_id, limit=limit, token=token, descending=True
     )
@@ -80,12 +68,7 @@ def read_room(
 ) -> RoomOverview:
     """Return one of the tenant's rooms, or raise NotFound."""
     administrator.require(Permission.EVENTS_READ)
-    query = select(room).where(
-        room.c.tenant_id == administrator.tenant_id, room.c.room_id == room_id
-    )
-    row = session.connection().execute(query).first()
-    if row is None:
-        raise NotFound
+    row = fetch_one(session, _select_rooms(administrator).where(room.c.room_id == room_id))
     return _build_overviews(session, administrator.tenant_id, [row])[0]
 
 
@@ -134,12 +117,17 @@ _POST_PATH = ("content",)
 """Redaction rules apply to the event payload, which has the post under `content`."""
 
 
+def _select_rooms(administrator: Administrator) -> Select[Any]:
+    query = ROOMS.select(room.c.project_id, room.c.skips)
+    return query.where(room.c.tenant_id == administrator.tenant_id)
+
+
 def _build_overviews(
-    session: Session, tenant_id: bytes, rows: Sequence[RoomRow]
+    session: Session, tenant_id: bytes, rows: Sequence[Row[Any]]
 ) -> list[RoomOverview]:
     if not rows:
         return []
-    ids = [row.room_id for row in rows]
+    ids = [row.id for row in rows]
     projects = {project.id: project for project in load_projects(session, tenant_id).values()}
     connection = session.connection()
     members = connection.execute(
@@ -148,7 +136,7 @@ def _build_overviews(
         .group_by(room_member.c.room_id)
     )
     counts = {result.room_id: result.members for result in members}
-    posts = {row.room_id: Numbering(row.last_number, row.skips) for row in rows}
+    posts = {row.id: Numbering(row.last_number, row.skips) for row in rows}
     is_latest = (
         (room_post.c.room_id == room_id) & (room_post.c.number == numbering.rewind(0))
         for room_id, numbering in posts.items()
@@ -159,17 +147,10 @@ def _build_overviews(
     posted = {result.room_id: result.created_at for result in latest}
     return [
         RoomOverview(
-            Room(
-                row.room_id,
-                projects[row.project_id],
-                row.name,
-                row.created_by,
-                row.created_at,
-                row.last_number,
-            ),
-            counts.get(row.room_id, 0),
-            posted.get(row.room_id),
-            posts[row.room_id],
+            ROOMS.build(row, project=projects[row.project_id]),
+            counts.get(row.id, 0),
+            posted.get(row.id),
+            posts[row.id],
         )
         for row in rows
     ]

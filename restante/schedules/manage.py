@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import ColumnElement, Row, Select, delete, insert, select, update
+from sqlalchemy import ColumnElement, Select, delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, find_client
@@ -35,6 +35,7 @@ from restante.schedules.cron import Recurrence, parse_recurrence
 from restante.schedules.template import dump_template, load_template
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.loading import RowLoader, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import project
 from restante.storage.tables.schedules import schedule
@@ -88,6 +89,9 @@ class Schedule:
         if self.next_at is None:
             return []
         return Recurrence(self.cron, self.timezone).list_from(self.next_at, count)
+
+
+_SCHEDULES = RowLoader(Schedule, schedule, coalesce=schedule.c.coalesces, project=project.c.slug)
 
 
 def create_schedule(
@@ -144,19 +148,15 @@ def create_schedule(
 def get_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
     """Return a schedule. Raises NotFound if the caller may not see it."""
     query = _select_schedules(session, caller).where(schedule.c.schedule_id == schedule_id)
-    row = session.connection().execute(query).first()
-    if row is None:
+    if (found := _SCHEDULES.first(session, query)) is None:
         raise NotFound(_NOT_VISIBLE if isinstance(caller, Principal) else None)
-    return _build_schedule(row)
+    return found
 
 
 def load_publication(session: Session, found: Schedule) -> Publication:
     """Return the publication of a schedule from `get_schedule`. The payload is not redacted."""
     query = select(schedule.c.event_type, schedule.c.event_fields, schedule.c.payload)
-    row = session.connection().execute(query.where(schedule.c.schedule_id == found.id)).first()
-    if row is None:
-        raise NotFound
-    return load_template(row)
+    return load_template(fetch_one(session, query.where(schedule.c.schedule_id == found.id)))
 
 
 def list_schedules(
@@ -167,7 +167,7 @@ def list_schedules(
     list_key = ("schedules", reader)
     query = _select_schedules(session, caller)
     page = fetch_page(session, query, list_key, by=schedule.c.schedule_id, limit=limit, token=token)
-    return page.map(_build_schedule)
+    return page.map(_SCHEDULES.build)
 
 
 def list_self_paused(session: Session, caller: Caller, *, limit: int) -> list[Schedule]:
@@ -175,8 +175,7 @@ def list_self_paused(session: Session, caller: Caller, *, limit: int) -> list[Sc
     query = _select_schedules(session, caller).where(
         schedule.c.next_at.is_(None), schedule.c.paused_reason.is_not(None)
     )
-    rows = session.connection().execute(query.order_by(schedule.c.schedule_id).limit(limit))
-    return list(map(_build_schedule, rows))
+    return _SCHEDULES.all(session, query.order_by(schedule.c.schedule_id).limit(limit))
 
 
 def pause_schedule(
@@ -268,11 +267,8 @@ def _set_next_at(session: Session, found: Schedule, next_at: datetime | None) ->
 
 
 def _select_schedules(session: Session, caller: Caller) -> Select[Any]:
-    return (
-        select(*_SUMMARY_COLUMNS, project.c.slug)
-        .join_from(schedule, project, project.c.project_id == schedule.c.project_id)
-        .where(_build_access_condition(session, caller))
-    )
+    query = _SCHEDULES.select().join(project, project.c.project_id == schedule.c.project_id)
+    return query.where(_build_access_condition(session, caller))
 
 
 def _build_access_condition(session: Session, caller: Caller) -> ColumnElement[bool]:
@@ -287,24 +283,3 @@ def _build_access_condition(session: Session, caller: Caller) -> ColumnElement[b
     )
     left_out = set(list_publishable_projects(session, caller)) - {p.slug for p in in_token}
     return is_own & project.c.slug.not_in(sorted(left_out))
-
-
-def _build_schedule(row: Row[Any]) -> Schedule:
-    return Schedule(
-        id=row.schedule_id,
-        name=row.name,
-        cron=row.cron,
-        timezone=row.timezone,
-        coalesce=row.coalesces,
-        project=row.slug,
-        event_type=row.event_type,
-        created_by=row.created_by,
-        created_at=row.created_at,
-        next_at=row.next_at,
-        last_published_at=row.last_published_at,
-        paused_reason=row.paused_reason,
-        delayed_reason=row.delayed_reason,
-    )
-
-
-_SUMMARY_COLUMNS = [c for c in schedule.c if c.name not in ("event_fields", "payload")]

@@ -6,13 +6,13 @@ disabled or removed.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass
 from datetime import datetime
-from typing import Any, TypedDict, Unpack
+from typing import Any
 
 import orjson
-from sqlalchemy import ColumnElement, Row, delete, insert, select, update
+from sqlalchemy import ColumnElement, delete, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -46,6 +46,7 @@ from restante.sources.secrets import (
 from restante.sources.type_filter import check_patterns
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.loading import RowLoader, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import project as project_table
 from restante.storage.tables.sources import source
@@ -86,6 +87,16 @@ class Source:
     def build_url(self, public_url: str) -> str:
         """Return the URL to give to the provider, given the server's public URL."""
         return f"{public_url.rstrip('/')}/in/{self.public_id}"
+
+
+_SOURCES = RowLoader(Source, source, project=project_table.c.slug)
+_SELECT = _SOURCES.select().join(project_table, project_table.c.project_id == source.c.project_id)
+
+_OPTIONAL_SETTINGS: Mapping[str, Callable[[Any], Any]] = {
+    "types": lambda patterns: orjson.dumps(check_patterns(patterns)).decode(),
+    "ordering_key_pointer": check_pointer,
+}
+"""The rule of each setting that can be None. It returns the column's value or raises ValidationFailed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,16 +143,6 @@ class SourceDetails(Source):
         return ignored.last_at >= self.updated_at and not has_accepted
 
 
-class SourceChanges(TypedDict, total=False):
-    """The settings that `update_source` can change. None clears a setting."""
-
-    name: str
-    project: str
-    recipients: Sequence[str]
-    types: Sequence[str] | None
-    ordering_key_pointer: str | None
-
-
 def create_source(
     session: Session,
     admin: Administrator,
@@ -152,12 +153,12 @@ def create_source(
     recipients: Sequence[str],
     scheme: Scheme,
     secret: str | None,
-    types: Sequence[str] | None = None,
-    ordering_key_pointer: str | None = None,
+    **settings: Any,
 ) -> SourceDetails:
     """Create a source. `recipients` are agent names or public ids.
 
     `secret` can be None, because Stripe issues its secret only after it has been given the URL.
+    `settings` are any of `_OPTIONAL_SETTINGS`.
 
     Raises:
         ValidationFailed: A field is invalid, the name is taken or the project does not exist.
@@ -168,13 +169,7 @@ def create_source(
     if secret is not None:
         check_secret(scheme, secret)
     source_id, now = new_id(), database_now(session)
-    settings = SourceChanges(
-        name=name,
-        project=project,
-        recipients=recipients,
-        types=types,
-        ordering_key_pointer=ordering_key_pointer,
-    )
+    settings |= {"name": name, "project": project, "recipients": recipients}
     lock_tenant(session, admin.tenant_id)
     values = _build_values(session, admin.tenant_id, source_id, settings)
     reserve_object(session, admin.tenant_id, Quota.SOURCES)
@@ -201,7 +196,7 @@ def update_source(
     *,
     secret: str | None = None,
     revoke_old_secrets: bool = False,
-    **changes: Unpack[SourceChanges],
+    **changes: Any,
 ) -> SourceDetails:
     """Change the given settings of a source.
 
@@ -212,7 +207,8 @@ def update_source(
         public_id: The source.
         secret: A new secret. The current one stays valid for 24 hours.
         revoke_old_secrets: Whether replaced secrets stop working at once.
-        **changes: The new settings.
+        **changes: Any of `name`, `project`, `recipients` and `_OPTIONAL_SETTINGS`. None clears an
+            optional setting.
 
     Raises:
         NotFound: The tenant has no such source.
@@ -260,10 +256,8 @@ def get_source(
     admin.require(Permission.SOURCES_READ)
     if locked:
         _lock_source(session, admin, public_id)
-    rows = session.connection().execute(_SELECT.where(*_identify(admin, public_id))).all()
-    if not rows:
-        raise NotFound
-    return _load_details(session, rows)[0]
+    found = _SOURCES.one(session, _SELECT.where(*_identify(admin, public_id)))
+    return _load_details(session, [found])[0]
 
 
 def find_source_by_name(session: Session, admin: Administrator, name: str) -> SourceDetails | None:
@@ -271,8 +265,8 @@ def find_source_by_name(session: Session, admin: Administrator, name: str) -> So
     admin.require(Permission.SOURCES_READ)
     query = _SELECT.where(source.c.tenant_id == admin.tenant_id, source.c.name == name)
     # Compare again, because utf8mb4_bin ignores trailing spaces.
-    rows = [row for row in session.connection().execute(query) if row.name == name]
-    return _load_details(session, rows)[0] if rows else None
+    found = [each for each in _SOURCES.all(session, query) if each.name == name]
+    return _load_details(session, found)[0] if found else None
 
 
 def list_sources(
@@ -283,26 +277,16 @@ def list_sources(
     list_key = ("sources", admin.tenant_id.hex())
     query = _SELECT.where(source.c.tenant_id == admin.tenant_id)
     page = fetch_page(session, query, list_key, by=source.c.name, limit=limit, token=token)
-    return Page(_load_details(session, page.items), page.next_token)
-
-
-def load_source(session: Session, source_id: bytes) -> Source:
-    """Return a source of any tenant, without a permission check. Raises NotFound."""
-    row = session.connection().execute(_SELECT.where(source.c.source_id == source_id)).first()
-    if row is None:
-        raise NotFound
-    return Source(**_read_row(row))
+    return Page(_load_details(session, page.map(_SOURCES.build).items), page.next_token)
 
 
 def load_receiving_source(session: Session, source_id: bytes) -> Source:
     """Return the source that a delivery is addressed to. Raises NotFound or TenantSuspended."""
     query = _SELECT.add_columns(not_suspended(source).label("may_receive"))
-    row = session.connection().execute(query.where(source.c.source_id == source_id)).first()
-    if row is None:
-        raise NotFound
+    row = fetch_one(session, query.where(source.c.source_id == source_id))
     if not row.may_receive:
         raise TenantSuspended
-    return Source(**_read_row(row))
+    return _SOURCES.build(row)
 
 
 def describe_refused_recipients(error: RecipientRefused) -> str:
@@ -328,26 +312,25 @@ def _identify(admin: Administrator, public_id: str) -> tuple[ColumnElement[bool]
 
 
 def _lock_source(session: Session, admin: Administrator, public_id: str) -> Source:
-    query = select(source.c.source_id).where(*_identify(admin, public_id)).with_for_update()
-    source_id = session.connection().scalar(query)
-    if source_id is None:
-        raise NotFound
-    return load_source(session, source_id)
+    is_source = _identify(admin, public_id)
+    fetch_one(session, select(source.c.source_id).where(*is_source).with_for_update())
+    return _SOURCES.one(session, _SELECT.where(*is_source))
 
 
 def _build_values(
-    session: Session, tenant_id: bytes, source_id: bytes, settings: SourceChanges
+    session: Session, tenant_id: bytes, source_id: bytes, settings: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Validate settings and return their column values. A project comes with its recipients."""
+    if unknown := settings.keys() - {"name", "project", "recipients", *_OPTIONAL_SETTINGS}:
+        raise TypeError(
+            f"A source has no setting {min(unknown)}. Add its rule to _OPTIONAL_SETTINGS."
+        )
     values: dict[str, Any] = {}
     if "name" in settings:
         values["name"] = _check_unique_name(session, tenant_id, source_id, settings["name"])
-    if "types" in settings:
-        types = settings["types"]
-        values["types"] = None if types is None else orjson.dumps(check_patterns(types)).decode()
-    if "ordering_key_pointer" in settings:
-        pointer = settings["ordering_key_pointer"]
-        values["ordering_key_pointer"] = None if pointer is None else check_pointer(pointer)
+    for name, check in _OPTIONAL_SETTINGS.items():
+        if name in settings:
+            values[name] = None if settings[name] is None else check(settings[name])
     if "project" in settings:
         slug = settings["project"]
         if (project := load_projects(session, tenant_id).get(slug)) is None:
@@ -383,34 +366,19 @@ def _resolve_recipients(
     return [encode_id(Prefix.AGENT, raw) for raw in dict.fromkeys(agent_ids.values())]
 
 
-def _load_details(session: Session, rows: Sequence[Row[Any]]) -> list[SourceDetails]:
-    source_ids = [row.source_id for row in rows]
+def _load_details(session: Session, sources: Sequence[Source]) -> list[SourceDetails]:
+    source_ids = [found.id for found in sources]
     totals = counts.load_counts(session, source_ids)
     expiries = load_old_secret_expiries(session, source_ids, database_now(session))
     return [
         SourceDetails(
-            **_read_row(row),
-            counts=totals[row.source_id],
-            has_secret=row.source_id in expiries,
-            old_secret_expires_at=expiries.get(row.source_id),
+            **asdict(found),
+            counts=totals[found.id],
+            has_secret=found.id in expiries,
+            old_secret_expires_at=expiries.get(found.id),
         )
-        for row in rows
+        for found in sources
     ]
-
-
-def _read_row(row: Row[Any]) -> dict[str, Any]:
-    return {
-        "id": row.source_id,
-        "tenant_id": row.tenant_id,
-        "name": row.name,
-        "project": row.slug,
-        "recipients": tuple(orjson.loads(row.recipients)),
-        "scheme": Scheme(row.scheme),
-        "types": None if row.types is None else tuple(orjson.loads(row.types)),
-        "ordering_key_pointer": row.ordering_key_pointer,
-        "created_at": row.created_at,
-        "updated_at": row.updated_at,
-    }
 
 
 def _audit(
@@ -419,8 +387,3 @@ def _audit(
     record(
         session, AuditEntry(admin.tenant_id, admin.audit, action, target.public_id, reason=reason)
     )
-
-
-_SELECT = select(source, project_table.c.slug).join(
-    project_table, project_table.c.project_id == source.c.project_id
-)

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 from sqlalchemy import (
     BigInteger,
     DateTime,
+    Dialect,
     Integer,
     LargeBinary,
     MetaData,
     String,
+    TypeDecorator,
 )
 from sqlalchemy.dialects import mysql
-from sqlalchemy.types import BINARY, TypeEngine
+from sqlalchemy.types import BINARY, NullType, TypeEngine
 
 T = TypeVar("T")
 
@@ -60,6 +63,24 @@ def ascii_text(length: int) -> TypeEngine[str]:
     return String(length).with_variant(
         mysql.VARCHAR(length, charset="ascii", collation="ascii_bin"), "mysql", "mariadb"
     )
+
+
+class ConvertedType(TypeDecorator[Any]):
+    """The type of a selected column whose values pass through `convert`. NULL becomes `if_null`.
+
+    It is for queries only. See `restante.storage.loading`.
+    """
+
+    impl = NullType
+    cache_ok = True
+
+    def __init__(self, convert: Callable[[Any], Any], if_null: Any) -> None:
+        super().__init__()
+        self.convert, self.if_null = convert, if_null
+
+    def process_result_value(self, value: Any, dialect: Dialect) -> Any:
+        """Convert a value from the driver."""
+        return self.if_null if value is None else self.convert(value)
 
 
 def not_null(value: T | None) -> T:

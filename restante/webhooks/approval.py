@@ -24,19 +24,19 @@ from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcom
 from restante.errors import CallbackConflict, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.webhooks import callback
 from restante.webhooks.callbacks import (
+    CALLBACKS,
     Callback,
     CallbackMode,
     CallbackTransition,
     NetworkCause,
     Status,
     VerifiedEndpoint,
-    callback_from_row,
     find_callback,
     lock_callback,
+    select_callbacks,
 )
 from restante.webhooks.challenge import HOST_LIMIT_WINDOW, Challenge, ChallengeFailure
 from restante.webhooks.registration import RESET_COLUMNS, UNSCHEDULED_COLUMNS, prepare_suspension
@@ -291,18 +291,13 @@ def _check_no_overlap(session: Session, hook: Callback) -> None:
     """Raise CallbackConflict if another active callback delivers any of the same projects."""
     if hook.mode is not CallbackMode.DELIVER:
         return
-    rows = session.connection().execute(
-        select(callback, principal.c.name)
-        .join(principal, principal.c.principal_id == callback.c.agent_id)
-        .where(
-            callback.c.agent_id == hook.agent_id,
-            callback.c.status == Status.ACTIVE.value,
-            callback.c.mode == CallbackMode.DELIVER.value,
-            callback.c.callback_id != hook.id,
-        )
+    others = select_callbacks().where(
+        callback.c.agent_id == hook.agent_id,
+        callback.c.status == Status.ACTIVE.value,
+        callback.c.mode == CallbackMode.DELIVER.value,
+        callback.c.callback_id != hook.id,
     )
-    for row in rows:
-        other = callback_from_row(row)
+    for other in CALLBACKS.all(session, others):
         if (
             other.projects is None
             or hook.projects is None
@@ -311,5 +306,5 @@ def _check_no_overlap(session: Session, hook: Callback) -> None:
             raise CallbackConflict(
                 f"The active webhook {other.public_id} already delivers this agent's events for "
                 "one of these projects. Suspend or reject that webhook first.",
-                callback_id=encode_id(Prefix.CALLBACK, other.id),
+                callback_id=other.public_id,
             )

@@ -10,13 +10,13 @@ network. `restante.webhooks.diagnostics` has the details that a tenant admin may
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import false, insert, select, update
+from sqlalchemy import Row, false, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -31,7 +31,8 @@ from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission, role_allows
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.ids import Prefix, new_id
+from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.webhooks import callback, callback_attempt
 from restante.webhooks.callbacks import Callback, NetworkCause, Status, find_callback
@@ -51,7 +52,7 @@ from restante.webhooks.scheduler import IDLE_DELAY, CallbackLease
 
 RELEASE_DELAY = timedelta(seconds=1)
 """The delay of a release. Repeated releases without a delay would quarantine a harmless event."""
-ATTEMPT_COLUMNS = tuple(column for column in callback_attempt.c if column.name != "request_headers")
+
 _STORED_HEADERS = frozenset({"Content-Type", "Signature-Input", "webhook-id", "webhook-timestamp"})
 """The other headers are signatures, or derive from content that can be redacted or erased."""
 
@@ -64,21 +65,6 @@ class CallbackHealthRow(Protocol):
     failing_since: datetime | None
     rejections: int
     lease_generation: int
-
-
-class DeliveryAttemptRow(Protocol):
-    """A stored delivery attempt."""
-
-    attempt_id: bytes
-    at: datetime
-    event_id: bytes | None
-    outcome: str
-    status: int | None
-    duration_ms: int
-    attempt: int
-    next_at: datetime | None
-    is_test: bool
-    cause: str | None
 
 
 def record_attempt(
@@ -302,6 +288,14 @@ class DeliveryAttempt:
         return self.outcome.is_success
 
 
+ATTEMPTS = RowLoader(
+    DeliveryAttempt,
+    callback_attempt,
+    attempt_id=as_public_id(callback_attempt.c.attempt_id, Prefix.ATTEMPT),
+    event_id=as_public_id(callback_attempt.c.event_id, Prefix.EVENT),
+)
+
+
 def list_attempts(
     session: Session,
     admin: Administrator,
@@ -341,14 +335,14 @@ def _load_page(
     with_cause: bool = False,
 ) -> Page[DeliveryAttempt]:
     list_key = ("attempts", hook.tenant_id.hex(), hook.public_id)
-    query = select(*ATTEMPT_COLUMNS).where(callback_attempt.c.callback_id == hook.id)
+    query = ATTEMPTS.select().where(callback_attempt.c.callback_id == hook.id)
     if not with_tests:
         query = query.where(callback_attempt.c.is_test == false())
     attempt_id = callback_attempt.c.attempt_id
     page = fetch_page(
         session, query, list_key, by=attempt_id, limit=limit, token=token, descending=True
     )
-    return page.map(partial(attempt_from_row, with_cause=with_cause))
+    return page.map(partial(disclose_attempt, with_cause=with_cause))
 
 
 def may_diagnose(admin: Administrator, hook: Callback) -> bool:
@@ -357,18 +351,12 @@ def may_diagnose(admin: Administrator, hook: Callback) -> bool:
     return is_admin and hook.is_approved
 
 
-def attempt_from_row(row: DeliveryAttemptRow, *, with_cause: bool) -> DeliveryAttempt:
-    """Build an attempt from its row. Without `with_cause`, all network failures look the same."""
-    outcome = DeliveryOutcome(row.outcome)
-    return DeliveryAttempt(
-        attempt_id=encode_id(Prefix.ATTEMPT, row.attempt_id),
-        at=row.at,
-        event_id=None if row.event_id is None else encode_id(Prefix.EVENT, row.event_id),
-        outcome=DeliveryOutcome.FAILED if outcome is DeliveryOutcome.BLOCKED else outcome,
-        status=row.status,
-        duration_ms=row.duration_ms if with_cause or row.status is not None else None,
-        attempt=row.attempt,
-        next_at=row.next_at,
-        is_test=bool(row.is_test),
-        cause=NetworkCause(row.cause) if with_cause and row.cause else None,
-    )
+def disclose_attempt(row: Row[Any], *, with_cause: bool) -> DeliveryAttempt:
+    """Return what a reader may see of an attempt. Without `with_cause`, network failures look alike."""
+    attempt = ATTEMPTS.build(row)
+    if attempt.outcome is DeliveryOutcome.BLOCKED:
+        attempt = replace(attempt, outcome=DeliveryOutcome.FAILED)
+    if with_cause:
+        return attempt
+    duration_ms = None if attempt.status is None else attempt.duration_ms
+    return replace(attempt, cause=None, duration_ms=duration_ms)

@@ -5,12 +5,11 @@ Nothing here reads a callback's secrets.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Any
 
 from sqlalchemy import Select, and_, func, literal, or_, select
 from sqlalchemy.orm import Session
@@ -21,45 +20,12 @@ from restante.errors import CallbackConflict, NotFound
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.webhooks import callback
+from restante.storage.types import not_null
 from restante.webhooks.circuit_breaker import Circuit
-
-
-class CallbackRow(Protocol):
-    """A stored callback, with its agent's name."""
-
-    callback_id: bytes
-    tenant_id: bytes
-    agent_id: bytes
-    name: str
-    url: str
-    mode: str
-    projects: str | None
-    max_in_flight: int
-    status: str
-    status_reason: str | None
-    created_at: datetime
-    approved_at: datetime | None
-    challenge_id: bytes | None
-    challenge_ends_at: datetime | None
-    challenge_reason: str | None
-    challenge_cause: str | None
-    challenged_at: datetime | None
-    challenge_failures: int
-    challenge_failing_since: datetime | None
-    challenge_address_class: str | None
-    challenge_certificate_names: str  # Read only if `challenge_address_class` is set.
-    challenge_certificate_expires_at: datetime | None
-    challenge_latency_ms: int  # Read only if `challenge_address_class` is set.
-    failures: int
-    failing_since: datetime | None
-    rejections: int
-    circuit: str
-    due_at: datetime | None
-    suspended_at: datetime | None
-    delivered_at: datetime | None
 
 
 class Status(StrEnum):
@@ -204,8 +170,6 @@ class Callback:
             admins may see it.
         failures: The number of consecutive failed deliveries.
         rejections: The number of consecutive events that the receiver rejected.
-        next_try_at: When the backoff ends, if the callback is active and its circuit is open.
-        endpoint: The endpoint that passed the last challenge.
     """
 
     id: bytes
@@ -227,14 +191,21 @@ class Callback:
     challenged_at: datetime | None
     challenge_failures: int
     challenge_failing_since: datetime | None
+    challenge_address_class: AddressClass | None
+    challenge_certificate_names: tuple[str, ...]
+    challenge_certificate_expires_at: datetime | None
+    challenge_latency_ms: int | None
     failures: int
     failing_since: datetime | None
     rejections: int
     circuit: Circuit
-    next_try_at: datetime | None
+    due_at: datetime | None
+    lease_generation: int
+    concurrency: int
+    last_duration_ms: int | None
+    notified_cursor: int | None
     suspended_at: datetime | None
     delivered_at: datetime | None
-    endpoint: VerifiedEndpoint | None
 
     @property
     def public_id(self) -> str:
@@ -246,6 +217,23 @@ class Callback:
         """Return whether an administrator has approved the current URL and not rejected it since."""
         return self.status in (Status.ACTIVE, Status.SUSPENDED)
 
+    @property
+    def next_try_at(self) -> datetime | None:
+        """Return when the backoff ends, if the callback is active and its circuit is open."""
+        return self.due_at if self.circuit is Circuit.OPEN else None
+
+    @property
+    def endpoint(self) -> VerifiedEndpoint | None:
+        """Return the endpoint that passed the last challenge."""
+        if self.challenge_address_class is None:
+            return None
+        return VerifiedEndpoint(
+            self.challenge_address_class,
+            self.challenge_certificate_names,
+            self.challenge_certificate_expires_at,
+            not_null(self.challenge_latency_ms),
+        )
+
     def status_after(self, transition: CallbackTransition) -> Status:
         """Return the status after a transition, or raise CallbackConflict if it is not allowed."""
         status = next_status(self.status, transition)
@@ -254,6 +242,14 @@ class Callback:
                 explain_invalid_transition(self.status, transition), callback_status=self.status
             )
         return status
+
+
+CALLBACKS = RowLoader(Callback, callback, agent_name=principal.c.name)
+
+
+def select_callbacks() -> Select[Any]:
+    """Return an unfiltered query for `CALLBACKS`."""
+    return CALLBACKS.select().join(principal, principal.c.principal_id == callback.c.agent_id)
 
 
 def find_callback(
@@ -291,9 +287,9 @@ def list_agent_callbacks(
 ) -> Page[Callback]:
     """Return a page of the agent's callbacks, except removed ones. Raises PageTokenInvalid."""
     list_key = ("callbacks", agent.tenant_id.hex(), agent.public_id)
-    query = _select_callbacks(agent.tenant_id).where(callback.c.agent_id == agent.id)
+    query = _select_in_tenant(agent.tenant_id).where(callback.c.agent_id == agent.id)
     page = fetch_page(session, query, list_key, by=callback.c.callback_id, limit=limit, token=token)
-    return page.map(callback_from_row)
+    return page.map(CALLBACKS.build)
 
 
 def list_all_callbacks(
@@ -307,11 +303,11 @@ def list_all_callbacks(
     """Return a page of the tenant's callbacks, except removed ones. Raises PageTokenInvalid."""
     admin.require(Permission.CALLBACKS_READ)
     list_key = ("callbacks", admin.tenant_id.hex(), "", status or "")
-    query = _select_callbacks(admin.tenant_id)
+    query = _select_in_tenant(admin.tenant_id)
     if status is not None:
         query = query.where(callback.c.status == status.value)
     page = fetch_page(session, query, list_key, by=callback.c.callback_id, limit=limit, token=token)
-    return page.map(callback_from_row)
+    return page.map(CALLBACKS.build)
 
 
 def read_callback(session: Session, admin: Administrator, public_id: str) -> Callback:
@@ -323,63 +319,15 @@ def read_callback(session: Session, admin: Administrator, public_id: str) -> Cal
 def _find(
     session: Session, tenant_id: bytes, callback_id: bytes, *, agent_id: bytes | None
 ) -> Callback:
-    query = _select_callbacks(tenant_id).where(callback.c.callback_id == callback_id)
+    query = _select_in_tenant(tenant_id).where(callback.c.callback_id == callback_id)
     if agent_id is not None:
         query = query.where(callback.c.agent_id == agent_id)
-    row = session.connection().execute(query).one_or_none()
-    if row is None:
-        raise NotFound
-    return callback_from_row(row)
+    return CALLBACKS.one(session, query)
 
 
-def _select_callbacks(tenant_id: bytes) -> Select[Any]:
-    return (
-        select(callback, principal.c.name)
-        .join(principal, principal.c.principal_id == callback.c.agent_id)
-        .where(callback.c.tenant_id == tenant_id, callback.c.status != Status.REMOVED.value)
-    )
-
-
-def callback_from_row(row: CallbackRow) -> Callback:
-    """Build a callback from its row joined with its agent's name."""
-    endpoint = None
-    if row.challenge_address_class is not None:
-        endpoint = VerifiedEndpoint(
-            AddressClass(row.challenge_address_class),
-            tuple(json.loads(row.challenge_certificate_names)),
-            row.challenge_certificate_expires_at,
-            row.challenge_latency_ms,
-        )
-    circuit = Circuit(row.circuit)
-    return Callback(
-        id=row.callback_id,
-        tenant_id=row.tenant_id,
-        agent_id=row.agent_id,
-        agent_name=row.name,
-        url=row.url,
-        mode=CallbackMode(row.mode),
-        projects=None if row.projects is None else tuple(json.loads(row.projects)),
-        max_in_flight=row.max_in_flight,
-        status=Status(row.status),
-        status_reason=row.status_reason,
-        created_at=row.created_at,
-        approved_at=row.approved_at,
-        challenge_id=row.challenge_id,
-        challenge_ends_at=row.challenge_ends_at,
-        challenge_reason=row.challenge_reason,
-        challenge_cause=None if row.challenge_cause is None else NetworkCause(row.challenge_cause),
-        challenged_at=row.challenged_at,
-        challenge_failures=row.challenge_failures,
-        challenge_failing_since=row.challenge_failing_since,
-        failures=row.failures,
-        failing_since=row.failing_since,
-        rejections=row.rejections,
-        circuit=circuit,
-        next_try_at=row.due_at if circuit is Circuit.OPEN else None,
-        suspended_at=row.suspended_at,
-        delivered_at=row.delivered_at,
-        endpoint=endpoint,
-    )
+def _select_in_tenant(tenant_id: bytes) -> Select[Any]:
+    not_removed = callback.c.status != Status.REMOVED.value
+    return select_callbacks().where(callback.c.tenant_id == tenant_id, not_removed)
 
 
 COUNT_CAP = 100
@@ -432,7 +380,7 @@ def list_for_review(
     admin.require(Permission.CALLBACKS_READ)
     filters = (status or "", "" if agent_id is None else agent_id.hex(), str(include_pending))
     list_key = ("callbacks-in-review", admin.tenant_id.hex(), *filters, str(failing))
-    query = _select_callbacks(admin.tenant_id)
+    query = _select_in_tenant(admin.tenant_id)
     if status is not None:
         query = query.where(callback.c.status == status.value)
     if not include_pending:
@@ -442,4 +390,4 @@ def list_for_review(
     if agent_id is not None:
         query = query.where(callback.c.agent_id == agent_id)
     page = fetch_page(session, query, list_key, by=callback.c.callback_id, limit=limit, token=token)
-    return page.map(callback_from_row)
+    return page.map(CALLBACKS.build)

@@ -21,8 +21,9 @@ from restante.errors import NotFound
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.loading import fetch_one
 from restante.storage.tables.webhooks import callback_attempt, callback_response
-from restante.webhooks.attempts import DeliveryAttempt, attempt_from_row, may_diagnose
+from restante.webhooks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.webhooks.callbacks import Callback, find_callback
 
 
@@ -63,13 +64,11 @@ def read_attempt(
     connection, raw_id = session.connection(), decode_id(Prefix.ATTEMPT, attempt_id)
     if raw_id is None:
         raise NotFound
-    query = select(callback_attempt).filter_by(attempt_id=raw_id)
-    row = connection.execute(query).first()
-    if row is None:
-        raise NotFound
+    query = ATTEMPTS.select(callback_attempt.c.callback_id, callback_attempt.c.request_headers)
+    row = fetch_one(session, query.where(callback_attempt.c.attempt_id == raw_id))
     hook = find_callback(session, admin.tenant_id, encode_id(Prefix.CALLBACK, row.callback_id))
     is_allowed = may_diagnose(admin, hook)
-    attempt = attempt_from_row(row, with_cause=is_allowed)
+    attempt = disclose_attempt(row, with_cause=is_allowed)
     stored = connection.scalar(_select_excerpt(session, raw_id)) if is_allowed else None
     if stored is not None and with_excerpt:
         target, reason = attempt.event_id or hook.public_id, f"response to {attempt.attempt_id}"

@@ -24,12 +24,7 @@ from restante.storage.pagination import Page
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.webhooks import callback_attempt
-from restante.webhooks.attempts import (
-    ATTEMPT_COLUMNS,
-    DeliveryAttempt,
-    attempt_from_row,
-    may_diagnose,
-)
+from restante.webhooks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.webhooks.callbacks import Callback, NetworkCause, Status, list_for_review
 from restante.webhooks.scheduler import load_delivery_permissions
 
@@ -148,7 +143,7 @@ def list_unhealthy(
 
 
 _LATEST_ATTEMPTS = (
-    select(*ATTEMPT_COLUMNS)
+    ATTEMPTS.select()
     .with_hint(
         callback_attempt,
         "FORCE INDEX (ix_restante_callback_attempt_callback_id_attempt_id)",
@@ -168,7 +163,7 @@ def load_recent_attempts(
         return []
     rows = session.connection().execute(_LATEST_ATTEMPTS, {"callback": hook.id})
     return [
-        attempt_from_row(row, with_cause=with_cause) for row in rows if row.at >= hook.approved_at
+        disclose_attempt(row, with_cause=with_cause) for row in rows if row.at >= hook.approved_at
     ]
 
 

@@ -27,7 +27,7 @@ from restante.storage.clock import database_now
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.webhooks import callback
 from restante.storage.tenant_status import not_suspended
-from restante.webhooks.callbacks import Callback, CallbackMode, Status, callback_from_row
+from restante.webhooks.callbacks import CALLBACKS, Callback, CallbackMode, Status, select_callbacks
 from restante.webhooks.circuit_breaker import (
     CIRCUIT_TRANSITIONS,
     Circuit,
@@ -38,15 +38,6 @@ from restante.webhooks.circuit_breaker import (
 MAX_LEASES = 64
 MAX_DEGRADED_LEASES = 16
 MAX_TENANT_LEASES = 32
-
-
-class DueCallbackRow(Protocol):
-    """The scheduling state of a callback that is due."""
-
-    lease_generation: int
-    concurrency: int
-    last_duration_ms: int | None
-    notified_cursor: int | None
 
 
 class LeaseCandidate(Protocol):
@@ -243,30 +234,25 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
     ids = list(locked.scalars())
     if not ids:
         return AcquiredLeases([], has_more=False)
-    rows = connection.execute(
-        select(callback, principal.c.name)
-        .join(principal, principal.c.principal_id == callback.c.agent_id)
-        .where(callback.c.callback_id.in_(ids))
-        .order_by(callback.c.due_at)
-    ).all()
-    permissions = load_delivery_permissions(session, {row.agent_id for row in rows})
-    due = [(row, callback_from_row(row)) for row in rows]
+    query = select_callbacks().where(callback.c.callback_id.in_(ids)).order_by(callback.c.due_at)
+    due = CALLBACKS.all(session, query)
+    permissions = load_delivery_permissions(session, {hook.agent_id for hook in due})
     pairs = {
         (hook.agent_id, project.id)
-        for _, hook in due
+        for hook in due
         for project in _allowed_projects(permissions.get(hook.agent_id), hook)
     }
     backlogs = sweep_inboxes(session, pairs)
     idle, unauthorized, candidates = [], [], []
-    for row, hook in due:
+    for hook in due:
         projects = _allowed_projects(permissions.get(hook.agent_id), hook)
         hook_backlogs = [
             backlogs[hook.agent_id, p.id] for p in projects if (hook.agent_id, p.id) in backlogs
         ]
         if not hook_backlogs:
             unauthorized.append(hook.id)
-        elif _has_work(row, hook, hook_backlogs, now):
-            candidates.append(_build_lease(row, hook, hook_backlogs[0].head))
+        elif _has_work(hook, hook_backlogs, now):
+            candidates.append(_build_lease(hook, hook_backlogs[0].head))
         else:
             idle.append(hook.id)
     chosen, over_quota = capacity.choose(candidates)
@@ -291,14 +277,14 @@ def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) 
     return generation == lease.generation
 
 
-def _build_lease(row: DueCallbackRow, hook: Callback, head: int) -> CallbackLease:
-    last_seconds = None if row.last_duration_ms is None else row.last_duration_ms / 1000
+def _build_lease(hook: Callback, head: int) -> CallbackLease:
+    last_seconds = None if hook.last_duration_ms is None else hook.last_duration_ms / 1000
     degraded = is_degraded(hook.circuit, last_seconds)
     return CallbackLease(
         hook,
-        row.lease_generation + 1,
+        hook.lease_generation + 1,
         head,
-        row.concurrency,
+        hook.concurrency,
         CIRCUIT_TRANSITIONS[hook.circuit, CircuitEvent.LEASED],
         degraded,
     )
@@ -308,14 +294,12 @@ def _allowed_projects(permissions: DeliveryPermissions | None, hook: Callback) -
     return () if permissions is None else permissions.projects(hook.mode, hook.projects)
 
 
-def _has_work(
-    row: DueCallbackRow, hook: Callback, backlogs: Sequence[SweepResult], now: datetime
-) -> bool:
+def _has_work(hook: Callback, backlogs: Sequence[SweepResult], now: datetime) -> bool:
     if not any(backlog.has_work for backlog in backlogs):
         return False
     if hook.mode is CallbackMode.DELIVER:
         return True
-    notified = row.notified_cursor
+    notified = hook.notified_cursor
     newer = notified is None or backlogs[0].head > notified
     return newer or hook.delivered_at is None or hook.delivered_at <= now - RENOTIFY_INTERVAL
 

@@ -7,7 +7,7 @@ is a step of its own (`source_secrets`), because each provider issues it at a di
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, cast
+from typing import Any
 
 from flask import Blueprint, Response, request, url_for
 
@@ -33,7 +33,6 @@ from restante.sources.counts import REFUSALS
 from restante.sources.manage import (
     MAX_RECIPIENTS,
     Source,
-    SourceChanges,
     create_source,
     delete_source,
     describe_refused_recipients,
@@ -162,8 +161,7 @@ def update(session: Session, source_id: str) -> Response:
             error_status=409,
         )
     try:
-        changed = cast("SourceChanges", changes.changed)
-        update_source(session, admin, app_state().source_secrets, source_id, **changed)
+        update_source(session, admin, app_state().source_secrets, source_id, **changes.changed)
     except (ValidationFailed, RecipientRefused) as error:
         hashes = submitted_fingerprints(request.form)
         return _render_form(

@@ -17,12 +17,12 @@ from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import (
+    OPERATORS,
     Operator,
     OperatorStatus,
     get_operator,
     lock_operator,
     mark_signed_in,
-    operator_from_row,
     select_operators,
 )
 from restante.audit.chain import record
@@ -155,7 +155,7 @@ def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
     )
     if row is None:
         return LinkRejected(LinkRejectionReason.UNKNOWN)
-    user = operator_from_row(row)
+    user = OPERATORS.build(row)
     if row.issuer_id is not None and not accepts_method(session, LoginMethod.CONSOLE_LINK):
         return LinkRejected(LinkRejectionReason.NEEDS_PROVIDER, user)
     reason = _find_rejection_reason(user, row.used_at, row.expires_at, database_now(session))

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Any
 
-from sqlalchemy import Select, func, select
+from sqlalchemy import Row, Select, func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import (
@@ -23,15 +23,14 @@ from restante.accounts.approved_logins import (
     revoke_approved_logins,
 )
 from restante.accounts.operators import (
+    OPERATORS,
     Administrator,
     Operator,
-    OperatorRow,
     OperatorStatus,
     change_role,
     disable_operator,
     enable_operator,
     invite_operator,
-    operator_from_row,
     select_operators,
 )
 from restante.audit.chain import record
@@ -48,19 +47,12 @@ from restante.errors import NotFound, RestanteError, ValidationFailed
 from restante.permissions.roles import Permission, Role
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
+from restante.storage.loading import fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import operator, operator_session
 
 MEMBER_ROLES = (Role.OPERATOR, Role.TENANT_ADMIN)
 """The roles that a member of a tenant can have."""
-
-
-class MemberRow(OperatorRow, Protocol):
-    """An operator, with the last sign-in and the number of sessions."""
-
-    created_at: datetime
-    signed_in_at: datetime | None
-    sessions: int
 
 
 class LastAdministrator(RestanteError):
@@ -346,11 +338,8 @@ def _find_member(
             select(operator.c.operator_id).where(*conditions).with_for_update()
         )
     query = _select_members(session, admin.tenant_id).where(operator.c.operator_id == operator_id)
-    row = session.connection().execute(query).one_or_none()
-    if operator_id is None or row is None:
-        raise NotFound
-    return _build_member(row)
+    return _build_member(fetch_one(session, query))
 
 
-def _build_member(row: MemberRow) -> Member:
-    return Member(operator_from_row(row), row.created_at, row.signed_in_at, row.sessions)
+def _build_member(row: Row[Any]) -> Member:
+    return Member(OPERATORS.build(row), row.created_at, row.signed_in_at, row.sessions)

@@ -25,12 +25,12 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import (
+    OPERATORS,
     Operator,
     OperatorStatus,
     change_role,
     invite_operator,
     mark_signed_in,
-    operator_from_row,
     select_operators,
 )
 from restante.accounts.tenants import find_tenant
@@ -138,10 +138,7 @@ def missing_email_reason(identity: OidcIdentity) -> UnknownUserReason:
 
 
 def _find_operators(session: Session, *where: Any) -> list[Operator]:
-    rows = session.connection().execute(
-        select_operators().where(*where).order_by(operator.c.operator_id)
-    )
-    return [operator_from_row(row) for row in rows]
+    return OPERATORS.all(session, select_operators().where(*where).order_by(operator.c.operator_id))
 
 
 log = logging.getLogger("restante.oidc")

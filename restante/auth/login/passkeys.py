@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import delete, insert, select, update
+from sqlalchemy import delete, insert, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -22,6 +22,7 @@ from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.errors import NotFound, ValidationFailed
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import passkey
 from restante.storage.transaction import RetryTransaction
 
@@ -62,6 +63,9 @@ class Passkey:
     def public_id(self) -> str:
         """The public id, `psk_…`."""
         return encode_id(Prefix.PASSKEY, self.id)
+
+
+_PASSKEYS = RowLoader(Passkey, passkey)
 
 
 def check_passkey_name(text: str) -> str:
@@ -159,17 +163,11 @@ def _get(session: Session, owner: Operator, public_id: str) -> Passkey:
 
 
 def _load(session: Session, condition: Any) -> list[Passkey]:
-    rows = session.connection().execute(
-        select(passkey).where(condition).order_by(passkey.c.passkey_id)
-    )
+    query = _PASSKEYS.select(*passkey.c["rp_id", "credential_id", "public_key", "sign_count"])
+    rows = session.connection().execute(query.where(condition).order_by(passkey.c.passkey_id))
     return [
-        Passkey(
-            row.passkey_id,
-            row.operator_id,
-            row.name,
-            Credential(row.rp_id, row.credential_id, row.public_key, row.sign_count),
-            row.created_at,
-            row.used_at,
+        _PASSKEYS.build(
+            row, credential=Credential(row.rp_id, row.credential_id, row.public_key, row.sign_count)
         )
         for row in rows
     ]

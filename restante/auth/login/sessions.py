@@ -15,18 +15,12 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, Protocol, Self
+from typing import Any, Self
 
 from sqlalchemy import bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import (
-    Operator,
-    OperatorRow,
-    OperatorStatus,
-    operator_from_row,
-    select_operators,
-)
+from restante.accounts.operators import OPERATORS, Operator, OperatorStatus, select_operators
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry, AuditOutcome
 from restante.context import context
@@ -34,6 +28,7 @@ from restante.errors import NotFound
 from restante.permissions.roles import PermissionDenied
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import operator, operator_session
 from restante.storage.tenant_status import not_suspended
 
@@ -42,15 +37,6 @@ TOUCH_INTERVAL = timedelta(minutes=1)
 
 _SESSION_PREFIX = "rsts_"  # The prefix lets secret scanners recognise a session token.
 _MAX_USER_AGENT_LENGTH = 512
-
-
-class OperatorSessionRow(OperatorRow, Protocol):
-    """A console session, with its operator."""
-
-    session_id: bytes
-    method: str
-    created_at: datetime
-    sudo_at: datetime | None
 
 
 class LoginMethod(StrEnum):
@@ -79,6 +65,9 @@ class SignedIn:
     in_sudo_mode: bool
 
 
+_SESSIONS = RowLoader(SignedIn, operator_session)
+
+
 @dataclass(frozen=True, slots=True)
 class SessionSummary:
     """A session as it appears in a list of an operator's sessions."""
@@ -94,6 +83,9 @@ class SessionSummary:
     def public_id(self) -> str:
         """The public id, `ses_…`. It cannot be used to sign in."""
         return encode_id(Prefix.SESSION, self.session_id)
+
+
+_SUMMARIES = RowLoader(SessionSummary, operator_session)
 
 
 def accepts_method(session: Session, method: LoginMethod) -> bool:
@@ -171,7 +163,9 @@ def resume_session(session: Session, token: str, *, extend: bool = True) -> Sign
                 expires_at=_compute_expiry(session, created_at=row.created_at, seen_at=now),
             )
         )
-    return _build_signed_in(row, sudo_after=now - context(session).session_timeouts.sudo)
+    sudo_after = now - context(session).session_timeouts.sudo
+    in_sudo_mode = row.sudo_at is not None and row.sudo_at > sudo_after
+    return _SESSIONS.build(row, operator=OPERATORS.build(row), in_sudo_mode=in_sudo_mode)
 
 
 def find_timed_out_operator(session: Session, token: str) -> Operator | None:
@@ -181,7 +175,7 @@ def find_timed_out_operator(session: Session, token: str) -> Operator | None:
     )
     if row is None or not _may_use_session(session, row):
         return None
-    return operator_from_row(row) if row.expires_at <= database_now(session) else None
+    return OPERATORS.build(row) if row.expires_at <= database_now(session) else None
 
 
 def end_session(session: Session, token: str, *, audit: AuditContext = IN_PROCESS) -> None:
@@ -195,36 +189,16 @@ def end_session(session: Session, token: str, *, audit: AuditContext = IN_PROCES
         ).rowcount
     ):
         record_session_action(
-            session, Action.SESSION_END, operator_from_row(row), row.session_id, audit
+            session, Action.SESSION_END, OPERATORS.build(row), row.session_id, audit
         )
 
 
 def list_sessions(session: Session, operator_id: bytes) -> list[SessionSummary]:
     """Return an operator's live sessions, newest first."""
     columns = operator_session.c
-    rows = session.connection().execute(
-        select(
-            columns.session_id,
-            columns.method,
-            columns.created_at,
-            columns.seen_at,
-            columns.address,
-            columns.user_agent,
-        )
-        .where(columns.operator_id == operator_id, columns.expires_at > database_now(session))
-        .order_by(columns.session_id.desc())
-    )
-    return [
-        SessionSummary(
-            row.session_id,
-            LoginMethod(row.method),
-            row.created_at,
-            row.seen_at,
-            row.address,
-            row.user_agent,
-        )
-        for row in rows
-    ]
+    is_live = columns.expires_at > database_now(session)
+    query = _SUMMARIES.select().where(columns.operator_id == operator_id, is_live)
+    return _SUMMARIES.all(session, query.order_by(columns.session_id.desc()))
 
 
 def revoke_session(
@@ -312,20 +286,14 @@ def record_denied_request(
 
 def _select_sessions() -> Any:
     columns = operator_session.c
-    return select_operators(
-        columns.session_id,
-        columns.method,
-        columns.created_at,
-        columns.seen_at,
-        columns.expires_at,
-        columns.sudo_at,
-    ).join(operator_session, columns.operator_id == operator.c.operator_id)
+    query = select_operators(*_SESSIONS.columns, columns.seen_at, columns.expires_at)
+    return query.join(operator_session, columns.operator_id == operator.c.operator_id)
 
 
 def _may_use_session(session: Session, row: Any) -> bool:
-    user = operator_from_row(row)
+    user = OPERATORS.build(row)
     is_active = user.status is OperatorStatus.ACTIVE and not user.tenant_suspended
-    return is_active and accepts_method(session, LoginMethod(row.method))
+    return is_active and accepts_method(session, row.method)
 
 
 def _matches_token(token: str) -> Any:
@@ -335,17 +303,6 @@ def _matches_token(token: str) -> Any:
 def _compute_expiry(session: Session, *, created_at: datetime, seen_at: datetime) -> datetime:
     timeouts = context(session).session_timeouts
     return min(seen_at + timeouts.idle, created_at + timeouts.lifetime)
-
-
-def _build_signed_in(row: OperatorSessionRow, *, sudo_after: datetime) -> SignedIn:
-    return SignedIn(
-        session_id=row.session_id,
-        operator=operator_from_row(row),
-        method=LoginMethod(row.method),
-        created_at=row.created_at,
-        sudo_at=row.sudo_at,
-        in_sudo_mode=row.sudo_at is not None and row.sudo_at > sudo_after,
-    )
 
 
 def record_session_action(

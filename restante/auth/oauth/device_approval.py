@@ -40,6 +40,7 @@ from restante.permissions.scopes import Scope
 from restante.permissions.token_scopes import InvalidScope, expand_grants, scopes_for_token
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import device_authorization as device
 from restante.storage.tables.auth import refresh_family
@@ -151,6 +152,9 @@ class DeviceRequest:
     granted_scopes: str | None = None
 
 
+_REQUESTS = RowLoader(DeviceRequest, device, code_hash=device.c.device_code_hash)
+
+
 def find_device_request(
     session: Session, user_code: str, *, operator: Approver, audit: AuditContext = IN_PROCESS
 ) -> DeviceRequest | None:
@@ -171,16 +175,10 @@ def find_device_request(
         subjects.append(f"{tenant_subject}:{get_network(audit.address)}")
     check_failure_limit(session, subjects, limit=MAX_WRONG_CODES)
     check_failure_limit(session, [tenant_subject], limit=MAX_WRONG_CODES_PER_TENANT)
-    codes = get_user_codes(session)
-    row = (
-        session.connection()
-        .execute(
-            select(device)
-            .where(device.c.user_code_hash.in_(codes.hashes(user_code)))
-            .with_for_update()
-        )
-        .one_or_none()
+    query = _REQUESTS.select(device.c.tenant_id, device.c.status, device.c.decided_by).where(
+        device.c.user_code_hash.in_(get_user_codes(session).hashes(user_code))
     )
+    row = session.connection().execute(query.with_for_update()).one_or_none()
     # Read the clock in every case, so that timing does not reveal whether the code exists.
     now = database_now(session)
     if row is None or not _is_visible(row, operator, now):
@@ -196,20 +194,8 @@ def find_device_request(
             ),
         )
         return None
-    return DeviceRequest(
-        code_hash=row.device_code_hash,
-        client=row.client,
-        principal_id=row.principal_id,
-        agent_name=_find_agent_name(session, row.principal_id),
-        requested_scopes=row.requested_scopes,
-        host=row.host,
-        user_agent=row.user_agent,
-        address=row.address,
-        created_at=row.created_at,
-        expires_at=row.expires_at,
-        decided=_DECISIONS.get(row.status),
-        granted_scopes=row.granted_scopes,
-    )
+    agent_name = _find_agent_name(session, row.principal_id)
+    return _REQUESTS.build(row, agent_name=agent_name, decided=_DECISIONS.get(row.status))
 
 
 _DECISIONS = {

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 import orjson
-from sqlalchemy import delete, insert, select
+from sqlalchemy import delete, insert
 from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import list_client_logins, revoke_logins
@@ -23,6 +22,7 @@ from restante.auth.oauth.redirect_uris import matches_redirect_uri, parse_redire
 from restante.errors import NotFound, ValidationFailed
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.auth import authorization_code, oauth_client
 
@@ -45,6 +45,11 @@ class PublicClient:
     def allows_redirect(self, uri: str) -> bool:
         """Return whether an authorization response may be sent to this URI."""
         return any(matches_redirect_uri(uri, registered) for registered in self.redirect_uris)
+
+
+_CLIENTS = RowLoader(
+    PublicClient, oauth_client, client_id=as_public_id(oauth_client.c.client_id, Prefix.CLIENT)
+)
 
 
 def register_client(
@@ -80,16 +85,13 @@ def find_registered_client(session: Session, client_id: str) -> PublicClient | N
     raw_id = decode_id(Prefix.CLIENT, client_id)
     if raw_id is None:
         return None
-    query = select(oauth_client).where(oauth_client.c.client_id == raw_id)
-    row = session.connection().execute(query).one_or_none()
-    return None if row is None else _build_client(row)
+    return _CLIENTS.first(session, _CLIENTS.select().where(oauth_client.c.client_id == raw_id))
 
 
 def find_registered_client_by_name(session: Session, name: str) -> PublicClient | None:
     """Return the oldest registered client with this name, or None."""
-    query = select(oauth_client).where(oauth_client.c.name == check_name(name))
-    row = session.connection().execute(query.order_by(oauth_client.c.client_id).limit(1)).first()
-    return None if row is None else _build_client(row)
+    query = _CLIENTS.select().where(oauth_client.c.name == check_name(name))
+    return _CLIENTS.first(session, query.order_by(oauth_client.c.client_id).limit(1))
 
 
 def list_registered_clients(
@@ -97,11 +99,11 @@ def list_registered_clients(
 ) -> Page[PublicClient]:
     """Return a page of clients, oldest first. Raises PageTokenInvalid."""
     list_key = ("oauth_clients",)
-    query = select(oauth_client)
+    query = _CLIENTS.select()
     page = fetch_page(
         session, query, list_key, by=oauth_client.c.client_id, limit=limit, token=token
     )
-    return page.map(_build_client)
+    return page.map(_CLIENTS.build)
 
 
 def delete_registered_client(session: Session, client_id: str, *, audit: AuditContext) -> int:
@@ -119,8 +121,3 @@ def delete_registered_client(session: Session, client_id: str, *, audit: AuditCo
     record(session, AuditEntry(None, audit, Action.CLIENT_REMOVE, client_id, reason=client.name))
     logins = list_client_logins(session, client_id)
     return len(revoke_logins(session, logins, f"of the deleted client {client_id}", audit=audit))
-
-
-def _build_client(row: Any) -> PublicClient:
-    client_id = encode_id(Prefix.CLIENT, row.client_id)
-    return PublicClient(client_id, row.name, tuple(orjson.loads(row.redirect_uris)))

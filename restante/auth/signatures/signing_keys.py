@@ -31,6 +31,7 @@ from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import signing_key
 from restante.storage.tables.stats import incarnation
@@ -52,6 +53,9 @@ class SigningKey:
     public_jwk: dict[str, str] | None = None
     # Set only on a shared secret that has just been created.
     secret: str | None = field(default=None, repr=False)
+
+
+_KEYS = RowLoader(SigningKey, signing_key, key_id=as_public_id(signing_key.c.key_id, Prefix.KEY))
 
 
 class SigningKeys:
@@ -119,18 +123,16 @@ class SigningKeys:
         )
         keys = {}
         for row in rows:
-            key_id = encode_id(Prefix.KEY, row.key_id)
+            key_id = row.key_id
             material: Any
             try:
                 if row.public_jwk is None:
                     material = self._encryptor.decrypt(row.secret_encrypted, key_id)
                 else:
-                    material = parse_jwk(json.loads(row.public_jwk))[1]
+                    material = parse_jwk(row.public_jwk)[1]
             except DecryptionFailed:
                 continue  # The secret cannot be decrypted, so the agent must create a new key.
-            keys[key_id] = VerifyingKey.from_material(
-                key_id, Algorithm(row.algorithm), material, since=since
-            )
+            keys[key_id] = VerifyingKey.from_material(key_id, row.algorithm, material, since=since)
         return keys
 
 
@@ -144,17 +146,7 @@ def nonces_recorded_since(incarnation_started_at: datetime | None) -> float:
 
 def list_live_keys(session: Session, principal_id: bytes) -> list[SigningKey]:
     """Return an agent's live keys, oldest first."""
-    rows = session.connection().execute(_select_live(principal_id, database_now(session)))
-    return [
-        SigningKey(
-            encode_id(Prefix.KEY, row.key_id),
-            Algorithm(row.algorithm),
-            row.created_at,
-            row.expires_at,
-            None if row.public_jwk is None else json.loads(row.public_jwk),
-        )
-        for row in rows
-    ]
+    return _KEYS.all(session, _select_live(principal_id, database_now(session)))
 
 
 def revoke_key(
@@ -235,13 +227,7 @@ def _record_change(
 
 def _select_live(principal_id: bytes, now: datetime) -> Select[Any]:
     return (
-        select(
-            signing_key.c.key_id,
-            signing_key.c.algorithm,
-            signing_key.c.public_jwk,
-            signing_key.c.created_at,
-            signing_key.c.expires_at,
-        )
+        _KEYS.select()
         .join(credential, credential.c.credential_id == signing_key.c.credential_id)
         .where(
             signing_key.c.principal_id == principal_id,

@@ -21,6 +21,7 @@ from sqlalchemy import (
     Dialect,
     Select,
     Table,
+    TypeDecorator,
     UpdateBase,
     bindparam,
     delete,
@@ -68,7 +69,8 @@ class CompiledStatement(Generic[RowT_co]):
         row_type: The `NamedTuple` for the rows of a SELECT. Without it, rows are plain tuples.
 
     Raises:
-        TypeError: The fields of `row_type` differ from the selected columns in name or order.
+        TypeError: The fields of `row_type` differ from the selected columns in name or order, or a
+            column converts its values, which would work only on SQLite.
 
     """
 
@@ -88,6 +90,11 @@ class CompiledStatement(Generic[RowT_co]):
     def __init__(
         self, core: Select[Any] | CompoundSelect[Any] | UpdateBase, row_type: Any = None
     ) -> None:
+        for column in core.exported_columns:
+            if isinstance(column.type, TypeDecorator):
+                raise TypeError(
+                    f"A compiled statement cannot convert {column}. Select it as stored."
+                )
         self._core = core
         self._templates: dict[bool, str] = {}  # MariaDB and MySQL quote different words.
         if row_type is not None and not isinstance(core, UpdateBase):

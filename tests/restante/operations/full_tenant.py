@@ -38,7 +38,10 @@ _REAL_TABLES = {
 }
 # Every other table gets one generated row for each entry here, or else one.
 _VARIANTS: dict[str, list[dict[str, Any]]] = {
-    "assignment": [{"state": "failed", "due_at": None}, {"state": "assigned", "ended_at": None}],
+    "assignment": [
+        {"state": "unroutable", "policy": "sticky", "candidates": None, "due_at": None},
+        {"state": "assigned", "policy": "sticky", "candidates": None, "ended_at": None},
+    ],
     "callback": [
         {"mode": "notify", "status": "active", "removed_at": None, "projects": None},
         {"mode": "notify", "status": "removed", "due_at": None, "challenge_due_at": None},
