@@ -18,7 +18,8 @@ from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.accounts import credential, principal
+from restante.storage.lookups import lock_principal
+from restante.storage.tables.accounts import credential
 
 A2A_PUSH = "a2a_push"
 MAX_LIVE = 100
@@ -51,11 +52,7 @@ def create_push_credential(
     require_fresh_token(session, claims.issued_at)
     connection = session.connection()
     # The lock keeps concurrent requests from passing the limit together.
-    connection.execute(
-        select(principal.c.principal_id)
-        .where(principal.c.principal_id == owner.id)
-        .with_for_update()
-    )
+    lock_principal(session, owner.id)
     now = database_now(session)
     live = select(func.count()).where(
         credential.c.principal_id == owner.id,

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
+from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import inbox
 
 _TENANT_IDS = select(inbox.c.recipient_id, inbox.c.tenant_id).where(
@@ -18,3 +19,9 @@ def find_tenant_ids(session: Session, recipient_ids: Sequence[bytes]) -> dict[by
     """Return the tenant id of each recipient that has an inbox, by recipient id."""
     rows = session.connection().execute(_TENANT_IDS, {"recipients": list(recipient_ids)})
     return {row.recipient_id: row.tenant_id for row in rows}
+
+
+def lock_principal(session: Session, principal_id: bytes) -> None:
+    """Lock an agent or a service until the transaction ends."""
+    query = select(principal.c.principal_id).where(principal.c.principal_id == principal_id)
+    session.connection().execute(query.with_for_update())

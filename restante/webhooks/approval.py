@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
@@ -24,10 +23,11 @@ from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcom
 from restante.errors import CallbackConflict, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import principal
+from restante.storage.lookups import lock_principal
 from restante.storage.tables.webhooks import callback
 from restante.webhooks.callbacks import (
     CALLBACKS,
+    STATUS_TRANSITIONS,
     Callback,
     CallbackMode,
     CallbackTransition,
@@ -37,6 +37,7 @@ from restante.webhooks.callbacks import (
     find_callback,
     lock_callback,
     select_callbacks,
+    update_callback,
 )
 from restante.webhooks.challenge import HOST_LIMIT_WINDOW, Challenge, ChallengeFailure
 from restante.webhooks.registration import RESET_COLUMNS, UNSCHEDULED_COLUMNS, prepare_suspension
@@ -93,15 +94,8 @@ def record_challenge(
         if reason is None
         else _values_after_failure(session, before, reason, now)
     )
-    session.connection().execute(
-        update(callback)
-        .where(callback.c.callback_id == challenge.callback_id)
-        .values(
-            challenge_ends_at=None,
-            challenge_cause=result.cause if before.is_approved else None,
-            **row,
-        )
-    )
+    cause = result.cause if before.is_approved else None
+    update_callback(session, before.id, challenge_ends_at=None, challenge_cause=cause, **row)
     outcome = AuditOutcome.DONE if reason is None else AuditOutcome.FAILED
     action, target = Action.CALLBACK_CHALLENGE, before.public_id
     record(session, AuditEntry(tenant_id, audit, action, target, outcome=outcome, reason=reason))
@@ -188,7 +182,8 @@ def check_decision(
     stops = transition in (CallbackTransition.SUSPEND, CallbackTransition.REJECT)
     admin.require(Permission.CALLBACKS_SUSPEND if stops else Permission.CALLBACKS_WRITE)
     hook = find_callback(session, admin.tenant_id, public_id)
-    return hook, not _has_target_status(hook, transition) and bool(hook.status_after(transition))
+    results = {status for (_, each), status in STATUS_TRANSITIONS.items() if each is transition}
+    return hook, hook.status not in results and bool(hook.status_after(transition))
 
 
 def apply_decision(
@@ -218,7 +213,7 @@ def apply_decision(
         return hook
     becomes_active = transition in (CallbackTransition.APPROVE, CallbackTransition.RESUME)
     if becomes_active:
-        _lock_agent(session, hook.agent_id)
+        lock_principal(session, hook.agent_id)  # Activate one of its callbacks at a time.
     hook = lock_callback(session, admin.tenant_id, hook.id)
     status = hook.status_after(transition)
     if becomes_active and hook.url != url:
@@ -242,11 +237,7 @@ def apply_decision(
         row |= {"suspended_at": None, **UNSCHEDULED_COLUMNS}
     if transition is CallbackTransition.APPROVE:
         row["approved_at"] = now
-    session.connection().execute(
-        update(callback)
-        .where(callback.c.callback_id == hook.id)
-        .values(lease_generation=callback.c.lease_generation + 1, **row)
-    )
+    update_callback(session, hook.id, lease_generation=callback.c.lease_generation + 1, **row)
     record(
         session,
         AuditEntry(
@@ -269,22 +260,6 @@ def _next_challenge_time(hook: Callback, transition: CallbackTransition, now: da
         if transition is CallbackTransition.RESUME and not passed_recently
         else passed_at + RECHALLENGE_INTERVAL
     )
-
-
-def _has_target_status(hook: Callback, transition: CallbackTransition) -> bool:
-    targets = {
-        CallbackTransition.APPROVE: Status.ACTIVE,
-        CallbackTransition.RESUME: Status.ACTIVE,
-        CallbackTransition.SUSPEND: Status.SUSPENDED,
-        CallbackTransition.REJECT: Status.REJECTED,
-    }
-    return hook.status is targets[transition]
-
-
-def _lock_agent(session: Session, agent_id: bytes) -> None:
-    """Lock the agent, so that only one of its callbacks is activated at a time."""
-    is_agent = principal.c.principal_id == agent_id
-    session.connection().execute(select(principal.c.principal_id).where(is_agent).with_for_update())
 
 
 def _check_no_overlap(session: Session, hook: Callback) -> None:

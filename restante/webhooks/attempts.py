@@ -35,7 +35,13 @@ from restante.storage.ids import Prefix, new_id
 from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.webhooks import callback, callback_attempt
-from restante.webhooks.callbacks import Callback, NetworkCause, Status, find_callback
+from restante.webhooks.callbacks import (
+    Callback,
+    NetworkCause,
+    Status,
+    find_callback,
+    update_callback,
+)
 from restante.webhooks.circuit_breaker import CIRCUIT_TRANSITIONS, Circuit, CircuitEvent
 from restante.webhooks.delivery import (
     MAX_DELIVERY_FAILURES,
@@ -84,10 +90,8 @@ def record_attempt(
         final_concurrency: If given, end the lease and start the next one with this concurrency.
     """
     is_settled = _try_settle(session, delivery, _build_settlement(delivery, result))
-    connection = session.connection()
-    row = connection.execute(
-        select(callback).where(callback.c.callback_id == lease.callback.id).with_for_update()
-    ).one()
+    query = select(callback).where(callback.c.callback_id == lease.callback.id)
+    row = session.connection().execute(query.with_for_update()).one()
     now = database_now(session)
     is_lease_current = (
         row.lease_generation == lease.generation and row.status == Status.ACTIVE.value
@@ -119,14 +123,9 @@ def record_attempt(
     if continues and delivery.event_id is None:
         values["notified_cursor"] = delivery.cursor
     if continues and final_concurrency is not None:
-        continues, values["due_at"], values["concurrency"] = (
-            False,
-            now + IDLE_DELAY,
-            final_concurrency,
-        )
-    connection.execute(
-        update(callback).where(callback.c.callback_id == lease.callback.id).values(values)
-    )
+        continues = False
+        values |= {"due_at": now + IDLE_DELAY, "concurrency": final_concurrency}
+    update_callback(session, lease.callback.id, **values)
     return continues
 
 

@@ -11,7 +11,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import Select, and_, func, literal, or_, select
+from sqlalchemy import Select, and_, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -20,7 +20,7 @@ from restante.errors import CallbackConflict, NotFound
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.loading import RowLoader
+from restante.storage.loading import RowLoader, count_rows
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.webhooks import callback
@@ -256,10 +256,7 @@ def find_callback(
     session: Session, tenant_id: bytes, public_id: str, *, agent_id: bytes | None = None
 ) -> Callback:
     """Return a callback of the tenant, and of `agent_id` if given. Raises NotFound, also if removed."""
-    callback_id = decode_id(Prefix.CALLBACK, public_id)
-    if callback_id is None:
-        raise NotFound
-    return _find(session, tenant_id, callback_id, agent_id=agent_id)
+    return _find(session, tenant_id, decode_callback_id(public_id), agent_id=agent_id)
 
 
 def lock_callback(
@@ -272,6 +269,11 @@ def lock_callback(
         .with_for_update()
     )
     return _find(session, tenant_id, callback_id, agent_id=agent_id)
+
+
+def update_callback(session: Session, callback_id: bytes, **values: Any) -> None:
+    """Set columns of a callback that the transaction has locked."""
+    session.connection().execute(update(callback).filter_by(callback_id=callback_id).values(values))
 
 
 def decode_callback_id(public_id: str) -> bytes:
@@ -339,14 +341,8 @@ def count_callbacks(
 ) -> int:
     """Count the tenant's callbacks with a status, up to `COUNT_CAP` + 1."""
     admin.require(Permission.CALLBACKS_READ)
-    matching = (
-        select(literal(1).label("one"))
-        .where(callback.c.tenant_id == admin.tenant_id, callback.c.status == status.value)
-        .limit(COUNT_CAP + 1)
-        .subquery()
-    )
-    query = select(func.count()).select_from(matching)
-    return int(session.connection().execute(query).scalar_one())
+    matching = select(callback.c.callback_id).filter_by(tenant_id=admin.tenant_id, status=status)
+    return count_rows(session, matching.limit(COUNT_CAP + 1))
 
 
 _IS_FAILING = and_(

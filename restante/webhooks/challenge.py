@@ -14,15 +14,14 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import insert, select, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.egress.client import EgressResponse
 from restante.errors import RateLimited
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.mysql.statements import retry_on_duplicate
 from restante.storage.tables.webhooks import callback_challenge, callback_host
-from restante.storage.transaction import RetryTransaction
 from restante.webhooks.secrets import compute_challenge_response
 
 CHALLENGE_TIMEOUT_SECONDS = 5.0
@@ -99,18 +98,15 @@ HOST_LIMIT_WINDOW = timedelta(hours=1)
 
 def count_challenge(
     session: Session, host: str, *, callback_id: bytes, challenge_id: bytes
-) -> datetime:
-    """Count a challenge against the host's limit and return the time, or raise RateLimited."""
+) -> None:
+    """Count a challenge against the host's limit, or raise RateLimited."""
     connection, host_hash = session.connection(), hashlib.sha256(host.encode()).digest()
-    if not _lock_host(session, host_hash):
-        try:
-            connection.execute(
-                insert(callback_host).values(
-                    host_hash=host_hash, challenged_at=database_now(session)
-                )
-            )
-        except IntegrityError:
-            raise RetryTransaction from None
+    is_host = callback_host.c.host_hash == host_hash
+    lock = select(callback_host.c.host_hash).where(is_host).with_for_update()
+    if connection.scalar(lock) is None:
+        new_host = {"host_hash": host_hash, "challenged_at": database_now(session)}
+        with retry_on_duplicate():
+            connection.execute(insert(callback_host), new_host)
     now = database_now(session)  # Read the time after taking the lock.
     sent = connection.execute(
         select(callback_challenge.c.sent_at)
@@ -134,18 +130,4 @@ def count_challenge(
             challenge_id=challenge_id, callback_id=callback_id, host_hash=host_hash, sent_at=now
         )
     )
-    connection.execute(
-        update(callback_host)
-        .where(callback_host.c.host_hash == host_hash)
-        .values(challenged_at=now)
-    )
-    return now
-
-
-def _lock_host(session: Session, host_hash: bytes) -> bool:
-    row = session.connection().execute(
-        select(callback_host.c.host_hash)
-        .where(callback_host.c.host_hash == host_hash)
-        .with_for_update()
-    )
-    return row.first() is not None
+    connection.execute(update(callback_host).where(is_host).values(challenged_at=now))

@@ -93,7 +93,7 @@ def compute_backoff(failures: int, requested: timedelta | None) -> timedelta:
 
 def parse_retry_after(response: EgressResponse, now: datetime) -> timedelta | None:
     """Parse Retry-After (RFC 9110, section 10.2.3), capped at one day. Returns None if it is invalid."""
-    text = _get_header(response.headers, "retry-after")
+    text = response.headers.get("retry-after", "").strip()
     if _SECONDS.fullmatch(text):
         digits = text.lstrip("0")
         delay = MAX_FAILING_TIME if len(digits) > 9 else timedelta(seconds=int(digits or "0"))
@@ -104,10 +104,6 @@ def parse_retry_after(response: EgressResponse, now: datetime) -> timedelta | No
         except (ValueError, TypeError, OverflowError):
             return None
     return min(max(delay, timedelta(0)), MAX_FAILING_TIME)
-
-
-def _get_header(headers: Mapping[str, str], name: str) -> str:
-    return headers.get(name, "").strip()
 
 
 EVENT_LEASE_SECONDS = 60

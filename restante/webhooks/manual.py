@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 import orjson
-from sqlalchemy import select, update
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -33,6 +33,7 @@ from restante.webhooks.callbacks import (
     decode_callback_id,
     find_callback,
     lock_callback,
+    update_callback,
 )
 from restante.webhooks.circuit_breaker import Circuit
 from restante.webhooks.delivery import MAX_DELIVERY_FAILURES
@@ -93,7 +94,7 @@ def prepare_test(
     if not hook.is_approved:
         raise CallbackConflict("Only an approved webhook can receive a test delivery.")
     now = database_now(session)
-    _update(session, hook, manual_limit_resets_at=_check_rate_limit(session, hook, now))
+    _count_use(session, hook, now)
     kid, key = keys.get_signing_key(session, now)
     test = PreparedTest(
         hook, new_id(), WebhookKeys(kid, key, secrets.load_live(session, hook.id, now)), now
@@ -153,16 +154,17 @@ def retry_now(session: Session, admin: Administrator, public_id: str) -> bool:
     is_waiting = hook.circuit is Circuit.OPEN and (hook.next_try_at or now) > now
     if not is_waiting and not requeued:
         return False
-    _update(session, hook, manual_limit_resets_at=_check_rate_limit(session, hook, now))
+    _count_use(session, hook, now)
     if is_waiting:
         # An early retry must not be the last failure, which would cut short the tolerated outage.
-        _update(session, hook, due_at=now, failures=min(hook.failures, MAX_DELIVERY_FAILURES - 2))
+        counted = min(hook.failures, MAX_DELIVERY_FAILURES - 2)
+        update_callback(session, hook.id, due_at=now, failures=counted)
     record(session, AuditEntry(admin.tenant_id, admin.audit, Action.CALLBACK_RETRY, hook.public_id))
     return True
 
 
-def _check_rate_limit(session: Session, hook: Callback, now: datetime) -> datetime:
-    """Return a locked callback's `manual_limit_resets_at` after one more use, or raise RateLimited."""
+def _count_use(session: Session, hook: Callback, now: datetime) -> None:
+    """Count a test or a retry against a locked callback's rate limit, or raise RateLimited."""
     query = select(callback.c.manual_limit_resets_at).filter_by(callback_id=hook.id)
     resets_at: datetime = max(session.connection().scalar(query) or now, now) + REFILL_INTERVAL
     excess = resets_at - now - BURST * REFILL_INTERVAL
@@ -171,8 +173,4 @@ def _check_rate_limit(session: Session, hook: Callback, now: datetime) -> dateti
             "This webhook has had too many test deliveries and retries.",
             retry_after_seconds=math.ceil(excess.total_seconds()),
         )
-    return resets_at
-
-
-def _update(session: Session, hook: Callback, **values: object) -> None:
-    session.connection().execute(update(callback).filter_by(callback_id=hook.id).values(values))
+    update_callback(session, hook.id, manual_limit_resets_at=resets_at)

@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 import orjson
-from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
@@ -30,7 +30,8 @@ from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.accounts import principal
+from restante.storage.loading import count_rows
+from restante.storage.lookups import lock_principal
 from restante.storage.tables.webhooks import callback, callback_attempt
 from restante.storage.tenant_status import not_suspended
 from restante.webhooks.callbacks import (
@@ -39,6 +40,7 @@ from restante.webhooks.callbacks import (
     CallbackTransition,
     Status,
     lock_callback,
+    update_callback,
 )
 from restante.webhooks.challenge import Challenge, count_challenge, new_challenge
 from restante.webhooks.circuit_breaker import Circuit
@@ -96,19 +98,14 @@ def register(
         ValidationFailed: The secret is invalid.
     """
     check_secret(secret)
-    connection = session.connection()
-    is_agent = principal.c.principal_id == agent.id
-    connection.execute(select(principal.c.principal_id).where(is_agent).with_for_update())
+    lock_principal(session, agent.id)
     not_removed = (callback.c.agent_id == agent.id, callback.c.status != Status.REMOVED.value)
-    count = connection.execute(
-        select(func.count()).select_from(callback).where(*not_removed)
-    ).scalar()
-    if (count or 0) >= MAX_CALLBACKS:
+    if count_rows(session, select(callback.c.callback_id).where(*not_removed)) >= MAX_CALLBACKS:
         raise CallbackConflict(
             f"The agent already has the maximum of {MAX_CALLBACKS} webhooks. Delete one first."
         )
     now, callback_id = database_now(session), new_id()
-    connection.execute(
+    session.connection().execute(
         insert(callback).values(
             callback_id=callback_id,
             tenant_id=agent.tenant_id,
@@ -120,14 +117,8 @@ def register(
         )
     )
     secrets.add(session, callback_id, secret, now=now)
-    _record_audit(
-        session,
-        agent,
-        Action.CALLBACK_REGISTER,
-        callback_id,
-        audit=audit,
-        reason=_describe_config(config),
-    )
+    reason = _describe_config(config)
+    _record_audit(session, agent, Action.CALLBACK_REGISTER, callback_id, audit=audit, reason=reason)
     return _start_challenge(session, callback_id, config.target.url, config.target.host, secret)
 
 
@@ -161,12 +152,8 @@ def change(
     RateLimited.
     """
     hook = lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
-    row, is_callback = _config_columns(config), callback.c.callback_id == callback_id
-    needs_challenge = (hook.url, hook.mode, hook.projects) != (
-        config.target.url,
-        config.mode,
-        config.projects,
-    )
+    row, requested = _config_columns(config), (config.target.url, config.mode, config.projects)
+    needs_challenge = (hook.url, hook.mode, hook.projects) != requested
     if not needs_challenge and hook.max_in_flight == config.max_in_flight:
         return None
     now = database_now(session)
@@ -178,15 +165,9 @@ def change(
         }
         row |= {"approved_at": None, "challenged_at": None, "challenge_address_class": None}
         row |= {**RESET_COLUMNS, "notified_cursor": None, "challenge_cause": None}
-    session.connection().execute(update(callback).where(is_callback).values(changed_at=now, **row))
-    _record_audit(
-        session,
-        agent,
-        Action.CALLBACK_UPDATE,
-        callback_id,
-        audit=audit,
-        reason=_describe_config(config),
-    )
+    update_callback(session, callback_id, changed_at=now, **row)
+    reason = _describe_config(config)
+    _record_audit(session, agent, Action.CALLBACK_UPDATE, callback_id, audit=audit, reason=reason)
     if not needs_challenge:
         return None
     newest = secrets.load_live(session, callback_id, now)[0]
@@ -215,17 +196,15 @@ def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: Aud
     """Remove a callback permanently, or raise NotFound. No delivery starts after the commit."""
     hook = lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
     now = database_now(session)
-    session.connection().execute(
-        update(callback)
-        .where(callback.c.callback_id == callback_id)
-        .values(
-            status=hook.status_after(CallbackTransition.REMOVE).value,
-            changed_at=now,
-            removed_at=now,
-            challenge_id=None,
-            lease_generation=callback.c.lease_generation + 1,
-            **UNSCHEDULED_COLUMNS,
-        )
+    update_callback(
+        session,
+        callback_id,
+        status=hook.status_after(CallbackTransition.REMOVE).value,
+        changed_at=now,
+        removed_at=now,
+        challenge_id=None,
+        lease_generation=callback.c.lease_generation + 1,
+        **UNSCHEDULED_COLUMNS,
     )
     delete_secrets(session, callback_id)
     _record_audit(session, agent, Action.CALLBACK_REMOVE, callback_id, audit=audit)
@@ -253,10 +232,8 @@ def _start_challenge(
     now = database_now(session)
     challenge = new_challenge(callback_id, url=url, secret=secret, now=now)
     count_challenge(session, host, callback_id=callback_id, challenge_id=challenge.id)
-    session.connection().execute(
-        update(callback)
-        .where(callback.c.callback_id == callback_id)
-        .values(challenge_id=challenge.id, challenge_ends_at=challenge.ends_at)
+    update_callback(
+        session, callback_id, challenge_id=challenge.id, challenge_ends_at=challenge.ends_at
     )
     return challenge
 

@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
-from datetime import datetime
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -30,7 +29,6 @@ from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import Database
 from restante.webhooks.approval import CHALLENGE_RETRY_DELAY, record_challenge
 from restante.webhooks.attempts import end_lease, record_attempt, release_unsent
-from restante.webhooks.challenge import Challenge
 from restante.webhooks.challenger import Challenger
 from restante.webhooks.circuit_breaker import next_concurrency
 from restante.webhooks.delivery import (
@@ -164,10 +162,8 @@ class Relay:
             if not all(report.continues for report in reports):
                 return sent
             if len(reports) == concurrency:
-                slowest, limit = (
-                    max(report.seconds for report in reports),
-                    lease.callback.max_in_flight,
-                )
+                slowest = max(report.seconds for report in reports)
+                limit = lease.callback.max_in_flight
                 concurrency = next_concurrency(concurrency, slowest_seconds=slowest, limit=limit)
             if batch.is_last:
                 break
@@ -215,23 +211,18 @@ class Relay:
 
     def _challenge(self, tenant_id: bytes, callback_id: bytes) -> bool:
         """Challenge one callback, and return whether a challenge was sent."""
-        challenge = self._start_challenge(tenant_id, callback_id)
-        if challenge is None:
-            return False
+        try:
+            challenge = self._database.run(
+                lambda s: restart_challenge(s, tenant_id, callback_id, self._secrets, agent_id=None)
+            )
+        except (RateLimited, NotFound, CallbackConflict):
+            return False  # The challenge is due again in 15 minutes.
         result = self._challenger.post(challenge)
         with suppress(NotFound, CallbackConflict):
             self._database.run(
                 lambda s: record_challenge(s, tenant_id, challenge, result, audit=SERVER)
             )
         return True
-
-    def _start_challenge(self, tenant_id: bytes, callback_id: bytes) -> Challenge | None:
-        try:
-            return self._database.run(
-                lambda s: restart_challenge(s, tenant_id, callback_id, self._secrets, agent_id=None)
-            )
-        except (RateLimited, NotFound, CallbackConflict):
-            return None  # The challenge is due again in 15 minutes.
 
     def _prepare(self, lease: CallbackLease, limit: int) -> DeliveryBatch:
         return self._run_with_retry(
@@ -290,13 +281,7 @@ def _take_due_challenges(session: Session, limit: int) -> list[tuple[bytes, byte
         .with_for_update(skip_locked=True)
     ).all()
     if rows:
-        _postpone(session, [row.callback_id for row in rows], now)
+        is_taken = callback.c.callback_id.in_([row.callback_id for row in rows])
+        postpone = update(callback).values(challenge_due_at=now + CHALLENGE_RETRY_DELAY)
+        connection.execute(postpone.where(is_taken))
     return [(row.tenant_id, row.callback_id) for row in rows]
-
-
-def _postpone(session: Session, ids: list[bytes], now: datetime) -> None:
-    session.connection().execute(
-        update(callback)
-        .where(callback.c.callback_id.in_(ids))
-        .values(challenge_due_at=now + CHALLENGE_RETRY_DELAY)
-    )

@@ -32,6 +32,7 @@ from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader, as_public_id
+from restante.storage.lookups import lock_principal
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import signing_key
 from restante.storage.tables.stats import incarnation
@@ -204,14 +205,9 @@ def _insert_key(
 
 def _lock_and_check_limit(session: Session, principal_id: bytes) -> datetime:
     """Lock the agent, raise TooManyKeys if it is at its limit, and return the current time."""
-    connection = session.connection()
-    connection.execute(
-        select(principal.c.principal_id)
-        .where(principal.c.principal_id == principal_id)
-        .with_for_update()
-    )
+    lock_principal(session, principal_id)
     now = database_now(session)
-    if len(connection.execute(_select_live(principal_id, now)).all()) >= MAX_LIVE_KEYS:
+    if len(session.connection().execute(_select_live(principal_id, now)).all()) >= MAX_LIVE_KEYS:
         raise TooManyKeys
     return now
 
