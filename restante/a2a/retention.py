@@ -7,8 +7,7 @@ from datetime import timedelta
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from restante.context import context
-from restante.storage.clock import database_now
+from restante.storage.prune import retention_cutoff
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
 from restante.storage.tenant_status import not_suspended
 
@@ -26,7 +25,7 @@ def prune_tasks(session: Session) -> int:
         The number of deleted tasks.
     """
     connection = session.connection()
-    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    cutoff = retention_cutoff(session)
     found = connection.execute(
         select(a2a_task.c.task_id)
         .where(a2a_task.c.idle_since < cutoff - ARCHIVE_MARGIN, not_suspended(a2a_task))

@@ -14,10 +14,9 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from sqlalchemy import delete, insert, or_, select, update
+from sqlalchemy import insert, or_, select, update
 from sqlalchemy.orm import Session
 
-from restante.context import context
 from restante.coordination.routing import (
     RoutingPolicy,
     choose_candidate,
@@ -44,6 +43,7 @@ from restante.quotas.volume import Growth
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader
+from restante.storage.prune import prune_by_id, retention_cutoff
 from restante.storage.tables.coordination import assignment, assignment_event, assignment_routing
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
@@ -407,16 +407,7 @@ def prune_assignments(session: Session) -> int:
 
     Redriving an event of a deleted assignment no longer completes that assignment.
     """
-    connection = session.connection()
-    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
-    found = connection.execute(
-        select(assignment.c.assignment_id)
-        .where(assignment.c.ended_at < cutoff, not_suspended(assignment))
-        .order_by(assignment.c.ended_at)
-        .limit(PRUNE_BATCH_SIZE)
-    )
-    ids = found.scalars().all()
-    if ids:
-        for table in (assignment, assignment_event, assignment_routing):
-            connection.execute(delete(table).where(table.c.assignment_id.in_(ids)))
-    return len(ids)
+    is_old = assignment.c.ended_at < retention_cutoff(session)
+    ids = select(assignment.c.assignment_id).where(is_old, not_suspended(assignment))
+    batch = ids.order_by(assignment.c.ended_at).limit(PRUNE_BATCH_SIZE)
+    return prune_by_id(session, batch, assignment, assignment_event, assignment_routing)

@@ -16,8 +16,7 @@ from datetime import datetime
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import bindparam, func, insert, literal, select, update
-from sqlalchemy.exc import IntegrityError
+from sqlalchemy import bindparam, insert, literal, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.names import has_no_controls
@@ -39,8 +38,9 @@ from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.quarantine.amend import apply_merge_patch
 from restante.quotas.volume import Growth
 from restante.storage.clock import database_now, format_timestamp
+from restante.storage.loading import count_rows
+from restante.storage.mysql.statements import retry_on_duplicate
 from restante.storage.tables.coordination import agent_memory, memory_entry
-from restante.storage.transaction import RetryTransaction
 
 
 class MemoryEntryRow(Protocol):
@@ -147,13 +147,11 @@ def lock_memory(session: Session, tenant_id: bytes, agent_id: bytes) -> int:
     ).scalar()
     if found is not None:
         return int(found)
-    try:
+    with retry_on_duplicate():  # A concurrent first write may create the row.
         connection.execute(
             insert(agent_memory),
             {"agent_id": agent_id, "tenant_id": tenant_id, "memory_revision": 0},
         )
-    except IntegrityError as error:
-        raise RetryTransaction from error  # A concurrent first write created the row.
     return 0
 
 
@@ -189,18 +187,12 @@ def count_free_keys(
     """Return how many more keys the agent may create in each project."""
     remaining: Counter[bytes] = Counter()
     for project_id in project_ids:
-        keys = (
-            select(literal(1).label("one"))
-            .where(
-                memory_entry.c.agent_id == agent_id,
-                memory_entry.c.project_id == project_id,
-                memory_entry.c.deleted_at.is_(None),
-            )
-            .limit(MAX_KEYS)
-            .subquery()
+        keys = select(literal(1).label("one")).where(
+            memory_entry.c.agent_id == agent_id,
+            memory_entry.c.project_id == project_id,
+            memory_entry.c.deleted_at.is_(None),
         )
-        used = session.connection().execute(select(func.count()).select_from(keys)).scalar_one()
-        remaining[project_id] = MAX_KEYS - used
+        remaining[project_id] = MAX_KEYS - count_rows(session, keys.limit(MAX_KEYS))
     return remaining
 
 

@@ -11,18 +11,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import bindparam, delete, select, update
 from sqlalchemy.orm import Session
 
-from restante.context import PAGE_BYTES, PAGE_EXAMINED, context
+from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.coordination.memory import StoredEntry
 from restante.errors import CursorGone
 from restante.permissions.principal import Principal, Project
-from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.prune import retention_cutoff
 from restante.storage.tables.coordination import agent_memory, memory_entry
 from restante.storage.tenant_status import not_suspended
 
@@ -49,11 +48,7 @@ class MemoryChanges:
 def get_revision_range(session: Session, agent_id: bytes) -> RevisionRange:
     """Return the agent's revision range. Both ends are 0 if nothing was ever written."""
     row = session.connection().execute(_REVISION_RANGE, {"agent": agent_id}).first()
-    return (
-        RevisionRange(0, 0)
-        if row is None
-        else RevisionRange(row.memory_revision, row.oldest_revision)
-    )
+    return RevisionRange(0, 0) if row is None else RevisionRange(*row)
 
 
 def read_changes(
@@ -182,7 +177,7 @@ def agents_with_old_tombstones(session: Session, *, limit: int) -> list[bytes]:
     """Return agents that have tombstones older than the retention period."""
     rows = session.connection().execute(
         select(memory_entry.c.agent_id)
-        .where(memory_entry.c.deleted_at < _retention_cutoff(session), not_suspended(memory_entry))
+        .where(memory_entry.c.deleted_at < retention_cutoff(session), not_suspended(memory_entry))
         .order_by(memory_entry.c.deleted_at)
         .limit(limit)
     )
@@ -191,7 +186,7 @@ def agents_with_old_tombstones(session: Session, *, limit: int) -> list[bytes]:
 
 def advance_oldest_revision(session: Session, agent_id: bytes) -> int | None:
     """Raise the oldest revision past a batch of old tombstones. Return their highest, if any."""
-    cutoff = _retention_cutoff(session)
+    cutoff = retention_cutoff(session)
     connection = session.connection()
     revisions = _lock(session, agent_id)
     tombstones = (
@@ -213,7 +208,7 @@ def advance_oldest_revision(session: Session, agent_id: bytes) -> int | None:
 
 def delete_tombstones(session: Session, agent_id: bytes) -> int:
     """Delete old tombstones up to the oldest valid revision, and return the count."""
-    cutoff = _retention_cutoff(session)
+    cutoff = retention_cutoff(session)
     revisions = _lock(session, agent_id)
     return (
         session.connection()
@@ -238,7 +233,3 @@ def _lock(session: Session, agent_id: bytes) -> Any:
         )
         .one()
     )
-
-
-def _retention_cutoff(session: Session) -> datetime:
-    return database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, delete, func, insert, select, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.context import context
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
@@ -26,11 +24,11 @@ from restante.quotas.limits import Quota
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.loading import RowLoader, fetch_one
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.mysql.statements import CompiledStatement, retry_on_duplicate
 from restante.storage.pagination import Page, fetch_page
+from restante.storage.prune import retention_cutoff
 from restante.storage.tables.coordination import room, room_member, room_post
 from restante.storage.tenant_status import not_suspended
-from restante.storage.transaction import RetryTransaction
 
 MAX_MEMBERS = 1_000
 
@@ -165,10 +163,8 @@ def add_member(session: Session, caller: Principal, room_id: bytes | None, agent
             "", f"The room has reached the limit of {MAX_MEMBERS} members. Remove a member first."
         )
     joined = {"room_id": found.id, "agent_id": agent_id, "joined_at": database_now(session)}
-    try:
+    with retry_on_duplicate():
         connection.execute(insert(room_member), joined)
-    except IntegrityError as error:
-        raise RetryTransaction from error
     connection.execute(update(room).where(room.c.room_id == found.id).values(empty_since=None))
     return found
 
@@ -198,7 +194,7 @@ def prune_rooms(session: Session) -> int:
         The number of deleted rooms.
     """
     connection = session.connection()
-    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    cutoff = retention_cutoff(session)
     posts = select(room_post.c.number).where(room_post.c.room_id == room.c.room_id)
     abandoned = (room.c.empty_since < cutoff, not_suspended(room), ~posts.exists())
     ids = connection.scalars(

@@ -15,7 +15,6 @@ from enum import StrEnum
 from typing import Any, Protocol, assert_never
 
 from sqlalchemy import delete, func, insert, select
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.append import lock_inboxes
@@ -25,10 +24,10 @@ from restante.inbox.reports import count_follow_ups
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.mysql.statements import retry_on_duplicate
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.coordination import assignment_routing, assignment_sticky
 from restante.storage.tables.inbox import inbox, presence
-from restante.storage.transaction import RetryTransaction
 
 MAX_CANDIDATES = 50
 """The maximum number of candidates in a decision. Recently seen agents are preferred."""
@@ -302,7 +301,5 @@ def set_sticky_agent(
         "agent_id": agent_id,
         "last_used_at": database_now(session),
     }
-    try:
+    with retry_on_duplicate():  # A concurrent assignment may use the same key.
         connection.execute(insert(assignment_sticky), row)
-    except IntegrityError as error:
-        raise RetryTransaction from error  # A concurrent assignment used the same key.

@@ -30,6 +30,7 @@ from restante.inbox.rows import StoredEventRow, select_by_pk
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, State, Trigger, effective_state
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.prune import retention_cutoff
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -72,7 +73,7 @@ def list_used_inboxes(session: Session, *, after: bytes, limit: int) -> list[byt
 
 def inboxes_due_for_retention(session: Session, recipient_ids: Sequence[bytes]) -> list[bytes]:
     """Return those of these inboxes that may have events to archive, in one query."""
-    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    cutoff = retention_cutoff(session)
     rows = _DUE_INBOXES.rows(session, {"recipients": list(recipient_ids), "cutoff": cutoff})
     return [row.recipient_id for row in rows]
 
@@ -114,7 +115,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     lie below the oldest cursor. They are delivered as usual until they are old.
     """
     connection = session.connection()
-    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    cutoff = retention_cutoff(session)
     archivable = [agent_inbox.c.state.in_(_FINAL_VALUES)]
     if not context(session).limits.retention_keeps_unsettled:
         # A redriven event lies below the oldest cursor but must still be delivered.

@@ -29,7 +29,7 @@ from restante.audit.entries import Actor, ActorKind
 from restante.context import context
 from restante.cooperation import cooperative
 from restante.errors import RestanteError
-from restante.inbox import failures, ordering, rows, transitions
+from restante.inbox import failures, indexes, ordering, rows, transitions
 from restante.inbox.envelope import EventOptions
 from restante.inbox.json_text import count_values, parse_exactly
 from restante.inbox.page_size import fit_page
@@ -321,11 +321,7 @@ def preview_patch(session: Session, events: Sequence[bytes], patch: bytes) -> Pa
     event_ids = fit_page(events[:PREVIEW_LIMIT], lambda event_id: sizes.get(event_id, 0))
     rows = session.connection().execute(
         select(agent_inbox.c.event_id, event_content.c.payload)
-        .join(
-            event_content,
-            (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-            & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
-        )
+        .join(event_content, indexes.is_event_of(event_content))
         .where(agent_inbox.c.event_id.in_(event_ids))
     )
     payloads = {row.event_id: row.payload for row in rows}

@@ -13,12 +13,13 @@ from datetime import datetime, timedelta
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import Select, String, bindparam, cast, func, literal, select
+from sqlalchemy import ColumnElement, Select, String, bindparam, cast, func, literal, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.inbox import indexes
 from restante.permissions.roles import Permission
-from restante.quarantine.listing import CAUSE_COUNT_CACHE, COUNT_CAP
+from restante.quarantine.listing import CAUSE_COUNT_CACHE, COUNT_CAP, select_failures
 from restante.quarantine.selection import FailureFilter
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -139,21 +140,9 @@ def select_latest_failures(
     administrator: Administrator, filters: FailureFilter, limit: int
 ) -> Select[Any]:
     """Build a query for the signature, time and id of the latest matching events."""
-    return (
-        select(
-            event_failure.c.failure_signature,
-            event_failure.c.quarantined_at,
-            event_failure.c.event_id,
-        )
-        .with_hint(event_failure, filters.index_hint(), "mysql")
-        .where(
-            event_failure.c.tenant_id == administrator.tenant_id,
-            event_failure.c.quarantined_at.is_not(None),
-            *filters.conditions(),
-        )
-        .order_by(event_failure.c.quarantined_at.desc())
-        .limit(limit)
-    )
+    columns = event_failure.c["failure_signature", "quarantined_at", "event_id"]
+    query = select_failures(administrator.tenant_id, filters, *columns)
+    return query.order_by(event_failure.c.quarantined_at.desc()).limit(limit)
 
 
 def _count_by_signature(
@@ -163,19 +152,15 @@ def _count_by_signature(
     if filters.splits_causes:
         return None
     connection = session.connection()
-    tenant = {"tenant": administrator.tenant_id, "limit": cap + 1}
-    span = {"since": filters.since or _ALL_TIME[0], "until": filters.until or _ALL_TIME[1]}
+    values = {"tenant": administrator.tenant_id, "limit": cap + 1}
+    values |= {"since": filters.since or _ALL_TIME[0], "until": filters.until or _ALL_TIME[1]}
     signature = filters.failure_signature
     if signature is not None:
-        return connection.execute(
-            _SIGNATURE_SUMMARY, {**tenant, **span, "signature": signature}
-        ).all()
+        return connection.execute(_SIGNATURE_SUMMARY, values | {"signature": signature}).all()
     rows: list[SignatureSummaryRow] = []
-    signature = connection.execute(_NEXT_SIGNATURE, {**tenant, "signature": ""}).scalar()
+    signature = connection.execute(_NEXT_SIGNATURE, values | {"signature": ""}).scalar()
     while signature is not None and len(rows) < MAX_GROUPS:
-        row = connection.execute(
-            _SIGNATURE_SUMMARY, {**tenant, **span, "signature": signature}
-        ).one()
+        row = connection.execute(_SIGNATURE_SUMMARY, values | {"signature": signature}).one()
         rows.append(row)
         signature = row.next_signature
     return rows if signature is None else None
@@ -194,6 +179,10 @@ def _select_for_signature(*columns: Any) -> Select[Any]:
             at < bindparam("until", type_=at.type),
         )
     )
+
+
+def _first_for_signature(column: Any, *order: Any) -> ColumnElement[Any]:
+    return _select_for_signature(column).order_by(*order).limit(1).scalar_subquery()
 
 
 _NEXT_SIGNATURE = (
@@ -216,21 +205,9 @@ _SIGNATURE_SUMMARY = select(
     )
     .scalar_subquery()
     .label("events"),
-    _select_for_signature(_QUARANTINED_AT)
-    .order_by(_QUARANTINED_AT)
-    .limit(1)
-    .scalar_subquery()
-    .label("first_at"),
-    _select_for_signature(_QUARANTINED_AT)
-    .order_by(*_LATEST_FIRST)
-    .limit(1)
-    .scalar_subquery()
-    .label("last_at"),
-    _select_for_signature(event_failure.c.event_id)
-    .order_by(*_LATEST_FIRST)
-    .limit(1)
-    .scalar_subquery()
-    .label("sample_id"),
+    _first_for_signature(_QUARANTINED_AT, _QUARANTINED_AT).label("first_at"),
+    _first_for_signature(_QUARANTINED_AT, *_LATEST_FIRST).label("last_at"),
+    _first_for_signature(event_failure.c.event_id, *_LATEST_FIRST).label("sample_id"),
     _NEXT_SIGNATURE.scalar_subquery().label("next_signature"),
 )
 _SAMPLES = (
@@ -242,11 +219,7 @@ _SAMPLES = (
         event_content.c.envelope,
     )
     .join(agent_inbox, agent_inbox.c.event_id == event_failure.c.event_id)
-    .join(
-        event_content,
-        (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-        & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
-    )
+    .join(event_content, indexes.is_event_of(event_content))
     .where(event_failure.c.event_id.in_(bindparam("events", expanding=True)))
 )
 
@@ -348,28 +321,17 @@ def find_spike(
 ) -> QuarantineSpike | None:
     """Return the largest spike of the last 15 minutes, or None if there is none."""
     administrator.require(Permission.QUARANTINE_READ)
-    connection, failure = session.connection(), event_failure.c
-    now = database_now(session)
-    recent = (
-        select(failure.failure_signature, failure.quarantined_at)
-        .with_hint(event_failure, FailureFilter().index_hint(), "mysql")
-        .where(
-            failure.tenant_id == administrator.tenant_id,
-            failure.quarantined_at > now - SPIKE_WINDOW,
-        )
-        .order_by(failure.quarantined_at.desc())
-        .limit(SPIKE_SCAN_LIMIT)
-        .subquery()
-    )
-    rows = connection.execute(
+    now, failure = database_now(session), event_failure.c
+    latest = select_latest_failures(administrator, FailureFilter(), SPIKE_SCAN_LIMIT)
+    recent = latest.where(failure.quarantined_at > now - SPIKE_WINDOW).subquery()
+    spiking = (
         select(recent.c.failure_signature)
         .group_by(recent.c.failure_signature)
         .having(func.count() >= SPIKE_THRESHOLD)
         .order_by(func.count().desc(), recent.c.failure_signature)
-    ).all()
-    if not rows:
+    )
+    if not (signatures := session.connection().scalars(spiking).all()):
         return None
-    signatures = [row.failure_signature for row in rows]
     largest = FailureFilter(failure_signature=signatures[0])
     for cause in list_groups(session, administrator, largest, cap=cap):
         rising = now - cause.last_at < RISING_WINDOW

@@ -338,13 +338,7 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
     ended = session.connection().execute(
         update(triage_job)
         .where(triage_job.c.job_id == found.job_id, triage_job.c.state == JobState.RUNNING)
-        .values(
-            state=JobState.CANCELLED,
-            finished_at=database_now(session),
-            due_at=None,
-            canary_until=None,
-            **CLEARED_PAYLOADS,
-        )
+        .values(build_end_values(JobState.CANCELLED, database_now(session)) | CLEARED_PAYLOADS)
     )
     if ended.rowcount:
         by, target = administrator.audit, found.public_id
@@ -356,6 +350,11 @@ def _format_total(total: int, *, canary: bool) -> str:
     if total == 1:
         return "1 event"
     return f"{total} events, starting with one" if canary and total else f"{total} events"
+
+
+def build_end_values(state: JobState, now: datetime) -> dict[str, Any]:
+    """Return the column values that end a job."""
+    return {"state": state, "finished_at": now, "due_at": None, "canary_until": None}
 
 
 def _select_events(

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import and_, func, literal, or_, select
+from sqlalchemy import Select, and_, literal, or_, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -23,6 +23,7 @@ from restante.quarantine.selection import FailureFilter
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import count_rows
 from restante.storage.pagination import Page
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.transaction import TransactionLocal
@@ -40,18 +41,7 @@ def count_quarantined(
     administrator.require(Permission.QUARANTINE_READ)
     if sum((CAUSE_COUNT_CACHE.get(session) or {}).values()) > cap:
         return cap + 1
-    capped_rows = (
-        select(literal(1).label("one"))
-        .select_from(event_failure)
-        .with_hint(event_failure, FailureFilter().index_hint(), "mysql")
-        .where(_is_quarantined(administrator.tenant_id))
-        .limit(cap + 1)
-        .subquery()
-    )
-    total: int = (
-        session.connection().execute(select(func.count()).select_from(capped_rows)).scalar_one()
-    )
-    return total
+    return _count(session, administrator.tenant_id, FailureFilter(), cap)
 
 
 def count_by_cause(
@@ -67,17 +57,7 @@ def count_by_cause(
     if failure_signature in cached:
         return min(cached[failure_signature], cap + 1)
     filters = FailureFilter(failure_signature=failure_signature)
-    capped_rows = (
-        select(literal(1).label("one"))
-        .select_from(event_failure)
-        .with_hint(event_failure, filters.index_hint(), "mysql")
-        .where(_is_quarantined(administrator.tenant_id), *filters.conditions())
-        .limit(cap + 1)
-        .subquery()
-    )
-    total: int = (
-        session.connection().execute(select(func.count()).select_from(capped_rows)).scalar_one()
-    )
+    total = _count(session, administrator.tenant_id, filters, cap)
     if cap == COUNT_CAP:
         cached[failure_signature] = total
     return total
@@ -104,9 +84,7 @@ def list_quarantined(
     position = pagination.decode(session, list_key, token)
     at, signature, id_ = event_failure.c["quarantined_at", "failure_signature", "event_id"]
     query = (
-        select(at, signature, id_)
-        .with_hint(event_failure, filters.index_hint(), "mysql")
-        .where(_is_quarantined(administrator.tenant_id), *filters.conditions())
+        select_failures(administrator.tenant_id, filters, at, signature, id_)
         .order_by(at.desc(), signature.desc(), id_.desc())  # This is the index order.
         .limit(limit + 1)
     )
@@ -138,8 +116,19 @@ def list_quarantined(
     return Page(events, pagination.paginate(session, list_key, rows, limit, list).next_token)
 
 
-def _is_quarantined(tenant_id: bytes) -> Any:
-    return and_(event_failure.c.tenant_id == tenant_id, event_failure.c.quarantined_at.is_not(None))
+def select_failures(tenant_id: bytes, filters: FailureFilter, *columns: Any) -> Select[Any]:
+    """Select columns of the matching quarantined events, through the index that suits the filter."""
+    return (
+        select(*columns)
+        .with_hint(event_failure, filters.index_hint(), "mysql")
+        .where(event_failure.c.tenant_id == tenant_id, event_failure.c.quarantined_at.is_not(None))
+        .where(*filters.conditions())
+    )
+
+
+def _count(session: Session, tenant_id: bytes, filters: FailureFilter, cap: int) -> int:
+    query = select_failures(tenant_id, filters, literal(1).label("one"))
+    return count_rows(session, query.limit(cap + 1))
 
 
 def _quarantined_json(session: Session, found: LocatedEvent, at: datetime) -> bytes:

@@ -27,6 +27,7 @@ from restante.quarantine.jobs import (
 )
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.prune import prune_by_id
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 from restante.storage.tenant_status import not_suspended
 from restante.storage.types import Id
@@ -163,16 +164,10 @@ def close_resolved_jobs(session: Session, tenant_id: bytes) -> None:
 
 def prune_jobs(session: Session) -> int:
     """Delete a batch of jobs that are past JOB_RETENTION, and return how many there were."""
-    connection, cutoff = session.connection(), database_now(session) - JOB_RETENTION
-    job_ids = connection.scalars(
-        select(triage_job.c.job_id)
-        .where(triage_job.c.finished_at < cutoff, not_suspended(triage_job))
-        .order_by(triage_job.c.finished_at)
-        .limit(PRUNE_BATCH_SIZE)
-    ).all()
-    for table in (triage_item, triage_job) if job_ids else ():
-        connection.execute(delete(table).where(table.c.job_id.in_(job_ids)))
-    return len(job_ids)
+    is_old = triage_job.c.finished_at < database_now(session) - JOB_RETENTION
+    ids = select(triage_job.c.job_id).where(is_old, not_suspended(triage_job))
+    batch = ids.order_by(triage_job.c.finished_at).limit(PRUNE_BATCH_SIZE)
+    return prune_by_id(session, batch, triage_item, triage_job)
 
 
 def _needs_attention(tenant_id: bytes) -> tuple[Any, ...]:

@@ -17,7 +17,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Any, NamedTuple
 
-from sqlalchemy import delete, func, select, true, update
+from sqlalchemy import delete, select, true, update
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import Actor, ActorKind
@@ -35,9 +35,10 @@ from restante.quarantine.amend import (
     amend,
     patch_payload,
 )
-from restante.quarantine.jobs import JobState, TriageAction
+from restante.quarantine.jobs import JobState, TriageAction, build_end_values
 from restante.quarantine.remaining import close_resolved_jobs
 from restante.storage.clock import database_now
+from restante.storage.loading import count_rows
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 from restante.storage.tenant_status import not_suspended
@@ -103,10 +104,7 @@ def _stop(job: Any, reason: StopReason, now: datetime) -> dict[str, Any]:
     """Return the column values of a stopped job. It keeps its remaining events and its patch."""
     has_remaining = job.total > job.done + job.skipped
     return {
-        "state": JobState.CANCELLED,
-        "finished_at": now,
-        "due_at": None,
-        "canary_until": None,
+        **build_end_values(JobState.CANCELLED, now),
         "stop_reason": reason,
         "needs_attention": has_remaining,
         **({} if has_remaining else CLEARED_PAYLOADS),
@@ -207,7 +205,7 @@ def run_batch(
         .limit(1 if is_canary or job.stagger_ms else limit)
     ).all()
     if not items:
-        ended = {"state": JobState.COMPLETED, "finished_at": database_now(session), "due_at": None}
+        ended = build_end_values(JobState.COMPLETED, database_now(session))
         _update_job(session, job_id, **ended, **CLEARED_PAYLOADS)
         close_resolved_jobs(session, job.tenant_id)
         return 0
@@ -242,8 +240,7 @@ def _cancel_for_removal(session: Session, job: Any, limit: int) -> ScanProgress:
     found = 0
     if job.position is None:
         for query in cancel.select_unsettled(job.agent_id, database_now(session)):
-            count = select(func.count()).select_from(query.subquery())
-            found += session.connection().execute(count).scalar_one()
+            found += count_rows(session, query)
     actor = job.actor_id or job.actor_kind
     done = cancel.cancel_for_removal(session, job.agent_id, actor=actor, limit=limit)
     return ScanProgress(None if done is None else str(int(job.position or 0) + 1), done or 0, found)
@@ -256,11 +253,7 @@ def _run_scan(session: Session, job: Any, scan: Scan, limit: int) -> int:
     total = done if position is None else max(job.total + found, done)
     values = {"position": position, "done": done, "total": total, "matched": total}
     if position is None:
-        values |= {
-            "state": JobState.COMPLETED,
-            "finished_at": database_now(session),
-            "due_at": None,
-        }
+        values |= build_end_values(JobState.COMPLETED, database_now(session))
     is_unchanged = triage_job.c.position.is_not_distinct_from(job.position)
     if not _update_job(session, job.job_id, is_unchanged, **values):
         raise BatchConflict

@@ -23,6 +23,7 @@ from restante.questions.payload import parse_question
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import count_rows
 from restante.storage.pagination import Page
 from restante.storage.tables.accounts import principal, project
 from restante.storage.tables.audit import audit_entry
@@ -77,8 +78,7 @@ def list_inboxes(session: Session, person: Operator) -> list[Client]:
 
 def count_open(session: Session, person: Operator) -> int:
     """Count the questions that an operator can answer now, up to `COUNT_CAP` + 1."""
-    query = _select_open(person, database_now(session)).limit(COUNT_CAP + 1).subquery()
-    return session.connection().execute(select(func.count()).select_from(query)).scalar_one()
+    return count_rows(session, _select_open(person, database_now(session)).limit(COUNT_CAP + 1))
 
 
 def find_queue(

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import ColumnElement, Row, func, literal, select
+from sqlalchemy import ColumnElement, Row, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
@@ -22,7 +22,7 @@ from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.loading import RowLoader, as_public_id, fetch_one
+from restante.storage.loading import RowLoader, as_public_id, count_rows, fetch_one
 from restante.storage.pagination import Page
 from restante.storage.tables.coordination import assignment, assignment_event
 
@@ -137,16 +137,8 @@ def count_held(session: Session, administrator: Administrator, agent_id: bytes) 
 
 def _count(session: Session, administrator: Administrator, *conditions: ColumnElement[bool]) -> int:
     administrator.require(Permission.EVENTS_READ)
-    capped_rows = (
-        select(literal(1).label("one"))
-        .where(assignment.c.tenant_id == administrator.tenant_id, *conditions)
-        .limit(COUNT_CAP + 1)
-        .subquery()
-    )
-    total: int = (
-        session.connection().execute(select(func.count()).select_from(capped_rows)).scalar_one()
-    )
-    return total
+    query = select(assignment.c.assignment_id).filter_by(tenant_id=administrator.tenant_id)
+    return count_rows(session, query.where(*conditions).limit(COUNT_CAP + 1))
 
 
 def read_assignment(

@@ -6,7 +6,7 @@ Content is read separately from metadata, because reading it is audited.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any
 
@@ -97,13 +97,7 @@ def inspect_event(
     payload, progress = _load_payload(session, found), getattr(row, "progress", None)
     copy_id, envelope = getattr(row, "republished_as", None), orjson.loads(row.envelope)
     return EventDetail(
-        event_id=summary.event_id,
-        recipient_id=summary.recipient_id,
-        sequence_number=summary.sequence_number,
-        status=summary.status,
-        type=summary.type,
-        created_at=summary.created_at,
-        causation_id=summary.causation_id,
+        **asdict(summary),
         envelope=envelope,
         conversation_id=find_conversation_id(session, found.event_id, envelope),
         attempts=getattr(row, "attempts", 0),

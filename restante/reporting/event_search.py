@@ -51,6 +51,7 @@ from restante.reporting.unindexed_events import find_unindexed
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import count_rows
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, event_content, lease_entry, scheduled_event
 from restante.storage.tables.search import search_entry
@@ -260,7 +261,7 @@ class _Search:
     def find(self) -> Matches:
         if self.filters.cause is not None:
             failures = self._select_failures(COUNT_CAP)
-            if self._count(failures) < COUNT_CAP:
+            if count_rows(self.session, failures) < COUNT_CAP:
                 return self._build_matches(self._match_ids(failures), None)
         tenant_id = self.administrator.tenant_id
         unindexed = find_unindexed(self.session, tenant_id, self.filters.recipient_id)
@@ -441,7 +442,7 @@ class _Search:
             return self._match_ids(self._select_failures(RECENT_FAILURES)), False
         if wanted is State.CLAIMED:
             leases = self._select_leases()
-            is_partial = self._count(leases.limit(RECENT_CHANGES + 1)) > RECENT_CHANGES
+            is_partial = count_rows(self.session, leases.limit(RECENT_CHANGES + 1)) > RECENT_CHANGES
             return self._match_ids(leases.limit(RECENT_CHANGES)), is_partial
         parts, is_partial = [], False
         for state in (each for each in (State.CLAIMABLE, State.CLAIMED) if each is not wanted):
@@ -451,7 +452,7 @@ class _Search:
             if oldest is not None:
                 is_open &= entry.available_at >= oldest.available_at
             newest = self._select_entries("state", is_open, self.after, RECENT_CHANGES + 1)
-            if self._count(newest) <= RECENT_CHANGES:
+            if count_rows(self.session, newest) <= RECENT_CHANGES:
                 parts.append(newest)
             else:  # Consumers work at the old end of a backlog, or at the new end if they keep up.
                 half, is_partial = newest.limit(RECENT_CHANGES // 2), True
@@ -472,10 +473,6 @@ class _Search:
     def _select_projects(self) -> Select[Any]:
         tenant_id = self.administrator.tenant_id
         return select(project.c.project_id).where(project.c.tenant_id == tenant_id)
-
-    def _count(self, query: Select[Any]) -> int:
-        count = select(func.count()).select_from(query.subquery())
-        return self.session.connection().execute(count).scalar_one()
 
     def _match_ids(self, ids: Select[Any]) -> list[EventKey]:
         listed = ids.subquery()

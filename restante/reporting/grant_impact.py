@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from sqlalchemy import func, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, find_client
@@ -22,6 +22,7 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import count_rows
 from restante.storage.tables.inbox import agent_inbox, lease_entry, queue_entry
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.webhooks import callback
@@ -185,36 +186,22 @@ def _count_pending(
     session: Session, agent_id: bytes, projects: Sequence[Project]
 ) -> dict[str, int]:
     """Count the pending events by project, omitting projects that have none."""
-    counts = {}
-    for project in projects:
-        rows = (
-            select(queue_entry.c.sequence_number)
-            .where(
-                queue_entry.c.recipient_id == agent_id,
-                queue_entry.c.project_id == project.id,
-                queue_entry.c.state.in_([state.value for state in PENDING_STATES]),
-            )
-            .limit(COUNT_CAP + 1)
-            .subquery()
-        )
-        counted = session.connection().execute(select(func.count()).select_from(rows))
-        counts[project.slug] = int(counted.scalar_one())
+    pending = select(queue_entry.c.sequence_number).where(
+        queue_entry.c.recipient_id == agent_id,
+        queue_entry.c.state.in_([state.value for state in PENDING_STATES]),
+    )
+    capped = pending.limit(COUNT_CAP + 1)
+    counts = {p.slug: count_rows(session, capped.filter_by(project_id=p.id)) for p in projects}
     return {slug: number for slug, number in counts.items() if number}
 
 
 def _count_streams(session: Session, agent_id: bytes) -> int:
     alive = node.c.seen_at > database_now(session) - STREAM_TIMEOUT
-    query = (
-        select(func.count())
-        .select_from(open_stream)
-        .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(open_stream.c.recipient_id == agent_id, alive)
-    )
-    return int(session.connection().execute(query).scalar_one())
+    streams = select(open_stream.c.node_id).join(node, node.c.node_id == open_stream.c.node_id)
+    return count_rows(session, streams.where(open_stream.c.recipient_id == agent_id, alive))
 
 
 def _count_callbacks(session: Session, agent_id: bytes) -> int:
     """Count the agent's active callbacks. An agent has few, so the count needs no cap."""
-    active = (callback.c.agent_id == agent_id, callback.c.status == "active")
-    query = select(func.count()).select_from(callback).where(*active)
-    return int(session.connection().execute(query).scalar_one())
+    active = select(callback.c.callback_id).filter_by(agent_id=agent_id, status="active")
+    return count_rows(session, active)

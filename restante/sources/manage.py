@@ -13,7 +13,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import ColumnElement, delete, insert, select, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.names import check_name
@@ -47,11 +46,11 @@ from restante.sources.type_filter import check_patterns
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, fetch_one
+from restante.storage.mysql.statements import retry_on_duplicate
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import project as project_table
 from restante.storage.tables.sources import source
 from restante.storage.tenant_status import not_suspended
-from restante.storage.transaction import RetryTransaction
 
 MAX_RECIPIENTS = 100
 _SETUP_TYPES = ("github.ping", "slack.url_verification")
@@ -174,12 +173,10 @@ def create_source(
     values = _build_values(session, admin.tenant_id, source_id, settings)
     reserve_object(session, admin.tenant_id, Quota.SOURCES)
     values |= {"source_id": source_id, "tenant_id": admin.tenant_id, "scheme": scheme.value}
-    try:
+    with retry_on_duplicate():  # The next attempt finds that the name is taken.
         session.connection().execute(
             insert(source).values(created_at=now, updated_at=now, **values)
         )
-    except IntegrityError:
-        raise RetryTransaction from None  # The next attempt finds that the name is taken.
     if secret is not None:
         secrets.add(session, source_id, secret, now=now)
     counts.create_counts(session, source_id)
@@ -231,10 +228,8 @@ def update_source(
         changed.append("old secrets revoked")
     if changed:
         statement = update(source).where(source.c.source_id == current.id)
-        try:
+        with retry_on_duplicate():  # The next attempt finds that the name is taken.
             session.connection().execute(statement.values(updated_at=now, **values))
-        except IntegrityError:
-            raise RetryTransaction from None  # The next attempt finds that the name is taken.
         _audit(session, admin, Action.SOURCE_UPDATE, current, ", ".join(changed))
     return get_source(session, admin, public_id)
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import Column, delete, select
+from sqlalchemy import Column, Select, Table, delete, select
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.storage.clock import database_now
 from restante.storage.tables.policies import POLICIES
 from restante.storage.tenant_status import not_suspended
@@ -37,3 +38,19 @@ def prune(session: Session, column: Column[Any], max_age: timedelta) -> int:
     ).scalar()
     condition = column < cutoff if last is None else column <= last
     return connection.execute(delete(table).where(condition, *unless_suspended)).rowcount
+
+
+def prune_by_id(session: Session, ids: Select[Any], *tables: Table) -> int:
+    """Delete the ids that a limited query selects from each table in turn, and return their number.
+
+    Every table must have a column with the name of the selected one.
+    """
+    found, name = session.connection().scalars(ids).all(), ids.selected_columns[0].name
+    for table in tables if found else ():
+        session.connection().execute(delete(table).where(table.c[name].in_(found)))
+    return len(found)
+
+
+def retention_cutoff(session: Session) -> datetime:
+    """Return the time at which the retention period starts. Older data can be deleted."""
+    return database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import delete, insert, select
+from sqlalchemy import insert, select
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
@@ -32,6 +32,7 @@ from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import count_rows
 from restante.storage.lookups import lock_principal
+from restante.storage.prune import prune_by_id, retention_cutoff
 from restante.storage.tables.webhooks import callback, callback_attempt
 from restante.storage.tenant_status import not_suspended
 from restante.webhooks.callbacks import (
@@ -249,21 +250,15 @@ def _config_columns(config: CallbackConfig) -> dict[str, Any]:
 
 def prune_callbacks(session: Session) -> int:
     """Delete up to 100 callbacks that were removed before the retention period. Return how many."""
-    connection = session.connection()
-    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    cutoff = retention_cutoff(session)
     # The attempts can be many, so the callback waits until their own pruning has caught up.
     has_attempts = select(callback_attempt.c.attempt_id).where(
         callback_attempt.c.callback_id == callback.c.callback_id
     )
-    ids = connection.scalars(
-        select(callback.c.callback_id)
-        .where(callback.c.removed_at < cutoff, not_suspended(callback), ~has_attempts.exists())
-        .order_by(callback.c.removed_at)
-        .limit(100)
-    ).all()
-    if ids:
-        connection.execute(delete(callback).where(callback.c.callback_id.in_(ids)))
-    return len(ids)
+    ids = select(callback.c.callback_id).where(
+        callback.c.removed_at < cutoff, not_suspended(callback), ~has_attempts.exists()
+    )
+    return prune_by_id(session, ids.order_by(callback.c.removed_at).limit(100), callback)
 
 
 def _describe_config(config: CallbackConfig) -> str:

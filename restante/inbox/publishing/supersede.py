@@ -12,17 +12,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, NamedTuple
 
 from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
 
-from restante.context import context
 from restante.inbox import locks, ordering, rows, transitions
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import SUPERSEDED, State, Trigger, effective_state
 from restante.storage.clock import database_now
+from restante.storage.prune import retention_cutoff
 from restante.storage.tables.inbox import agent_inbox, scheduled_event, supersede_key
 
 
@@ -76,7 +76,7 @@ def cancel_within_transaction(session: Session, newer: Sequence[NewEvent]) -> No
 def prune(session: Session, *, limit: int) -> int:
     """Delete up to `limit` keys of events that retention has archived, and return the count."""
     connection = session.connection()
-    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    cutoff = retention_cutoff(session)
     orphans = connection.execute(
         select(supersede_key.c.created_at, supersede_key.c.event_id)
         .where(
