@@ -14,7 +14,6 @@ import orjson
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from restante.context import context
 from restante.coordination.assignments import (
     ASSIGNMENTS,
     Assignment,
@@ -34,12 +33,10 @@ from restante.coordination.routing import (
 from restante.inbox import failures, locks, transitions
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
-from restante.inbox.publishing.publication import NewEvent
-from restante.inbox.reports import append_before_commit
+from restante.inbox.reports import append_before_commit, build_server_event
 from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State, Trigger
 from restante.notifications.notify import notify_outcome
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.ids import new_id
 from restante.storage.tables.accounts import project
 from restante.storage.tables.coordination import assignment, assignment_event
 from restante.storage.tenant_status import not_suspended
@@ -200,26 +197,14 @@ def send_to_candidate(
     The caller must hold the lock of the assignment row. `envelope` and `payload` are also stored
     in that row, and `values` are further columns to update.
     """
-    event_id, now = new_id(), database_now(session)
+    now = database_now(session)
     values |= {"envelope": envelope, "payload": payload}
-    append_before_commit(
-        session,
-        NewEvent(
-            event_id=event_id,
-            recipient_id=chosen.agent_id,
-            project_id=row.project_id,
-            rank=0,
-            max_attempts=context(session).limits.max_attempts,
-            key_hash=None,
-            available_at=now,
-            expires_at=row.deadline_at,
-            envelope=orjson.dumps(orjson.loads(envelope) | {"created_at": format_timestamp(now)}),
-            options=None,
-            payload=payload,
-            claim_only=True,
-            original_id=row.event_id,  # This link outlives the assignment.
-        ),
-    )
+    renewed = orjson.loads(envelope) | {"created_at": format_timestamp(now)}
+    event = build_server_event(session, chosen.agent_id, row.project_id, renewed, payload, now)
+    event.expires_at, event.claim_only = row.deadline_at, True
+    event.original_id = row.event_id  # This link outlives the assignment.
+    append_before_commit(session, event)
+    event_id = event.event_id
     link_event(session, row.assignment_id, event_id, chosen.agent_id)
     if row.sticky_hash is not None:
         set_sticky_agent(session, row.project_id, row.sticky_hash, chosen.agent_id)

@@ -11,7 +11,7 @@ that receives the escalations, then the checkpoint.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Protocol
 
@@ -21,11 +21,10 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.projects import EscalationPolicy, can_receive
-from restante.context import context
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.read_marks import BUFFERED_FOR, may_have_buffered_marks, read_times
-from restante.inbox.reports import server_envelope
+from restante.inbox.reports import build_server_event, server_envelope
 from restante.lifecycle import PENDING_STATES, effective_state
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_ids
@@ -196,24 +195,14 @@ def _build_events(
         )
     )
     envelopes = {row.sequence_number: orjson.loads(row.envelope) for row in contents}
-    return [
-        NewEvent(
-            event_id=event_id or b"",
-            recipient_id=target_id,
-            project_id=policy.project_id,
-            rank=0,
-            max_attempts=context(session).limits.max_attempts,
-            key_hash=None,
-            available_at=now,
-            expires_at=None,
-            envelope=orjson.dumps(server_envelope(envelope, row.event_id, now, type=EVENT_TYPE)),
-            options=None,
-            payload=_build_payload(row, envelope, now),
-            original_id=row.event_id,
-        )
-        for row, event_id in zip(unread, ids, strict=True)
-        for envelope in [envelopes[row.sequence_number]]
-    ]
+    events = []
+    for row, event_id in zip(unread, ids, strict=True):
+        original = envelopes[row.sequence_number]
+        envelope = server_envelope(original, row.event_id, now, type=EVENT_TYPE)
+        payload = _build_payload(row, original, now)
+        event = build_server_event(session, target_id, policy.project_id, envelope, payload, now)
+        events.append(replace(event, event_id=event_id or b"", original_id=row.event_id))
+    return events
 
 
 def _build_payload(row: UnreadEventRow, envelope: dict[str, Any], now: datetime) -> bytes:

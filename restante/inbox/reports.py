@@ -50,6 +50,30 @@ def append_before_commit(session: Session, event: NewEvent) -> None:
     before_commit(session, write_follow_ups)
 
 
+def build_server_event(
+    session: Session,
+    recipient_id: bytes,
+    project_id: bytes,
+    envelope: dict[str, Any],
+    payload: bytes,
+    now: datetime,
+) -> NewEvent:
+    """Return an event that is available at `now`, with the default priority, attempts and options."""
+    return NewEvent(
+        event_id=new_id(),
+        recipient_id=recipient_id,
+        project_id=project_id,
+        rank=0,
+        max_attempts=context(session).limits.max_attempts,
+        key_hash=None,
+        available_at=now,
+        expires_at=None,
+        envelope=orjson.dumps(envelope),
+        options=None,
+        payload=payload,
+    )
+
+
 def count_follow_ups(session: Session, project_id: bytes | None = None) -> Counter[bytes]:
     """Count the events that `append_before_commit` has queued in one or all projects, by recipient."""
     events = _FOLLOW_UPS.get(session) or ()
@@ -124,20 +148,9 @@ def queue_report(
             **({"result": orjson.Fragment(result or b"null")} if is_completed else {}),
         }
     )
-    event = NewEvent(
-        event_id=new_id(),
-        recipient_id=producer_id,
-        project_id=row.project_id,
-        rank=0,
-        max_attempts=context(session).limits.max_attempts,
-        key_hash=None,
-        available_at=now,
-        expires_at=None,
-        envelope=orjson.dumps(server_envelope(envelope, row.event_id, now, type=EVENT_TYPE)),
-        options=None,
-        payload=payload,
-        original_id=row.event_id,
-    )
+    envelope = server_envelope(envelope, row.event_id, now, type=EVENT_TYPE)
+    event = build_server_event(session, producer_id, row.project_id, envelope, payload, now)
+    event.original_id = row.event_id
     append_before_commit(session, event)
 
 

@@ -19,13 +19,11 @@ from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry
-from restante.context import context
 from restante.egress.errors import EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target, parse_url
 from restante.errors import CallbackConflict, CallbackRefused
-from restante.inbox.publishing.publication import NewEvent
-from restante.inbox.reports import SERVER_PRODUCER, append_before_commit
+from restante.inbox.reports import SERVER_PRODUCER, append_before_commit, build_server_event
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now, format_timestamp
@@ -337,17 +335,6 @@ def _append_suspension_event(
         "reason": reason,
         "at": format_timestamp(now),
     }
-    event = NewEvent(
-        event_id=new_id(),
-        recipient_id=hook.agent_id,
-        project_id=project.id,
-        rank=0,
-        max_attempts=context(session).limits.max_attempts,
-        key_hash=None,
-        available_at=now,
-        expires_at=None,
-        envelope=orjson.dumps(envelope),
-        options=None,
-        payload=orjson.dumps(payload),
-    )
+    body = orjson.dumps(payload)
+    event = build_server_event(session, hook.agent_id, project.id, envelope, body, now)
     append_before_commit(session, event)
