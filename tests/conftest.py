@@ -70,6 +70,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="databases to test on, comma-separated (default: %(default)s)",
     )
     parser.addoption(
+        "--all-databases",
+        action="store_true",
+        help="also repeat tests on the databases where their SQL does not differ",
+    )
+    parser.addoption(
         "--tier",
         choices=("fast", "rest", "all"),
         default="all",
@@ -100,7 +105,9 @@ def wanted_kinds(config: pytest.Config) -> list[str]:
 def wanted_servers(config: pytest.Config) -> list[str]:
     """Return the database servers to start. The fast tier uses only one."""
     kinds = [kind for kind in wanted_kinds(config) if kind != "sqlite"]
-    return tiers.choose_server(kinds) if config.getoption("--tier") == "fast" else kinds
+    if config.getoption("--tier") == "fast":
+        return [kind for kind in kinds if kind == tiers.choose_fast_server(kinds)]
+    return kinds
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -152,9 +159,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Keep the tests of the selected tier, and put the long ones first."""
     tier = config.getoption("--tier")
     if tier != "all":
-        belongs = tiers.is_fast if tier == "fast" else tiers.is_rest
-        config.hook.pytest_deselected(items=[item for item in items if not belongs(item)])
-        items[:] = filter(belongs, items)
+        server = tiers.choose_fast_server(wanted_kinds(config))
+        others = {item for item in items if tiers.choose_tier(item, server) != tier}
+        config.hook.pytest_deselected(items=list(others))
+        items[:] = [item for item in items if item not in others]
     items.sort(key=lambda item: not item.nodeid.startswith(LONG))
 
 
@@ -189,26 +197,23 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Parametrize tests that use `backend` or `application_backend` over the databases.
-
-    `servers_only` excludes SQLite. `one_server("mysql")` selects that server, or the other one if
-    it is unavailable.
-    """
+    """Parametrize `backend` and `application_backend` over the databases that `tiers` chooses."""
+    config = metafunc.config
     if "backend" in metafunc.fixturenames:
-        _parametrize(metafunc, "backend", wanted_kinds(metafunc.config))
+        use_all = config.getoption("--all-databases")
+        _parametrize(metafunc, "backend", wanted_kinds(config), use_all=use_all)
     if "application_backend" in metafunc.fixturenames:
-        _parametrize(metafunc, "application_backend", wanted_application_kinds(metafunc.config))
+        # The outbox has its own SQL for each database.
+        _parametrize(
+            metafunc, "application_backend", wanted_application_kinds(config), use_all=True
+        )
 
 
-def _parametrize(metafunc: pytest.Metafunc, name: str, wanted: list[str]) -> None:
-    kinds = [kind for kind in wanted if kind in ("sqlite", "postgresql") or known_url(kind)]
-    if metafunc.definition.get_closest_marker("servers_only"):
-        kinds = [kind for kind in kinds if kind != "sqlite"]
-    if marker := metafunc.definition.get_closest_marker("one_server"):
-        servers = [kind for kind in kinds if kind != "sqlite"]
-        kinds = [kind for kind in servers if kind in marker.args] or servers[:1]
+def _parametrize(metafunc: pytest.Metafunc, name: str, wanted: list[str], *, use_all: bool) -> None:
+    available = [kind for kind in wanted if kind in ("sqlite", "postgresql") or known_url(kind)]
+    kinds = tiers.choose_databases(metafunc.definition, available, use_all=use_all)
     skip = pytest.mark.skip(reason="This test needs a database that is not selected or available.")
-    metafunc.parametrize(name, kinds or [pytest.param("none", marks=skip)], scope="session")
+    metafunc.parametrize(name, kinds or [pytest.param(None, marks=skip)], scope="session")
 
 
 @pytest.hookimpl(wrapper=True)

@@ -138,6 +138,7 @@ def test_commands_print_the_url_of_the_local_server(
     assert here.json(*INVITE)["url"].startswith(f"{served.url}/sign-in/")
 
 
+@pytest.mark.all_databases
 def test_maintain_once_reports_its_jobs(command: RestanteCommand) -> None:
     command.upgrade()
     did = command.json("maintain", "--once")
@@ -181,6 +182,7 @@ def test_serve_rejects_invalid_setup_before_listening(
     assert "Traceback" not in result.stderr
 
 
+@pytest.mark.all_databases
 def test_commands_work_beside_a_running_serve(
     command: RestanteCommand,
     migrated_database_url: str,

@@ -20,6 +20,7 @@ from tests.support.serving import RestanteCommand, Served
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.all_databases
 def test_cursors_and_leases_survive_copy(
     empty_database_url: str, serve: Callable[..., Served], tmp_path: Path
 ) -> None:

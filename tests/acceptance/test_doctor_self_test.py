@@ -66,6 +66,7 @@ def failure(command: RestanteCommand, *options: str) -> str:
     return " ".join(f["message"] for f in report["findings"] if f["level"] == "refused")
 
 
+@pytest.mark.all_databases
 def test_healthy_installation_passes_and_keeps_no_rows(
     command: RestanteCommand, installation: Database
 ) -> None:
@@ -73,6 +74,7 @@ def test_healthy_installation_passes_and_keeps_no_rows(
     assert filled_tables(installation) == set()
 
 
+@pytest.mark.all_databases
 def test_concurrent_doctors_beside_a_server_leave_no_rows_or_metrics(
     migrated_database_url: str, serve: Callable[..., Served], installation: Database
 ) -> None:
@@ -177,6 +179,7 @@ def test_rate_limit_does_not_fail_a_healthy_installation(command: RestanteComman
     assert command.json("doctor")["self_test"] == "passed"
 
 
+@pytest.mark.all_databases
 def test_missing_tables_and_columns_are_named(empty_database_url: str) -> None:
     command = RestanteCommand(empty_database_url)
     command.upgrade()

@@ -99,6 +99,7 @@ def scene(stage: SetUp, backend: str, tmp_path: Path) -> Iterator[Scene]:
     mails.dispose()
 
 
+@pytest.mark.all_databases
 def test_order_and_event_commit_atomically(scene: Scene) -> None:
     bell = scene.stage.listen()
     bell.wait_for("ready")

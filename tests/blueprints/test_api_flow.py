@@ -12,6 +12,8 @@ from tests.blueprints.support.mcp_model import Model
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.all_databases
+
 
 @pytest.fixture
 def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:

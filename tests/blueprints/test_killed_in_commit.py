@@ -24,10 +24,8 @@ from tests.blueprints.support.killed_requests import (
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.route_requests import MEMORY, ROOM, SCHEDULE, A, Route, routes
 from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.conftest import wanted_kinds
 from tests.restante.snapshot import snapshot
 from tests.support.databases import empty_tables
-from tests.support.session import known_url
 
 pytestmark = pytest.mark.slow
 
@@ -171,26 +169,18 @@ class Home:
         return Case(name, act, again or RetryResult())
 
 
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    requested = [
-        kind for kind in wanted_kinds(metafunc.config) if kind == "sqlite" or known_url(kind)
-    ]
-    servers = [kind for kind in ("mariadb", "mysql") if kind in requested][:1]
-    metafunc.parametrize("kind", [kind for kind in requested if kind == "sqlite"] + servers)
-
-
 @pytest.fixture
-def engine(kind: str, tables_on: Callable[[str], tuple[str, Engine]]) -> Engine:
-    return tables_on(kind)[1]
+def engine(backend: str, tables_on: Callable[[str], tuple[str, Engine]]) -> Engine:
+    return tables_on(backend)[1]
 
 
 @pytest.fixture
 def home(
-    kind: str, engine: Engine, tables_on: Callable[[str], tuple[str, Engine]]
+    backend: str, engine: Engine, tables_on: Callable[[str], tuple[str, Engine]]
 ) -> Iterator[Home]:
     empty_tables(engine)
-    with open_world(tables_on(kind)[0], {}) as world:
-        if kind == "sqlite":  # processes die here, not machines
+    with open_world(tables_on(backend)[0], {}) as world:
+        if backend == "sqlite":  # processes die here, not machines
             event.listen(world.state.database.engine, "connect", _sync_nothing)
         resources = create_resources(world, "acme", "one")
         grants = [*verbs("main"), "agent:main:peer_memory"]

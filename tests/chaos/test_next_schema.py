@@ -30,6 +30,7 @@ def stage(empty_database_url: str, serve: Callable[..., Served], tmp_path: Path)
     engine.dispose()
 
 
+@pytest.mark.all_databases
 def test_server_and_maintenance_work_on_the_next_schema(stage: Stage) -> None:
     served = stage.served
     grants = [f"agent:p:{verb}" for verb in ("read", "claim", "memory")]

@@ -20,8 +20,8 @@ def test_malicious_input_causes_no_error_leak_or_injection(
         send = WSGITransport(world.app, world.state.settings.public_url.removeprefix("http://"))
         campaign = Campaign(Targets(world), send, seed=7, variants=1)
         campaign.fuzz_api()
-        # Fuzz the pages on one backend only. MariaDB is preferred, because it is stricter than SQLite.
-        if backend == "mariadb" or known_url("mariadb") is None:
+        # A server is stricter than SQLite, so the pages use SQLite only if there is no server.
+        if backend != "sqlite" or not (known_url("mysql") or known_url("mariadb")):
             campaign.fuzz_pages()
     assert campaign.findings == []
     assert injected_sql == []

@@ -61,6 +61,7 @@ def leaks(engine: Engine) -> dict[str, str]:
     return found
 
 
+@pytest.mark.all_databases
 def test_correct_build_passes_repeatedly(engine: Engine) -> None:
     assert leaks(engine) == {}
     assert leaks(engine) == {}

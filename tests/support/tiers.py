@@ -1,12 +1,22 @@
-"""Which tests `make test` runs, and which it leaves to `make test-all`.
+"""Which databases a test runs on, and whether `make test` or `make test-all` runs it.
+
+A database test runs on SQLite and on MySQL, because their SQL differs throughout the engine. There
+are two exceptions, and `--all-databases` turns both off:
+
+- MariaDB gets the same SQL as MySQL, except from `restante.storage` and the SDK's outbox. But it
+  has its own locking, optimizer and DDL. So a test also runs on MariaDB if it is in
+  `ALL_DATABASES_FOLDERS`, uses an outbox, or is marked `servers_only` or `all_databases`.
+- The other tests in `END_TO_END_FOLDERS` run only on MySQL. They check processes and HTTP, with
+  SQL that faster tests already run on SQLite.
 
 The fast tier runs each test once: on SQLite, or on one database server if the test is marked
-`servers_only`. It leaves out PostgreSQL, the tests that are marked `slow` and the folders in
-`SLOW_FOLDERS`.
+`servers_only`. It leaves out the tests that are marked `slow` or `one_server`, and `SLOW_FOLDERS`.
+The other tier is exactly the remainder.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -15,53 +25,66 @@ from tests.support import mariadb
 
 _TESTS = Path(__file__).resolve().parents[1]
 
-SLOW_FOLDERS = tuple(
-    _TESTS / name
-    for name in ("acceptance", "attacks", "browser", "chaos", "docs", "fuzz", "packaging")
-)
+SLOW_FOLDERS = ("acceptance", "attacks", "browser", "chaos", "docs", "fuzz", "packaging")
+END_TO_END_FOLDERS = ("acceptance", "attacks")
+ALL_DATABASES_FOLDERS = ("migrations", "query_plans", "races", "restante/inbox", "restante/storage")
 
 LEFT_OUT = (
     "Run `make test-all` for the remaining tests: the other databases, tests marked `slow`, and "
-    + ", ".join(f"tests/{folder.name}" for folder in SLOW_FOLDERS)
+    + ", ".join(f"tests/{folder}" for folder in SLOW_FOLDERS)
     + "."
 )
 
 
-def choose_server(kinds: list[str]) -> list[str]:
-    """Return the one server of `kinds` that the fast tier uses, as a list.
+def choose_databases(test: pytest.Item, available: list[str], *, use_all: bool) -> list[str]:
+    """Return the databases of `available` that the test runs on.
+
+    Another database stands in for one that is unavailable. With `use_all`, only the test's markers
+    limit the choice.
+    """
+    servers = [kind for kind in available if kind != "sqlite"]
+    if marker := test.get_closest_marker("one_server"):
+        return [kind for kind in servers if kind in marker.args] or servers[:1]
+    if test.get_closest_marker("servers_only"):
+        return servers
+    if use_all or test.get_closest_marker("all_databases"):
+        return available
+    if _is_in(test.path, ALL_DATABASES_FOLDERS):
+        return available
+    sqlite = ["sqlite"] if "sqlite" in available else []
+    server = ["mysql"] if "mysql" in servers else servers
+    if _is_in(test.path, END_TO_END_FOLDERS):
+        return server or sqlite
+    return sqlite + server
+
+
+def choose_fast_server(kinds: list[str]) -> str | None:
+    """Return the one server of `kinds` that the fast tier uses, if any.
 
     That is MariaDB if the machine has it. Otherwise it is MySQL, which runs from the test cache, so
     that `make test` installs nothing.
     """
-    return [kind for kind in kinds if kind != "mariadb" or mariadb.is_installed()][:1]
+    if "mariadb" in kinds and mariadb.is_installed():
+        return "mariadb"
+    return "mysql" if "mysql" in kinds else None
 
 
 def in_slow_folder(path: Path) -> bool:
     """Return whether the fast tier leaves out the folder that contains `path`."""
-    return any(path.is_relative_to(folder) for folder in SLOW_FOLDERS)
+    return _is_in(path, SLOW_FOLDERS)
 
 
-def is_fast(item: pytest.Item) -> bool:
-    """Return whether `make test` runs the test."""
-    if in_slow_folder(item.path) or item.get_closest_marker("slow"):
-        return False
-    if "postgresql" in _databases(item):
-        return False
-    return not _uses_server(item) or item.get_closest_marker("servers_only") is not None
+def choose_tier(test: pytest.Item, fast_server: str | None) -> str:
+    """Return "fast" or "rest" for one run of a test, whose database is among its parameters."""
+    is_slow = test.get_closest_marker("slow") or test.get_closest_marker("one_server")
+    if is_slow or in_slow_folder(test.path):
+        return "rest"
+    params = test.callspec.params if hasattr(test, "callspec") else {}
+    database = params.get("backend") or params.get("application_backend")
+    fast_database = fast_server if test.get_closest_marker("servers_only") else "sqlite"
+    return "fast" if database in (None, fast_database) else "rest"
 
 
-def is_rest(item: pytest.Item) -> bool:
-    """Return whether `make test-all` runs the test.
-
-    It runs every test on both servers, because the fast tier's server depends on the machine.
-    """
-    return _uses_server(item) or not is_fast(item)
-
-
-def _uses_server(item: pytest.Item) -> bool:
-    return not _databases(item).isdisjoint({"mariadb", "mysql"})
-
-
-def _databases(item: pytest.Item) -> set[str | None]:
-    params = getattr(getattr(item, "callspec", None), "params", {})
-    return {params.get("backend"), params.get("application_backend")}
+def _is_in(path: Path, folders: Sequence[str]) -> bool:
+    # Comparing text is much faster than `Path.is_relative_to`, and this runs for every test.
+    return f"{path}/".startswith(tuple(f"{_TESTS}/{folder}/" for folder in folders))

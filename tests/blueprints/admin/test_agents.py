@@ -107,6 +107,7 @@ def test_create_rejects_an_idempotency_key(admin: Caller) -> None:
     assert admin.get("admin/agents").json["agents"] == []
 
 
+@pytest.mark.all_databases
 def test_concurrent_creates_with_one_name_create_one_agent(world: World, admin: Caller) -> None:
     def make(_: int) -> int:
         one = Caller(world.app.test_client(), admin.id, admin.secret, admin.token)

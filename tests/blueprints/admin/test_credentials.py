@@ -167,6 +167,7 @@ def test_fifth_public_key_returns_409(
     assert pages[1]["next_page_token"] is None
 
 
+@pytest.mark.all_databases
 def test_concurrent_creates_respect_the_secret_limit(
     world: World, admin: Caller, machine: tuple[str, Caller]
 ) -> None:

@@ -113,6 +113,7 @@ def test_long_grant_list_is_split_across_audit_entries(
     assert [scope for reason in reported for scope in reason[7:].split(", ")] == given
 
 
+@pytest.mark.all_databases
 def test_concurrent_replacements_never_mix(world: World, admin: Caller, alice: Caller) -> None:
     """Never a mixture: each says all."""
     sides = [verbs("main", "read", "claim"), verbs("other", "publish", "memory")]

@@ -79,6 +79,7 @@ def test_idempotent_repeat_creates_one_project(world: World, admin: Caller) -> N
     assert len(audited(world, by=admin)) == 1
 
 
+@pytest.mark.all_databases
 def test_concurrent_creates_with_one_slug_create_one_project(world: World, admin: Caller) -> None:
     def make(_: int) -> int:
         client = world.app.test_client()

@@ -85,6 +85,7 @@ def test_duplicate_name_returns_422(world: World, admin: Caller) -> None:
     assert names(admin) == ["admin", "ci"]
 
 
+@pytest.mark.all_databases
 def test_concurrent_creates_with_one_name_create_one_service(world: World, admin: Caller) -> None:
     def make(_: int) -> int:
         return create(replace(admin, client=world.app.test_client())).status_code

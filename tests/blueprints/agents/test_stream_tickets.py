@@ -148,6 +148,7 @@ def test_failed_or_head_request_does_not_consume_the_ticket(world: World, alice:
     assert len(world.state.streams) == 0
 
 
+@pytest.mark.all_databases
 def test_concurrent_use_of_a_ticket_opens_one_stream(world: World, alice: Caller) -> None:
     def subscribe(ticket: str) -> int:
         response = world.app.test_client().get(alice.address(f"A/subscribe?ticket={ticket}"))

@@ -74,6 +74,7 @@ def test_rejected_redemption_changes_nothing(
     assert client.refresh(response.json).status_code == 200
 
 
+@pytest.mark.all_databases
 def test_concurrent_redemptions_start_one_login(client: McpClient, alice: Caller) -> None:
     with ThreadPoolExecutor(4) as pool:
         responses = pool.map(client.redeem, [client.approve(alice)] * 4)

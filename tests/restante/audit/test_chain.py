@@ -91,6 +91,7 @@ def test_application_session_writes_entries(database: TestDatabase) -> None:
     assert database.run(verify) is None
 
 
+@pytest.mark.all_databases
 def test_concurrent_writers_keep_one_chain(database: TestDatabase) -> None:
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda n: add(database, f"{n} a", f"{n} b", f"{n} c"), range(4)))
@@ -101,6 +102,7 @@ def test_concurrent_writers_keep_one_chain(database: TestDatabase) -> None:
     assert database.run(verify) is None
 
 
+@pytest.mark.all_databases
 def test_chain_is_locked_last(database: TestDatabase, tenant: Tenant) -> None:
     """Entries are recorded mid-transaction, but locking late keeps other writers' waits short."""
     mail, statements = tenant.agent(), []

@@ -190,6 +190,7 @@ def test_wrong_secret_key_blocks_rotation_but_not_removal(
     assert verifying_kids(database, keys) == {new}
 
 
+@pytest.mark.all_databases
 def test_concurrent_scheduled_rotations_create_one_key(
     database: TestDatabase, keys: TokenKeys
 ) -> None:

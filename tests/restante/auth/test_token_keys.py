@@ -25,6 +25,7 @@ SECRET, OTHER = "s" * 20 + "ecret-of-tests-1", "o" * 20 + "ther-of-tests-12"
 CLIENT = AuthenticatedClient(new_id(), new_id(), PrincipalKind.AGENT, new_id())
 
 
+@pytest.mark.all_databases
 def test_concurrent_workers_create_one_key(database: TestDatabase) -> None:
     database.run(incarnation.current)
     workers = [TokenKeys(ISSUER, [SECRET]) for _ in range(6)]

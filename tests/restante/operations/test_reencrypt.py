@@ -170,6 +170,7 @@ def test_runs_in_batches_and_resumes_after_interruption(
     assert did == [(0, 3), (3, 0), (1, 0)]
 
 
+@pytest.mark.all_databases
 def test_concurrently_changed_ciphertext_is_not_overwritten(database: TestDatabase) -> None:
     """The other writer could be a second `secrets rotate`."""
     for _ in range(2):
@@ -200,6 +201,7 @@ def test_concurrently_changed_ciphertext_is_not_overwritten(database: TestDataba
     assert database.run(lambda s: s.connection().execute(column).scalars().all()) == [b"other"]
 
 
+@pytest.mark.all_databases
 def test_concurrent_runs_reencrypt_each_row_once(database: TestDatabase) -> None:
     for _ in range(50):
         begin_sign_in(database, OLD)

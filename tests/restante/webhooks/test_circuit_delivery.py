@@ -106,6 +106,7 @@ def test_events_of_a_key_are_delivered_serially_in_one_lease(hooks: Hooks, mail:
     assert numbers(hooks) == [1, 2, 3]
 
 
+@pytest.mark.all_databases
 def test_eight_concurrent_failures_count_as_one(hooks: Hooks, mail: Mailbox) -> None:
     callback = hooks.active(mail)
     for _ in range(15):

@@ -26,6 +26,7 @@ COMMANDS = (
 COPIES = 3
 
 
+@pytest.mark.all_databases
 def test_one_of_several_commands_creates_the_object_and_gets_the_secret(
     cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:

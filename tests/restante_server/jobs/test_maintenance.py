@@ -49,6 +49,7 @@ def test_timers_job_runs_all_kinds_of_timer(database: TestDatabase, tenant: Tena
     assert timers.run_once()["inboxes"] == 0
 
 
+@pytest.mark.all_databases
 def test_concurrent_timer_jobs_move_each_event_once(database: TestDatabase, tenant: Tenant) -> None:
     agents = [tenant.agent() for _ in range(10)]
     for agent in agents:

@@ -1,0 +1,106 @@
+"""Test the choice of databases and of the tier for each kind of test."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.support import mariadb, tiers
+
+TESTS = Path(__file__).resolve().parents[1]
+SERVERS = ["mariadb", "mysql"]
+ALL = ["sqlite", *SERVERS]
+
+
+def make_test(folder: str, marker: pytest.MarkDecorator | None = None, **params: str) -> Any:
+    """Return a stand-in for a collected test."""
+    markers = {} if marker is None else {marker.name: marker.mark}
+    return SimpleNamespace(
+        path=TESTS / folder / "test_example.py",
+        get_closest_marker=markers.get,
+        callspec=SimpleNamespace(params=params),
+    )
+
+
+@pytest.mark.parametrize(
+    ("folder", "marker", "by_default", "with_all"),
+    [
+        ("blueprints", None, ["sqlite", "mysql"], ALL),
+        ("blueprints", pytest.mark.slow, ["sqlite", "mysql"], ALL),
+        ("blueprints", pytest.mark.servers_only, SERVERS, SERVERS),
+        ("restante/storage/mysql", None, ALL, ALL),
+        ("migrations", None, ALL, ALL),
+        ("acceptance", None, ["mysql"], ALL),
+        ("acceptance", pytest.mark.all_databases, ALL, ALL),
+        ("races", pytest.mark.one_server("mariadb"), ["mariadb"], ["mariadb"]),
+    ],
+)
+def test_databases_follow_the_folder_and_the_marker(
+    folder: str, marker: pytest.MarkDecorator | None, by_default: list[str], with_all: list[str]
+) -> None:
+    test = make_test(folder, marker)
+    assert tiers.choose_databases(test, ALL, use_all=False) == by_default
+    assert tiers.choose_databases(test, ALL, use_all=True) == with_all
+
+
+@pytest.mark.parametrize("kind", ALL)
+@pytest.mark.parametrize("folder", ["acceptance", "blueprints", "migrations"])
+def test_the_only_available_database_is_used(folder: str, kind: str) -> None:
+    assert tiers.choose_databases(make_test(folder), [kind], use_all=False) == [kind]
+
+
+def test_one_server_falls_back_to_the_other_server_but_not_to_sqlite() -> None:
+    test = make_test("acceptance", pytest.mark.one_server("mysql"))
+    assert tiers.choose_databases(test, ["sqlite", "mariadb"], use_all=False) == ["mariadb"]
+    assert tiers.choose_databases(test, ["sqlite"], use_all=False) == []
+
+
+@pytest.mark.parametrize("parameter", ["backend", "application_backend"])
+@pytest.mark.parametrize(
+    ("folder", "marker", "has_mariadb", "expected"),
+    [
+        ("blueprints", None, True, ["sqlite"]),
+        ("races", pytest.mark.servers_only, True, ["mariadb"]),
+        ("races", pytest.mark.servers_only, False, ["mysql"]),
+        ("races", pytest.mark.one_server("mariadb"), True, []),
+        ("blueprints", pytest.mark.slow, True, []),
+        ("acceptance", None, True, []),
+    ],
+)
+def test_fast_tier_takes_at_most_one_database(
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    parameter: str,
+    folder: str,
+    marker: pytest.MarkDecorator | None,
+    has_mariadb: bool,
+    expected: list[str],
+) -> None:
+    monkeypatch.setattr(mariadb, "is_installed", lambda: has_mariadb)
+    server = tiers.choose_fast_server(ALL)
+    runs = {kind: make_test(folder, marker, **{parameter: kind}) for kind in [*ALL, "postgresql"]}
+    assert [kind for kind in runs if tiers.choose_tier(runs[kind], server) == "fast"] == expected
+
+
+def test_fast_tier_takes_tests_without_a_database() -> None:
+    assert tiers.choose_tier(make_test("sdk"), "mariadb") == "fast"
+
+
+def test_listed_folders_exist() -> None:
+    folders = (*tiers.SLOW_FOLDERS, *tiers.END_TO_END_FOLDERS, *tiers.ALL_DATABASES_FOLDERS)
+    assert [folder for folder in folders if not (TESTS / folder).is_dir()] == []
+
+
+def test_only_the_storage_package_tells_mariadb_from_mysql() -> None:
+    """A package that does so needs its tests in `ALL_DATABASES_FOLDERS`."""
+    branching = {
+        path.relative_to(TESTS.parent).parts[:2]
+        for package in ("restante", "restante_server", "blueprints")
+        for path in (TESTS.parent / package).rglob("*.py")
+        if re.search(r'is_mariadb|"mariadb"|"MariaDB"', path.read_text())
+    }
+    assert branching == {("restante", "storage")}
