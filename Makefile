@@ -28,7 +28,7 @@ test: venv ## Run the fast tests, in about 5 minutes (options: PYTEST_ARGS="-k c
 	@exec $(BIN)/python -m pytest --tier fast $(PYTEST_ARGS)
 
 .PHONY: test-all
-test-all: test-tools ## Run the remaining tests: all databases, browsers, proxies, MCP clients and faults
+test-all: test-tools ## Run the remaining tests: MySQL, MariaDB, browsers, proxies, MCP clients and faults (options: PYTEST_ARGS=--all-databases)
 	@exec $(BIN)/python -m pytest --tier rest $(PYTEST_ARGS)
 
 .PHONY: test-tools

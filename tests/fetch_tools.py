@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 from tests.acceptance import github_bodies, verifiers
 from tests.chaos import clocks
@@ -30,6 +31,8 @@ from tests.support.mcp_clients import launch
 from tests.support.mcp_conformance.install import install_conformance_suite
 from tests.support.octokit import install_octokit
 from tests.support.unavailable import Unavailable
+
+PARALLEL_DOWNLOADS = 8
 
 
 def ensure_jq() -> None:
@@ -68,10 +71,12 @@ TOOLS: dict[str, Callable[[], object]] = {
 
 def main() -> None:
     """Fetch every tool and report the ones that are unavailable."""
+    with ThreadPoolExecutor(PARALLEL_DOWNLOADS) as pool:
+        downloads = {name: pool.submit(fetch) for name, fetch in TOOLS.items()}
     unavailable = []
-    for name, fetch in TOOLS.items():
+    for name, download in downloads.items():
         try:
-            fetch()
+            download.result()
         except Unavailable as error:
             unavailable.append(name)
             sys.stderr.write(f"{name} is unavailable: {error}\n")
