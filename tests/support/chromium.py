@@ -28,7 +28,10 @@ def chromium() -> Iterator[Browser]:
     """Run the browser for the duration of the block. Raises Unavailable."""
     found = program()
     with sync_playwright() as player:
-        browser = player.chromium.launch(executable_path=found, timeout=STEP_MILLISECONDS)
+        # Drawing without a GPU is cheaper than emulating one.
+        browser = player.chromium.launch(
+            executable_path=found, args=["--disable-gpu"], timeout=STEP_MILLISECONDS
+        )
         try:
             yield browser
         finally:

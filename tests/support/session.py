@@ -17,6 +17,8 @@ KINDS = ("sqlite", "mariadb", "mysql")
 APPLICATION_KINDS = (*KINDS, "postgresql")
 """The databases that can hold an application's outbox."""
 MEMORY, ROOM_BYTES = "/dev/shm", 6 * 2**30  # noqa: S108 - a folder of our own is made there
+OPTIONS = ("--skip-log-bin", "--innodb-sync-spin-loops=0")
+"""Nothing replicates from these servers, and a spinning thread takes a core from the tests."""
 
 # A server ends with the thread that started it (processes.die_with_parent): these outlive their work.
 _threads = ThreadPoolExecutor(2)
@@ -53,7 +55,9 @@ class ServersOfRun:
     def start(self, kinds: list[str]) -> None:
         """Start the servers in parallel and put their URLs in the environment."""
         started = {
-            kind: _threads.submit(servers.start, kind, self.folder / kind, durable=False)
+            kind: _threads.submit(
+                servers.start, kind, self.folder / kind, durable=False, options=OPTIONS
+            )
             for kind in kinds
             if kind in servers.KINDS
         }

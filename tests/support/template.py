@@ -31,12 +31,17 @@ import runpy
 import shutil
 import tempfile
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from typing import Any
+
+from flask import Flask
+from jinja2 import FileSystemBytecodeCache
+from werkzeug.routing import Rule
 
 from tests.support.processes import die_with_parent
 
-PROGRAM = ("restante_server.cli.main",)
+PROGRAM = ("restante_server.cli.main", "flask_migrate")
 SERVING = (
     "gunicorn.arbiter",
     "gunicorn.glogging",
@@ -56,6 +61,22 @@ def imported(modules: Sequence[str]) -> None:
     shutil.rmtree(folder)
     gc.collect()
     gc.freeze()
+
+
+def compile_less(template_cache: str) -> None:
+    """Make servers share their compiled templates, and compile a route's URL builder on first use."""
+    Flask.jinja_options["bytecode_cache"] = FileSystemBytecodeCache(template_cache)
+    compile_builder = Rule._compile_builder
+
+    def compile_on_first_use(*rule_and_options: Any) -> Callable[..., tuple[str, str]]:
+        get_builder = cache(lambda: compile_builder(*rule_and_options))
+
+        def build(*args: Any, **values: Any) -> tuple[str, str]:
+            return get_builder()(*args, **values)
+
+        return build
+
+    Rule._compile_builder = compile_on_first_use  # type: ignore[method-assign, assignment]
 
 
 def fork_for_each(line: socket) -> None:
@@ -136,5 +157,7 @@ def _go_on(_program: str, argv: Sequence[str], env: Mapping[str, str]) -> None:
 
 if __name__ == "__main__":
     imported((*PROGRAM, *SERVING) if SERVES else PROGRAM)
-    fork_for_each(socket(fileno=int(sys.argv[1])))
+    with tempfile.TemporaryDirectory(prefix="restante-jinja-") as cache_folder:
+        compile_less(cache_folder)
+        fork_for_each(socket(fileno=int(sys.argv[1])))
     os._exit(0)
