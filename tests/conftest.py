@@ -38,7 +38,7 @@ from tests.support.unavailable import had
 # table of transactions, which is refreshed only when nobody has read it for 100 ms.
 SINGLE_WORKER = ("tests/attacks", "tests/races")
 # These start first, so that no worker is left alone with a long file at the end.
-LONG = (*SINGLE_WORKER, "tests/acceptance", "tests/browser", "tests/chaos", "tests/sdk")
+LONG = (*SINGLE_WORKER, *(f"tests/{folder}" for folder in tiers.SLOW_FOLDERS), "tests/sdk")
 
 _servers = pytest.StashKey[ServersOfRun]()
 _served = pytest.StashKey[list[Served]]()
@@ -163,7 +163,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         others = {item for item in items if tiers.choose_tier(item, server) != tier}
         config.hook.pytest_deselected(items=list(others))
         items[:] = [item for item in items if item not in others]
-    items.sort(key=lambda item: not item.nodeid.startswith(LONG))
+    items.sort(
+        key=lambda item: not (item.nodeid.startswith(LONG) or item.get_closest_marker("slow"))
+    )
 
 
 def left_out_lines(config: pytest.Config) -> list[str]:

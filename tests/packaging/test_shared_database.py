@@ -103,7 +103,6 @@ def host(installed: Path, empty_database_url: str, tmp_path: Path) -> Host:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("first", ["host", "restante"])
-@pytest.mark.all_databases
 def test_both_applications_migrate_and_the_host_publishes(host: Host, first: str) -> None:
     if first == "host":
         host.install()

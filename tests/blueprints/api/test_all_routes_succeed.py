@@ -20,7 +20,9 @@ def test_every_route_has_a_baseline_request(world: World) -> None:
 
 
 def test_every_baseline_request_succeeds(world: World) -> None:
+    shared = create_resources(world, "acme", "shared")
     for number, route in enumerate(routes(world.app)):
-        resources = create_resources(world, "acme", f"n{number}")
+        only_reads = route.method == "GET"
+        resources = shared if only_reads else create_resources(world, "acme", f"n{number}")
         response = route.call(resources.caller(route), resources.ids)
         assert response.status_code in (200, 201, 202), (str(route), response.text)
