@@ -75,8 +75,20 @@ def schema(served: Served) -> Any:
     return schemathesis.openapi.from_wsgi("/api/v1/openapi.json", served.world.app)
 
 
-@pytest.mark.parametrize("mode", list(GenerationMode), ids=lambda mode: mode.value)
-@pytest.mark.parametrize("label", LABELS)
+def choose_modes(label: str) -> list[GenerationMode]:
+    """Leave out the long search for invalid input if the only input is free text in the path."""
+    method, _, path = label.partition(" ")
+    operation = DOCUMENT["paths"][path][method.lower()]
+    can_be_invalid = "requestBody" in operation or any(
+        parameter.get("in") != "path" or parameter["schema"] != {"type": "string"}
+        for parameter in operation.get("parameters", [])
+    )
+    return list(GenerationMode) if can_be_invalid else [GenerationMode.POSITIVE]
+
+
+@pytest.mark.parametrize(
+    ("label", "mode"), [(label, mode) for label in LABELS for mode in choose_modes(label)]
+)
 def test_every_response_is_documented(
     served: Served, schema: Any, label: str, mode: GenerationMode
 ) -> None:
