@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.blueprints.support.world import open_world
 from tests.fuzz.campaign import Campaign
 from tests.fuzz.targets import Targets
@@ -10,6 +12,7 @@ from tests.support.databases import TestDatabase
 from tests.support.session import known_url
 
 
+@pytest.mark.timeout(600)
 def test_malicious_input_causes_no_error_leak_or_injection(
     database: TestDatabase, backend: str
 ) -> None:
