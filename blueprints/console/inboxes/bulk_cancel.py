@@ -196,7 +196,6 @@ def _render_form(
         errors=errors or {},
         text_filters=TEXT_FILTERS,
         time_filters=TIME_FILTERS,
-        states=STATES,
         filters=filters,
         chosen=chosen,
         event_ids=[encode_id(Prefix.EVENT, event_id) for event_id in event_ids],
