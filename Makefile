@@ -45,10 +45,11 @@ venv-runtime:
 
 # macOS has fewer system calls than Linux, so one mypy run covers both.
 .PHONY: lint
-lint: venv ## Run ruff, djlint, mypy, deptry and import-linter
+lint: venv ## Run ruff, djlint, the spell check, mypy, deptry and import-linter
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/djlint templates --check --lint
+	$(BIN)/python scripts/check_spelling.py
 	$(BIN)/mypy --platform darwin
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 sdk/python/restante_agent
 	$(BIN)/deptry .

@@ -177,7 +177,7 @@ def format_time(at: datetime) -> str:
 
 
 def describe_browser(text: str | None) -> str:
-    """Summarise a User-Agent as `Firefox 143 on Linux`, or return its start if it is unknown."""
+    """Summarize a User-Agent as `Firefox 143 on Linux`, or return its start if it is unknown."""
     if not text:
         return _UNKNOWN_BROWSER
     system = next((name for name, marker in _SYSTEMS if marker in text), None)

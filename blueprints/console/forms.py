@@ -133,7 +133,7 @@ class FormChanges:
 def fingerprints(values: Mapping[str, Any]) -> dict[str, str]:
     """Return hidden fields, such as `was-max_pending`, with a hash of each displayed value.
 
-    They show later which settings the operator edited. The values must be JSON-serialisable.
+    They show later which settings the operator edited. The values must be JSON-serializable.
     """
     return {f"{FINGERPRINT_PREFIX}{name}": _fingerprint(value) for name, value in values.items()}
 

@@ -44,7 +44,7 @@ class Series:
     """A line of a chart, which is also a column of its table.
 
     Attributes:
-        style: The name of the line's colour and dash pattern in `charts.css`.
+        style: The name of the line's color and dash pattern in `charts.css`.
         values: One value for each point. None is a gap.
         summary: The value in the legend.
     """

@@ -1,4 +1,4 @@
-"""The layout around console pages: navigation, badges and the colour theme."""
+"""The layout around console pages: navigation, badges and the color theme."""
 
 from __future__ import annotations
 
@@ -273,7 +273,7 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
 @blueprint.post("/theme")
 @login_required()
 def set_theme(session: Session) -> Response:
-    """Set or clear the theme cookie. Return 204 if the page has already changed its colours."""
+    """Set or clear the theme cookie. Return 204 if the page has already changed its colors."""
     next_url = safe_next_url(request.form.get(NEXT_FIELD), max_length=MAX_URL_LENGTH)
     response = no_content() if LIVE_HEADER in request.headers else redirect(next_url or home_url())
     theme = request.form.get("theme", "")

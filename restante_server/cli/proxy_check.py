@@ -28,7 +28,7 @@ HEARTBEAT_WAIT_SECONDS = 310
 """Slightly more than the longest configurable heartbeat interval."""
 PUBLIC_PATH = "/problems"
 UNNORMALIZED_PATHS = ("/problems//not-found", "/x/../problems", "/x/%2e%2e/problems")
-"""Paths that return 404 unless a proxy normalises them."""
+"""Paths that return 404 unless a proxy normalizes them."""
 LARGE_BODY_BYTES = 7 * 1024 * 1024
 NETWORK_ERRORS = (OSError, HTTPException)
 _ORIGIN = re.compile(r"https?://[^/?#@]+")
@@ -51,7 +51,7 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 
 def _open(request: urllib.request.Request, timeout: float) -> Any:
-    """Open a request. It uses HTTPS_PROXY only for https to a remote host, which is tunnelled."""
+    """Open a request. It uses HTTPS_PROXY only for https to a remote host, which is tunneled."""
     url = urlsplit(request.full_url)
     is_direct = url.scheme != "https" or is_loopback(url.hostname or "")
     proxies = urllib.request.ProxyHandler({} if is_direct else None)

@@ -347,7 +347,7 @@ def discard(**options: Any) -> None:
 def _build_filter(
     session: Session, admin: Administrator, *, agent: str | None, project: str | None, **fields: Any
 ) -> FailureFilter:
-    """Convert the options to a filter. A misspelt name is an error instead of an empty result."""
+    """Convert the options to a filter. A misspelled name is an error instead of an empty result."""
     if agent is not None:
         recipient = lookup_client(session, admin.tenant_id, PrincipalKind.AGENT, agent)
         if recipient is None:

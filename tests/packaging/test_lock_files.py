@@ -58,10 +58,11 @@ def test_the_only_python_files_at_the_root_are_app_and_wsgi() -> None:
 
 
 def test_set_up_needs_nothing_but_python() -> None:
-    own = {path.stem for path in files(".py", "scripts")}
+    set_up = [path for path in files(".py", "scripts") if path.name != "check_spelling.py"]
+    own = {path.stem for path in set_up}
     wrong = [
         f"{name(path)}:{line} {module}"
-        for path in files(".py", "scripts")
+        for path in set_up
         for module, line in imports(tree(path))
         if module.partition(".")[0] not in sys.stdlib_module_names | own
     ]

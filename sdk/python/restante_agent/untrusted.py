@@ -47,7 +47,7 @@ def render_untrusted(event: Event) -> str:
 
 
 def encode(content: Any) -> str:
-    """Serialise a JSON value as one line of ASCII without mentions or markup."""
+    """Serialize a JSON value as one line of ASCII without mentions or markup."""
     # Indentation would let a sender inflate the output with deep nesting.
     return escape_markup(json.dumps(content, ensure_ascii=True, separators=(",", ":")))
 

@@ -100,7 +100,7 @@ def signature_base(components: Mapping[str, str], parameters: str) -> bytes:
 
 
 def _quote(text: str) -> str:
-    """Serialise a structured field string (RFC 8941 section 3.3.3)."""
+    """Serialize a structured field string (RFC 8941 section 3.3.3)."""
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
     return f'"{escaped}"'
 
