@@ -163,7 +163,7 @@ def show(session: Session, agent_id: str) -> Response:
             else cell.granted
             for cell in cells
         },
-        selected_template=template,
+        template_options=[(option.name, option.title) for option in BUILTIN_TEMPLATES],
         project=project,
         slugs=slugs,
         next_row=remaining[MAX_PROJECT_ROWS] if remaining[MAX_PROJECT_ROWS:] else None,
