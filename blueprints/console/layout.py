@@ -15,6 +15,7 @@ from blueprints.console.cookies import (
     delete_cookie,
     set_cookie,
 )
+from blueprints.console.forms import new_form_key
 from blueprints.console.guard import LIVE_HEADER, login_required
 from blueprints.console.incident import is_acknowledged
 from blueprints.console.login.passkey_forms import needs_passkey
@@ -55,19 +56,20 @@ class NavItem:
     """A navigation link, shown to operators who have the permission."""
 
     name: str
+    """The name of the blueprint whose `index` view the link opens."""
     title: str
-    endpoint: str
-    icon: str
     permission: Permission
     key: str = ""
     """The keyboard shortcut that follows `g`."""
     group: str = ""
     """The heading under which the item appears."""
+    icon: str = ""
+    """The icon, if it is not named like the item."""
 
     @property
     def path(self) -> str:
         """The URL of the page."""
-        return url_for(self.endpoint)
+        return url_for(f"console.{self.name}.index")
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,108 +82,41 @@ class Badge:
 
 
 NAV_ITEMS = (
-    NavItem(
-        "overview",
-        "Overview",
-        "console.overview.index",
-        "overview",
-        Permission.EVENTS_READ,
-        key="o",
-    ),
-    NavItem(
-        "inboxes", "Agents", "console.inboxes.index", "inboxes", Permission.EVENTS_READ, key="i"
-    ),
-    NavItem("events", "Events", "console.events.index", "events", Permission.EVENTS_READ, key="e"),
-    NavItem(
-        "quarantine",
-        "Quarantine",
-        "console.quarantine.index",
-        "quarantine",
-        Permission.QUARANTINE_READ,
-        key="q",
-    ),
-    NavItem(
-        "questions", "Questions", "console.questions.index", "questions", Permission.EVENTS_READ
-    ),
-    NavItem(
-        "schedules", "Schedules", "console.schedules.index", "clock", Permission.SCHEDULES_READ
-    ),
-    NavItem(
-        "sources",
-        "Inbound webhooks",
-        "console.sources.index",
-        "sources",
-        Permission.SOURCES_READ,
-    ),
-    NavItem(
-        "callbacks",
-        "Outbound webhooks",
-        "console.callbacks.index",
-        "callbacks",
-        Permission.CALLBACKS_READ,
-        key="c",
-    ),
-    NavItem("scopes", "Scopes", "console.scopes.index", "scopes", Permission.AGENTS_READ, key="s"),
-    NavItem(
-        "assignments",
-        "Assignments",
-        "console.assignments.index",
-        "assignments",
-        Permission.EVENTS_READ,
-        key="a",
-    ),
-    NavItem("rooms", "Rooms", "console.rooms.index", "rooms", Permission.EVENTS_READ, key="r"),
-    NavItem(
-        "projects",
-        "Projects",
-        "console.projects.index",
-        "projects",
-        Permission.AGENTS_READ,
-        group="Tenant",
-    ),
-    NavItem(
-        "services",
-        "Services",
-        "console.services.index",
-        "services",
-        Permission.AGENTS_READ,
-        group="Tenant",
-    ),
-    NavItem(
-        "members",
-        "Members",
-        "console.members.index",
-        "members",
-        Permission.OPERATORS_READ,
-        group="Tenant",
-    ),
-    NavItem(
-        "settings",
-        "Settings",
-        "console.settings.show",
-        "settings",
-        Permission.SETTINGS_WRITE,
-        group="Tenant",
-    ),
-    NavItem(
-        "audit", "Audit log", "console.audit.index", "audit", Permission.AUDIT_READ, group="Tenant"
-    ),
-    NavItem(
-        "platform",
-        "Platform",
-        "console.platform.index",
-        "platform",
-        Permission.TENANTS_READ,
-        group="Server",
-    ),
+    NavItem("overview", "Overview", Permission.EVENTS_READ, key="o"),
+    NavItem("inboxes", "Agents", Permission.EVENTS_READ, key="i"),
+    NavItem("events", "Events", Permission.EVENTS_READ, key="e"),
+    NavItem("quarantine", "Quarantine", Permission.QUARANTINE_READ, key="q"),
+    NavItem("questions", "Questions", Permission.EVENTS_READ),
+    NavItem("schedules", "Schedules", Permission.SCHEDULES_READ, icon="clock"),
+    NavItem("sources", "Inbound webhooks", Permission.SOURCES_READ),
+    NavItem("callbacks", "Outbound webhooks", Permission.CALLBACKS_READ, key="c"),
+    NavItem("scopes", "Scopes", Permission.AGENTS_READ, key="s"),
+    NavItem("assignments", "Assignments", Permission.EVENTS_READ, key="a"),
+    NavItem("rooms", "Rooms", Permission.EVENTS_READ, key="r"),
+    NavItem("projects", "Projects", Permission.AGENTS_READ, group="Tenant"),
+    NavItem("services", "Services", Permission.AGENTS_READ, group="Tenant"),
+    NavItem("members", "Members", Permission.OPERATORS_READ, group="Tenant"),
+    NavItem("settings", "Settings", Permission.SETTINGS_WRITE, group="Tenant"),
+    NavItem("audit", "Audit log", Permission.AUDIT_READ, group="Tenant"),
+    NavItem("platform", "Platform", Permission.TENANTS_READ, group="Server"),
 )
+
+
+class SectionBlueprint(Blueprint):
+    """A blueprint whose pages highlight the navigation item that `section` names.
+
+    A page that belongs elsewhere passes its own `section` to `render_page`.
+    """
+
+    def __init__(self, name: str, import_name: str, *, section: str) -> None:
+        super().__init__(name, import_name)
+        self.context_processor(lambda: {"section": section})
 
 
 def render_page(
     template: str,
     session: Session,
     *,
-    section: str,
     status: int = 200,
     badges: Mapping[str, Any] | None = None,
     live_url: str | None = None,
@@ -189,10 +124,11 @@ def render_page(
 ) -> Response:
     """Render a template inside the layout.
 
+    Every template also receives `now`, `current_url`, `is_first_page` and a new `form_key`.
+
     Args:
         template: The template's path under `templates/console/`.
         session: The request's database session.
-        section: The name of the navigation item to highlight.
         status: The HTTP status code.
         badges: The result of `load_badges`, if the view has already called it.
         live_url: The URL from which live regions reload. By default, only a GET has live updates.
@@ -203,13 +139,14 @@ def render_page(
     return render(
         template,
         status,
-        section=section,
         nav_items=[item for item in NAV_ITEMS if current_user.can(item.permission)],
         **(load_badges(session, BADGE_COUNT_CAP) if badges is None else badges),
         live_url=live_url or (current_url if request.method == "GET" else None),
         suggests_passkey=_should_suggest_passkey(session),
         now=database_now(session),
         current_url=current_url,
+        is_first_page="page" not in request.values,
+        form_key=new_form_key(),
         **context,
     )
 
@@ -237,13 +174,7 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
     Platform administrators belong to no tenant, so they get no badges.
     """
     if not current_user.can(Permission.EVENTS_READ):
-        return {
-            "badges": {},
-            "quarantined_count": 0,
-            "quarantined_capped": False,
-            "spike": None,
-            "may_search": False,
-        }
+        return {"badges": {}, "quarantined_count": 0, "quarantined_capped": False, "spike": None}
     admin = current_user.admin
     spike = find_spike(session, admin, cap=cap)
     # If one cause already exceeds the cap, so does the total.
@@ -266,7 +197,6 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
         "quarantined_capped": quarantined > cap,
         "spike": spike,
         "is_spike_acknowledged": spike is not None and is_acknowledged(session, spike),
-        "may_search": True,
     }
 
 

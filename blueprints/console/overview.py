@@ -6,12 +6,11 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
-from blueprints.console.access.callback_urls import callback_host
 from blueprints.console.guard import login_required
 from blueprints.console.history_charts import ChartSet, find_obstacle, load_charts
-from blueprints.console.layout import load_badges, render_page
+from blueprints.console.layout import SectionBlueprint, load_badges, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
@@ -43,7 +42,7 @@ from restante.webhooks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 from restante.webhooks.callbacks import Callback, count_callbacks, list_for_review
 from restante.webhooks.callbacks import Status as CallbackStatus
 
-blueprint = Blueprint("overview", __name__)
+blueprint = SectionBlueprint("overview", __name__, section="overview")
 
 MAX_CALLBACKS_NAMED = 3
 """The number of callbacks awaiting approval that are listed, oldest first."""
@@ -74,7 +73,6 @@ def index(session: Session) -> Response:
     return render_page(
         "overview.html",
         session,
-        section="overview",
         badges=layout_context,
         checklist=load_checklist(session, admin),
         show_all=show_all,
@@ -85,7 +83,6 @@ def index(session: Session) -> Response:
         pending_callbacks=_callbacks_awaiting_approval(session, admin)
         if counts["callbacks"]
         else (),
-        host_of=callback_host,
         count_caps={
             "unroutable": UNROUTABLE_COUNT_CAP,
             "callbacks": CALLBACK_COUNT_CAP,

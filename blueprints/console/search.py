@@ -8,11 +8,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.console.filter_bar import with_query
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import MAX_URL_LENGTH, redirect, render, safe_next_url
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
@@ -27,7 +27,7 @@ from restante.storage.ids import Prefix
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state, htmx
 
-blueprint = Blueprint("search", __name__)
+blueprint = SectionBlueprint("search", __name__, section="search")
 
 MAX_QUERY_LENGTH = 320
 MAX_RESULTS = 10
@@ -108,7 +108,6 @@ def index(session: Session) -> Response:
     return render_page(
         "search.html",
         session,
-        section="search",
         q=query,
         groups=groups,
         limit=MAX_RESULTS,

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, url_for
+from flask import Response, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.access.callback_health import explain_result
-from blueprints.console.forms import new_form_key
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
@@ -17,7 +16,7 @@ from restante.webhooks.attempts import may_diagnose
 from restante.webhooks.diagnostics import AttemptDetail, read_attempt
 from restante.webhooks.excerpts import EXCERPT_RETENTION, MAX_EXCERPT_LENGTH
 
-blueprint = Blueprint("callback_attempts", __name__)
+blueprint = SectionBlueprint("callback_attempts", __name__, section="callbacks")
 
 
 @blueprint.get("/callbacks/attempts/<attempt_id>")
@@ -47,13 +46,11 @@ def _render_attempt(session: Session, detail: AttemptDetail) -> Response:
     return render_page(
         "access/callback_attempt.html",
         session,
-        section="callbacks",
         detail=detail,
         callback=detail.callback,
         attempt=detail.attempt,
         explanation=explain_result(detail.attempt),
         may_diagnose=may_diagnose(current_user.admin, detail.callback),
-        form_key=new_form_key(),
         excerpt_length=MAX_EXCERPT_LENGTH,
         excerpt_days=EXCERPT_RETENTION.days,
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import timedelta
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.access.callback_status import (
@@ -21,12 +21,11 @@ from blueprints.console.forms import (
     InvalidInput,
     field_errors,
     join_errors,
-    new_form_key,
     previous_result,
     save_result,
 )
 from blueprints.console.guard import is_background_request, permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.responses import redirect
@@ -65,7 +64,7 @@ from restante.webhooks.manual import PreparedTest, prepare_test, retry_now, send
 from restante.webhooks.secrets import rotate_secret
 from restante_server.extensions import app_state, run_in_db_session
 
-blueprint = Blueprint("callbacks", __name__)
+blueprint = SectionBlueprint("callbacks", __name__, section="callbacks")
 
 CALLBACKS_PER_PAGE = 25
 ATTEMPTS_PER_PAGE = 15
@@ -92,9 +91,8 @@ def index(session: Session) -> Response:
         raise InvalidInput(
             join_errors({"state": INVALID_CHOICE}), back_url=url_for("console.callbacks.index")
         )
-    is_first_page = "page" not in args
     pending = None
-    if selected is None and is_first_page:
+    if selected is None and "page" not in args:
         pending = list_for_review(session, admin, limit=CALLBACKS_PER_PAGE, status=PENDING)
     page = list_for_review(
         session,
@@ -108,15 +106,12 @@ def index(session: Session) -> Response:
     return render_page(
         "access/callbacks.html",
         session,
-        section="callbacks",
         pending=[] if pending is None else load_health(session, admin, pending.items),
         more_pending=pending is not None and pending.next_token is not None,
         listed=load_health(session, admin, page.items),
         page_token=page.next_token,
-        is_first_page=is_first_page,
         selected_status=selected,
         statuses=FILTERS,
-        may_decide=current_user.can(Permission.CALLBACKS_WRITE),
     )
 
 
@@ -154,7 +149,6 @@ def _render_callback(
     return render_page(
         "access/callback.html",
         session,
-        section="callbacks",
         status=status,
         callback=callback,
         health=health,
@@ -164,18 +158,14 @@ def _render_callback(
         pending=inbox.counts[EventStatus.PENDING],
         count_cap=INBOX_COUNT_CAP,
         lifecycle=build_lifecycle(health, now),
-        form_key=new_form_key(),
         checks=list_challenge_checks(health, now),
         delivers_events=callback.mode is CallbackMode.DELIVER,
         projects=health.projects,
         attempts=attempts,
         page_token=token,
-        is_first_page="page" not in request.args,
         history=history.items,
         more_history=history.next_token is not None,
         names=display_names(session, admin.tenant_id, [entry.actor_id for entry in history.items]),
-        may_decide=current_user.can(Permission.CALLBACKS_WRITE),
-        may_debug=current_user.can(Permission.CALLBACKS_DEBUG),
         max_failures=MAX_DELIVERY_FAILURES,
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
-from blueprints.console.forms import field_errors, new_form_key, previous_result, save_result
+from blueprints.console.forms import field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.operators import Operator
@@ -18,7 +18,7 @@ from restante.permissions.roles import RULES, Permission, PermissionRule, Role, 
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("members", __name__)
+blueprint = SectionBlueprint("members", __name__, section="members")
 
 PAGE_SIZE = 50
 MAX_LOGINS_SHOWN = 100
@@ -47,10 +47,8 @@ def index(session: Session) -> Response:
     return render_page(
         "access/members.html",
         session,
-        section="members",
         members=page.items,
         page_token=page.next_token,
-        is_first_page="page" not in request.args,
         roles_from_groups=_roles_come_from_groups(),
     )
 
@@ -195,7 +193,6 @@ def _render_form(
     return render_page(
         "access/member_invite.html",
         session,
-        section="members",
         status=status,
         email=request.form.get("email", "")[:254],
         role=request.form.get("role", Role.OPERATOR.value),
@@ -211,7 +208,6 @@ def _render_link(
     return render_page(
         "access/member_link.html",
         session,
-        section="members",
         operator=operator,
         is_recovery=is_recovery,
         signs_in=accepts_method(session, LoginMethod.CONSOLE_LINK),
@@ -228,18 +224,15 @@ def _render_member(
 ) -> Response:
     admin = current_user.admin
     member = members.read_member(session, admin, operator_id)
-    can_edit = current_user.can(Permission.OPERATORS_WRITE)
     logins = members.logins_approved_by(session, admin, member, limit=MAX_LOGINS_SHOWN + 1)
     return render_page(
         "access/member.html",
         session,
-        section="members",
         status=status,
         member=member,
         sessions=members.list_member_sessions(session, admin, member),
         passkeys=members.list_member_passkeys(session, admin, member),
         can_recover=accepts_method(session, LoginMethod.CONSOLE_LINK),
-        form_key=new_form_key(),
         logins=logins[:MAX_LOGINS_SHOWN],
         more_logins=len(logins) > MAX_LOGINS_SHOWN,
         may_approve=role_allows(member.operator.role, Permission.DEVICES_APPROVE),
@@ -256,6 +249,5 @@ def _render_member(
             for rule in RULES.values()
             if Role.TENANT_ADMIN in rule.roles and member.operator.role not in rule.roles
         ],
-        may_change=can_edit,
         last_admin=members.is_last_administrator(session, admin, member.operator),
     )

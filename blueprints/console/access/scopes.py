@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import (
@@ -18,7 +18,7 @@ from blueprints.console.access.scope_labels import (
     build_cell,
 )
 from blueprints.console.guard import permission_required, require_sudo
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.clients import ClientStatus, find_client, read_client
@@ -46,7 +46,7 @@ from restante.reporting.grant_impact import AGENT_COUNT_CAP, COUNT_CAP, preview_
 from restante.storage.transaction import Session
 from restante_server.extensions import htmx
 
-blueprint = Blueprint("scopes", __name__)
+blueprint = SectionBlueprint("scopes", __name__, section="scopes")
 
 AGENTS_PER_PAGE = 15
 MAX_PROJECT_COLUMNS = 8
@@ -92,7 +92,6 @@ def index(session: Session) -> Response:
     return render_page(
         "access/scopes.html",
         session,
-        section="scopes",
         agents=[(agent, [build_cell(agent, slug) for slug in columns]) for agent in agents],
         columns=columns,
         next_column=remaining[MAX_PROJECT_COLUMNS] if remaining[MAX_PROJECT_COLUMNS:] else None,
@@ -103,7 +102,6 @@ def index(session: Session) -> Response:
         project=project,
         verb=verb,
         page_token=token,
-        is_first_page="page" not in args,
         applied=int(applied) if applied.isascii() and applied.isdigit() else None,
         **_common_context(),
     )
@@ -127,10 +125,8 @@ def history(session: Session) -> Response:
     return render_page(
         "access/scope_history.html",
         session,
-        section="scopes",
         entries=changes,
         page_token=page.next_token,
-        is_first_page="page" not in request.args,
         agent=agent,
         names=display_names(session, admin.tenant_id, [*ids, agent]),
     )
@@ -154,7 +150,6 @@ def show(session: Session, agent_id: str) -> Response:
     return render_page(
         "access/agent_scopes.html",
         session,
-        section="scopes",
         agent=agent,
         cells=cells,
         checked_actions={
@@ -173,13 +168,11 @@ def show(session: Session, agent_id: str) -> Response:
 
 
 def _common_context() -> dict[str, Any]:
-    may_change = current_user.can(Permission.GRANTS_WRITE)
     return {
         "templates": BUILTIN_TEMPLATES,
         "verbs": list(ScopeAction),
         "badge_labels": BADGE_LABELS,
         "shortcut_keys": SHORTCUT_KEYS,
-        "may_change": may_change,
     }
 
 
@@ -244,7 +237,6 @@ def render_preview(
     return render_page(
         "access/_scope_effects.html" if is_fragment else "access/scope_preview.html",
         session,
-        section="scopes",
         status=status,
         effects=preview_grant_changes(session, current_user.admin, changes),
         changes=changes,

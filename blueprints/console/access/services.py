@@ -4,18 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import (
-    field_errors,
-    new_form_key,
-    previous_result,
-    save_result,
-)
+from blueprints.console.forms import field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.onboarding.snippets import format_environment
 from blueprints.console.responses import redirect
@@ -38,7 +33,7 @@ from restante.permissions.scopes import TenantScope
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("services", __name__)
+blueprint = SectionBlueprint("services", __name__, section="services")
 
 PAGE_SIZE = 50
 MAX_CREDENTIALS = MAX_SECRETS + MAX_PUBLIC_KEYS + MAX_LIVE  # All that a service can have.
@@ -90,14 +85,11 @@ def index(session: Session) -> Response:
     return render_page(
         "access/services.html",
         session,
-        section="services",
         services=page.items,
         page_token=page.next_token,
-        is_first_page="page" not in args,
         name_part=name_part,
         selected_status=status,
         statuses=list(ClientStatus),
-        may_create=current_user.can(Permission.GRANTS_WRITE),
     )
 
 
@@ -190,7 +182,6 @@ def _render_form(
     return render_page(
         "access/service_new.html",
         session,
-        section="services",
         status=status,
         groups=_group_scopes(),
         privileged_scopes=PRIVILEGED_SCOPES,
@@ -215,7 +206,6 @@ def _render_service(
     return render_page(
         "access/service.html",
         session,
-        section="services",
         status=status,
         service=service,
         scopes=[
@@ -224,10 +214,7 @@ def _render_service(
         ],
         credentials=page.items,
         error=error,
-        form_key=new_form_key(),
         can_add_secret=len(secrets) < MAX_SECRETS,
-        may_change=current_user.can(Permission.AGENTS_WRITE),
-        may_credentials=current_user.can(Permission.CREDENTIALS_WRITE),
     )
 
 
@@ -236,7 +223,6 @@ def _render_secret(session: Session, service_id: str, secret: str, *, is_new: bo
     return render_page(
         "access/service_secret.html",
         session,
-        section="services",
         service=service,
         secret=secret,
         new=is_new,

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import BUILTIN_TEMPLATES
 from blueprints.console.access.scopes import render_preview
 from blueprints.console.forms import field_errors
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.clients import ClientStatus, read_client
@@ -34,7 +32,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("scope_templates", __name__)
+blueprint = SectionBlueprint("scope_templates", __name__, section="scopes")
 
 AGENT = PrincipalKind.AGENT
 BLANK_ROWS = 4
@@ -52,12 +50,10 @@ def index(session: Session) -> Response:
     return render_page(
         "access/scope_templates.html",
         session,
-        section="scopes",
         stored=stored,
         templates=BUILTIN_TEMPLATES,
         agent=request.args.get("agent", "")[:190],
         names=display_names(session, admin.tenant_id, [template.created_by for template in stored]),
-        **_common_context(),
     )
 
 
@@ -160,7 +156,6 @@ def _render_template(
     return render_page(
         "access/scope_template.html",
         session,
-        section="scopes",
         status=status,
         scope_template=template,
         matching_projects={
@@ -172,7 +167,6 @@ def _render_template(
         error=error,
         max_agents=MAX_AGENTS,
         names=display_names(session, admin.tenant_id, [template.created_by]),
-        **_common_context(),
     )
 
 
@@ -187,14 +181,13 @@ def _render_form(
     return render_page(
         "access/scope_template_new.html",
         session,
-        section="scopes",
         status=status,
         rows=rows,
         can_add_rows=len(rules) + BLANK_ROWS < MAX_RULES,
         name=request.form.get("name", "")[:190],
         errors=errors or {},
         slugs=sorted(load_projects(session, current_user.admin.tenant_id)),
-        **_common_context(),
+        verbs=list(ScopeAction),
     )
 
 
@@ -213,11 +206,3 @@ def _parse_rules() -> list[TemplateRule]:
 
 def _agent_names() -> str:
     return request.values.get("agents", "")[:4_000]
-
-
-def _common_context() -> dict[str, Any]:
-    may_change = current_user.can(Permission.GRANTS_WRITE)
-    return {
-        "verbs": list(ScopeAction),
-        "may_change": may_change,
-    }

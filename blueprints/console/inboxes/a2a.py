@@ -37,7 +37,6 @@ def show(session: Session, agent_id: str) -> Response:
             "Token resource": f"{public_url}/a2a",
         },
         tenant_allows=AgentProtocol.A2A in load_protocols(session, current_user.admin.tenant_id),
-        may_change_settings=current_user.can(Permission.SETTINGS_WRITE),
     )
 
 

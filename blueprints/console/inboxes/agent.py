@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import build_cell
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.redrive import parse_count
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -34,7 +34,7 @@ from restante.storage.transaction import Session
 from restante.webhooks.callbacks import list_for_review
 from restante.webhooks.health import load_health
 
-blueprint = Blueprint("agent", __name__)
+blueprint = SectionBlueprint("agent", __name__, section="inboxes")
 
 EVENTS_PER_PAGE = 20
 MAX_CALLBACKS_SHOWN = 25
@@ -91,7 +91,6 @@ def render_agent_page(
         tab=tab,
         tabs=[item for item in TABS if current_user.can(item.permission)],
         count_cap=INBOX_COUNT_CAP,
-        may_cancel=current_user.can(Permission.EVENTS_CANCEL),
         may_erase=current_user.can(Permission.DATA_ERASE)
         and inbox.agent.status is ClientStatus.REMOVED,
         may_change=current_user.can(Permission.AGENTS_WRITE)
@@ -130,11 +129,9 @@ def in_flight(session: Session, agent_id: str) -> Response:
         inbox,
         tab="in-flight",
         in_flight=events,
-        may_release=current_user.can(Permission.EVENTS_REDRIVE),
         released=parse_count(request.args.get("released", "")),
         ended=parse_count(request.args.get("ended", "")),
         page_token=token,
-        is_first_page="page" not in request.args,
     )
 
 
@@ -168,7 +165,6 @@ def grants(session: Session, agent_id: str) -> Response:
         tab="grants",
         cells=[cell for cell in cells if cell.granted or cell.inherited],
         grant_count=len(granted.grants),
-        may_assign=current_user.can(Permission.GRANTS_WRITE),
     )
 
 
@@ -208,7 +204,6 @@ def history(session: Session, agent_id: str) -> Response:
         tab="history",
         entries=page.items,
         page_token=page.next_token,
-        is_first_page="page" not in request.args,
         names=display_names(session, admin.tenant_id, [entry.actor_id for entry in page.items]),
     )
 
@@ -257,7 +252,6 @@ def _render_memory(
         entries=entries,
         page_token=token,
         page=args.get("page") or "",
-        is_first_page="page" not in args,
         slugs=slugs,
         project=project,
         key=key,
@@ -309,7 +303,6 @@ def _render_removal(
     return render_page(
         "inboxes/agent_remove.html",
         session,
-        section="inboxes",
         status=status,
         inbox=inbox,
         agent=inbox.agent,

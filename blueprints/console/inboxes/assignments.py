@@ -2,20 +2,12 @@
 
 from __future__ import annotations
 
-from urllib.parse import urlencode
-
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import (
-    InvalidInput,
-    create_once,
-    join_errors,
-    new_form_key,
-    previous_result,
-)
+from blueprints.console.forms import InvalidInput, create_once, join_errors, previous_result
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE, UNKNOWN_ID
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import redirect
@@ -36,7 +28,7 @@ from restante.reporting.assignments import (
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("assignments", __name__)
+blueprint = SectionBlueprint("assignments", __name__, section="assignments")
 
 PAGE_SIZE = 25
 BY_POLICY = "policy"
@@ -77,15 +69,11 @@ def index(session: Session) -> Response:
     return render_page(
         "inboxes/assignments.html",
         session,
-        section="assignments",
         assignments=assignments,
         page_token=token,
-        is_first_page="page" not in args,
         selected_state=state,
         agent=agent,
-        agent_query=urlencode({"agent": agent}) if agent else "",
         states=STATE_ORDER,
-        may_reassign=current_user.can(Permission.ASSIGNMENTS_REASSIGN),
         names=display_names(session, admin.tenant_id, parties),
     )
 
@@ -133,7 +121,6 @@ def _render_assignment(
     return render_page(
         "inboxes/assignment.html",
         session,
-        section="assignments",
         status=status,
         assignment=assignment,
         decisions=details.decisions,
@@ -253,7 +240,6 @@ def _render_reassign_form(
     return render_page(
         "inboxes/reassign.html",
         session,
-        section="assignments",
         status=status,
         assignment=assignment,
         move=move,
@@ -266,7 +252,6 @@ def _render_reassign_form(
         to=to or (BY_POLICY if move and move.to else ids.get(extra_id or b"", "")),
         reason=request.form.get("why", "")[:MAX_REASON_LENGTH],
         force="force" in request.form,
-        form_key=new_form_key(),
         error=error,
         field=field,
         names=display_names(session, admin.tenant_id, [assignment.agent_id, *ids.values()]),

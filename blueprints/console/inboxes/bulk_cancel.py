@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.call import Affects
@@ -20,12 +20,11 @@ from blueprints.console.forms import (
     create_once,
     field_errors,
     join_errors,
-    new_form_key,
     parse_datetime,
 )
 from blueprints.console.guard import CSRF_FIELD, permission_required
 from blueprints.console.inboxes.event_filter import MAX_VALUE_LENGTH, VERBATIM_FIELDS
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.filter import (
     COUNTED_AT_FIELD,
     INVALID_CHOICE,
@@ -46,7 +45,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("bulk_cancel", __name__)
+blueprint = SectionBlueprint("bulk_cancel", __name__, section="events")
 
 TEXT_FILTERS = {
     "recipient": "Inbox",
@@ -191,7 +190,6 @@ def _render_form(
     return render_page(
         "inboxes/bulk_cancel.html",
         session,
-        section="events",
         status=status,
         errors=errors or {},
         text_filters=TEXT_FILTERS,
@@ -205,5 +203,4 @@ def _render_form(
         reason=request.form.get("why", "")[:MAX_REASON_LENGTH],
         max_reason_length=MAX_REASON_LENGTH,
         max_filter_length=MAX_VALUE_LENGTH,
-        form_key=new_form_key(),
     )

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.waterfall import build_waterfall
 from blueprints.console.json_viewer import choose_message_bytes
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
@@ -19,7 +19,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("conversations", __name__)
+blueprint = SectionBlueprint("conversations", __name__, section="events")
 
 PAGE_SIZE = 25
 MAX_CORRELATION_ID_LENGTH = 128
@@ -46,7 +46,6 @@ def show(session: Session) -> Response:
         return render_page(
             "inboxes/conversation_lookup.html",
             session,
-            section="events",
             status=404 if correlation_id else 200,
             correlation_id=correlation_id[:MAX_CORRELATION_ID_LENGTH],
             max_length=MAX_CORRELATION_ID_LENGTH,
@@ -58,7 +57,6 @@ def show(session: Session) -> Response:
     return render_page(
         "inboxes/conversation.html",
         session,
-        section="events",
         correlation_id=correlation_id,
         conversation=conversation,
         waterfall=build_waterfall(messages, database_now(session)),

@@ -8,7 +8,7 @@ from typing import Any
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import new_form_key, previous_result, save_result
+from blueprints.console.forms import previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
@@ -136,11 +136,8 @@ def _render_list(
         status=status,
         credentials=page.items,
         page_token=page.next_token,
-        is_first_page="page" not in request.args,
         max_secrets=MAX_SECRETS,
-        may_create=current_user.can(Permission.CREDENTIALS_WRITE),
         error=error,
-        form_key=new_form_key(),
         secret=secret,
         environment=format_environment(app_state().settings.public_url, agent_id, secret),
         created_id=request.args.get("created"),

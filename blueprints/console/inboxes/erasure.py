@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, ClientStatus, read_client
@@ -19,7 +19,7 @@ from restante.reporting.event_detail import inspect_event
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("erasure", __name__)
+blueprint = SectionBlueprint("erasure", __name__, section="inboxes")
 
 MAX_REASON_LENGTH = 400
 """Short enough for the audit log to hold the whole reason."""
@@ -95,7 +95,6 @@ def _render_form(
     return render_page(
         template,
         session,
-        section="inboxes",
         status=status,
         errors=errors,
         reason=_reason()[:MAX_REASON_LENGTH],

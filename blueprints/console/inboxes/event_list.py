@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.console.filter_bar import MAX_SUGGESTIONS, with_query
 from blueprints.console.guard import permission_required
@@ -16,7 +16,7 @@ from blueprints.console.inboxes.event_filter import (
     parse_event_filter,
 )
 from blueprints.console.json_format import with_redaction_labels
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
 from blueprints.console.responses import redirect
 from blueprints.console.sealed import seal, unseal
@@ -45,7 +45,7 @@ from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state, run_in_db_session
 
-blueprint = Blueprint("event_list", __name__)
+blueprint = SectionBlueprint("event_list", __name__, section="events")
 
 PAGE_SIZE = 25
 MAX_TEXT_LENGTH = 200
@@ -179,7 +179,6 @@ def _render(
     return render_page(
         "inboxes/events.html",
         session,
-        section="events",
         live_url=_build_list_url(),  # A live update must not read payloads again.
         page=page,
         filters=parsed.fields,
@@ -197,7 +196,6 @@ def _render(
         choices=_list_choices(session, page),
         partial=parsed.filter.partial,
         scan_limit=get_step_size(is_first="page" not in request.args) if scans_keys else SCAN_LIMIT,
-        max_text_length=MAX_TEXT_LENGTH,
         **context,
     )
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from flask import Blueprint, Response, make_response, request, url_for
+from flask import Response, make_response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.inboxes.event_list import render_event_list
 from blueprints.console.inboxes.timeline import build_timeline, find_replacement
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import add_security_headers, redirect
 from blueprints.console.sealed import seal, unseal
@@ -41,7 +41,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("events", __name__)
+blueprint = SectionBlueprint("events", __name__, section="events")
 
 PAGE_SIZE = 25
 MAX_CHAIN_EVENTS = 20
@@ -64,10 +64,8 @@ def unread(session: Session) -> Response:
     return render_page(
         "inboxes/unread_events.html",
         session,
-        section="events",
         rows=rows,
         page_token=token,
-        is_first_page="page" not in request.args,
         names=display_names(session, admin.tenant_id, [row.recipient for row in rows]),
         projects={
             project.id: slug for slug, project in load_projects(session, admin.tenant_id).items()
@@ -212,14 +210,12 @@ def _render_event(
         assignment=_find_assignment_id(event),
         names=display_names(session, admin.tenant_id, ids),
         unredacted=unredacted,
-        may_redrive=current_user.can(Permission.EVENTS_REDRIVE),
         may_answer=event.status is Status.PENDING
         and is_answerer(
             session, current_user.operator.id, decode_id(Prefix.AGENT, event.recipient_id)
         ),
         answer=load_answer(session, raw_id) if raw_id and event.result_bytes else None,
         may_erase=current_user.can(Permission.DATA_ERASE) and not event.erased,
-        may_discard=current_user.can(Permission.EVENTS_DISCARD),
         may_cancel=current_user.can(Permission.EVENTS_CANCEL)
         and not quarantined
         and event.status not in FINAL_STATUSES,

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import re
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.forms import InvalidInput, new_form_key, previous_result, save_result
+from blueprints.console.forms import InvalidInput, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH, parse_count
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -24,7 +24,7 @@ from restante.reporting.inbox_events import list_leases
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("leases", __name__)
+blueprint = SectionBlueprint("leases", __name__, section="inboxes")
 
 _LEASE = re.compile(r"evt_([0-9a-f]{32}):([0-9]{1,15})")
 """A lease in a URL or form: the event's id and the claim generation."""
@@ -111,7 +111,6 @@ def _render_form(
     return render_page(
         "inboxes/release.html",
         session,
-        section="inboxes",
         status=status,
         errors=errors or {},
         agent=agent,
@@ -120,5 +119,4 @@ def _render_form(
         ended=len(generations) - len(leases) if generations else 0,
         reason=fields.get("why", "")[:MAX_REASON_LENGTH],
         max_reason_length=MAX_REASON_LENGTH,
-        form_key=new_form_key(),
     )

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.call import Affects
@@ -16,7 +16,7 @@ from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.history_charts import load_charts
 from blueprints.console.inboxes.agent import load_grants, render_agent_page
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.quarantine.redrive import parse_count
 from blueprints.console.responses import redirect
@@ -49,7 +49,7 @@ from restante.reporting.inboxes import (
 from restante.stats.inbox_history import SLOT, SLOTS, load_pending_history
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("inboxes", __name__)
+blueprint = SectionBlueprint("inboxes", __name__, section="inboxes")
 
 INBOXES_PER_PAGE = 25
 EVENTS_PER_PAGE = 25
@@ -83,18 +83,15 @@ def index(session: Session) -> Response:
     return render_page(
         "inboxes/list.html",
         session,
-        section="inboxes",
         inboxes=page.lines,
         page_token=page.next_page_token,
         sampled_until=None if page.slot_at is None else page.slot_at + SLOT,
-        is_first_page="page" not in request.args,
         query=query,
         columns=COLUMNS,
         page=request.args.get("page"),
         state_labels=STATE_LABELS,
         slugs=sorted(load_projects(session, admin.tenant_id)),
         projects=load_granted_projects(session, page.lines),
-        may_pause=current_user.can(Permission.AGENTS_WRITE),
         changed={name: parse_count(request.args.get(name, "")) for name in ("paused", "resumed")},
         sparklines={
             agent_id: pending_sparkline(counts)
@@ -148,12 +145,10 @@ def show(session: Session, agent_id: str) -> Response:
         counts=counts | count_finished(session, inbox),
         rows=rows,
         page_token=token,
-        is_first_page="page" not in request.args,
         in_flight=in_flight,
         read_positions=load_cursor_positions(session, inbox.agent),
         more_in_flight=more_in_flight is not None,
         cells=[cell for cell in cells if cell.granted][:MAX_GRANTS_SHOWN],
-        grant_count=len(grants.grants),
         live=LIVE_COUNT_CAP,
     )
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.forms import create_once, new_form_key
+from blueprints.console.forms import create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.json_viewer import choose_message_bytes
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
@@ -24,7 +24,7 @@ from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("rooms", __name__)
+blueprint = SectionBlueprint("rooms", __name__, section="rooms")
 
 ROOMS_PER_PAGE = 25
 POSTS_PER_PAGE = 20
@@ -42,10 +42,8 @@ def index(session: Session) -> Response:
     return render_page(
         "inboxes/rooms.html",
         session,
-        section="rooms",
         rooms=rooms,
         page_token=token,
-        is_first_page="page" not in request.args,
         names=display_names(session, admin.tenant_id, [item.room.created_by for item in rooms]),
     )
 
@@ -123,7 +121,6 @@ def _render_room(
     return render_page(
         "inboxes/room.html",
         session,
-        section="rooms",
         status=status,
         summary=summary,
         posts=posts,
@@ -137,8 +134,6 @@ def _render_room(
         members=members[:MAX_MEMBERS_SHOWN],
         more_members=max(0, len(members) - MAX_MEMBERS_SHOWN),
         names=display_names(session, admin.tenant_id, parties),
-        may_post=current_user.can(Permission.EVENTS_SEND),
-        form_key=new_form_key(),
         draft=request.form.get("message", ""),
         errors={"message": error},
         max_length=MAX_MESSAGE_LENGTH,

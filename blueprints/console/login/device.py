@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from flask import Blueprint, Response, request
+from flask import Response, request
 
 from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.user import current_user
 from restante.auth.oauth.device_approval import (
     DeviceRequest,
@@ -31,7 +31,7 @@ from restante.permissions.token_scopes import InvalidScope
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("device", __name__)
+blueprint = SectionBlueprint("device", __name__, section="inboxes")
 
 _MAX_CODE_LENGTH = 64
 _UNKNOWN_AGENT_ID = bytes(16)
@@ -44,7 +44,7 @@ _NOT_CONFIRMED = "To approve the device, confirm that it shows exactly this code
 def new(session: Session) -> Response:
     """Ask for the user code, filled in from the link if there is one."""
     user_code = request.args.get("user_code", "")[:_MAX_CODE_LENGTH]
-    return _render("login/device_code.html", session, user_code=user_code)
+    return render_page("login/device_code.html", session, user_code=user_code)
 
 
 @blueprint.post("/device")
@@ -110,7 +110,7 @@ def render_review(
         details = review_device(session, current_user.admin.tenant_id, device, principal_id=agent)
     except NotFound:
         return _render_agent_picker(session, user_code, device, status=422, error=NO_AGENT)
-    return _render(
+    return render_page(
         "login/device_review.html",
         session,
         status=status,
@@ -130,7 +130,7 @@ def _render_agent_picker(
     session: Session, user_code: str, device: DeviceRequest, *, status: int, error: str | None
 ) -> Response:
     """Ask the operator to choose an agent, because the device did not name one."""
-    return _render(
+    return render_page(
         "login/device_agent.html",
         session,
         status=status,
@@ -153,16 +153,12 @@ def load_agent_picker(session: Session, tenant_id: bytes) -> dict[str, Any]:
 def _render_decision(session: Session, user_code: str, device: DeviceRequest | None) -> Response:
     """Show the decision, or ask for the code again if no device has it."""
     if device is None:
-        return _render(
+        return render_page(
             "login/device_code.html", session, status=404, user_code=user_code, unknown=True
         )
     scopes = [parse_scope(text) for text in (device.granted_scopes or "").split()]
     labels = [describe_scope(scope) for scope in scopes if scope is not None]
-    return _render("login/device_result.html", session, device=device, granted_scopes=labels)
-
-
-def _render(template: str, session: Session, **context: Any) -> Response:
-    return render_page(template, session, section="inboxes", **context)
+    return render_page("login/device_result.html", session, device=device, granted_scopes=labels)
 
 
 def _user_code() -> str:

@@ -7,7 +7,7 @@ from typing import Any
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import new_form_key, previous_result, save_result
+from blueprints.console.forms import previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_grants, load_inbox, render_agent_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
@@ -106,5 +106,4 @@ def _render_tab(
         is_new=request.args.get("new") == "agent",
         conflict=conflict,
         allows_mcp=AgentProtocol.MCP in load_protocols(session, tenant_id),
-        form_key=new_form_key(),
     )

@@ -10,18 +10,13 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, urlsplit
 
-from flask import Blueprint, Response, abort, request, url_for
+from flask import Response, abort, request, url_for
 
 from blueprints.console.access.scope_labels import BUILTIN_TEMPLATES, BUILTIN_TEMPLATES_BY_NAME
-from blueprints.console.forms import (
-    field_errors,
-    new_form_key,
-    previous_result,
-    save_result,
-)
+from blueprints.console.forms import field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, parse_list
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.login.device import render_review
 from blueprints.console.new_secrets import redirect_with_secret
 from blueprints.console.responses import NEXT_FIELD, match_rule, redirect, safe_next_url
@@ -39,7 +34,7 @@ from restante.permissions.scopes import ProjectScope, parse_scope
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("new_agent", __name__)
+blueprint = SectionBlueprint("new_agent", __name__, section="inboxes")
 
 DEFAULT_TEMPLATE = "answers"
 _DEVICE, _CONSENT = "console.device.new", "console.consent.show"
@@ -213,7 +208,6 @@ def _render_form(
     return render_page(
         "onboarding/new_agent.html",
         session,
-        section="inboxes",
         status=status,
         values={name: values.get(name, "") for name in fields},
         errors=errors or {},
@@ -222,5 +216,4 @@ def _render_form(
         approval_url=_find_approval_url(),
         requested_scopes=requested,
         checked_scopes=request.form.getlist("scope") if errors else requested,
-        form_key=new_form_key(),
     )

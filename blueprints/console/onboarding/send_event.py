@@ -6,13 +6,13 @@ import re
 from collections.abc import Mapping
 from functools import partial
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.forms import create_once, new_form_key
+from blueprints.console.forms import create_once
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.amend import validate_json
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -29,7 +29,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("test_event", __name__)
+blueprint = SectionBlueprint("test_event", __name__, section="events")
 
 MAX_SUGGESTIONS = 100
 DEFAULTS = {
@@ -159,7 +159,6 @@ def _render_form(
     return render_page(
         "onboarding/send_event.html",
         session,
-        section="events",
         status=status,
         values=values,
         errors=errors or {},
@@ -167,5 +166,4 @@ def _render_form(
         agent=agent,
         can_claim=bool(claimable),
         projects=projects,
-        form_key=new_form_key(),
     )

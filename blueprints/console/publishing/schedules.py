@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
@@ -26,7 +26,7 @@ from restante.schedules.manage import (
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("schedules", __name__)
+blueprint = SectionBlueprint("schedules", __name__, section="schedules")
 
 PAGE_SIZE = 50
 OCCURRENCES_SHOWN = 5
@@ -43,10 +43,8 @@ def index(session: Session) -> Response:
     return render_page(
         "publishing/schedules.html",
         session,
-        section="schedules",
         schedules=schedules,
         page_token=token,
-        is_first_page="page" not in request.args,
         names=display_names(session, admin.tenant_id, [item.created_by for item in schedules]),
         explain=explain_expression,
     )
@@ -105,7 +103,6 @@ def _render_schedule(
     return render_page(
         "publishing/schedule.html",
         session,
-        section="schedules",
         schedule=schedule,
         explanation=explain_expression(schedule.cron),
         occurrences=[
@@ -117,7 +114,6 @@ def _render_schedule(
         ordering_key=publication.ordering_key,
         names=display_names(session, admin.tenant_id, [schedule.created_by, *recipients]),
         payload=payload,
-        may_manage=current_user.can(Permission.SCHEDULES_MANAGE),
     )
 
 

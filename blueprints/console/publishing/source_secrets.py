@@ -6,12 +6,12 @@ is never saved in a draft or shown again. A generated secret is shown once.
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import field_errors, new_form_key, previous_result, save_result
+from blueprints.console.forms import field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -22,7 +22,7 @@ from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("source_secrets", __name__)
+blueprint = SectionBlueprint("source_secrets", __name__, section="sources")
 
 
 @blueprint.get("/sources/<source_id>/secret")
@@ -35,7 +35,6 @@ def edit(session: Session, source_id: str) -> Response:
     return render_page(
         "publishing/source_secret_shown.html",
         session,
-        section="sources",
         source=source,
         secret=secret,
         url=source.build_url(app_state().settings.public_url),
@@ -97,10 +96,8 @@ def _render_form(
     return render_page(
         "publishing/source_secret.html",
         session,
-        section="sources",
         status=status,
         source=source,
         can_generate=source.scheme in CHOSEN_SECRET_SCHEMES,
-        form_key=new_form_key(),
         errors={"secret": error},
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.forms import (
@@ -20,7 +20,7 @@ from blueprints.console.forms import (
     submitted_fingerprints,
 )
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names, find_agent_id_by_name
@@ -44,7 +44,7 @@ from restante.sources.schemes import Scheme
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("sources", __name__)
+blueprint = SectionBlueprint("sources", __name__, section="sources")
 
 PAGE_SIZE = 50
 MAX_FORM_BYTES = 64 * 1024
@@ -61,12 +61,9 @@ def index(session: Session) -> Response:
     return render_page(
         "publishing/sources.html",
         session,
-        section="sources",
         sources=sources,
         page_token=token,
-        is_first_page="page" not in request.args,
         refusal_window=REFUSAL_WINDOW,
-        may_change=current_user.can(Permission.SOURCES_WRITE),
     )
 
 
@@ -112,7 +109,6 @@ def show(session: Session, source_id: str) -> Response:
     return render_page(
         "publishing/source.html",
         session,
-        section="sources",
         source=source,
         url=source.build_url(app_state().settings.public_url),
         names=display_names(session, source.tenant_id, source.recipients),
@@ -124,7 +120,6 @@ def show(session: Session, source_id: str) -> Response:
         refusals=REFUSALS,
         refusal_window=REFUSAL_WINDOW,
         payload_limit=app_state().settings.payload_limit_bytes,
-        may_change=current_user.can(Permission.SOURCES_WRITE),
     )
 
 
@@ -175,7 +170,7 @@ def update(session: Session, source_id: str) -> Response:
 def confirm_delete(session: Session, source_id: str) -> Response:
     """Explain what deleting the source does, and ask for confirmation."""
     source = get_source(session, current_user.admin, source_id)
-    return render_page("publishing/source_delete.html", session, section="sources", source=source)
+    return render_page("publishing/source_delete.html", session, source=source)
 
 
 @blueprint.post("/sources/<source_id>/delete")
@@ -251,7 +246,6 @@ def _render_form(
     return render_page(
         "publishing/source_form.html",
         session,
-        section="sources",
         status=error_status if errors else 200,
         source=source,
         fields={name: _format_setting(value, "\n") for name, value in settings.items()},

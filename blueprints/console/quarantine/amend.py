@@ -9,15 +9,15 @@ from hashlib import sha256
 from typing import Any
 
 import orjson
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
 from blueprints.console.drafts import DRAFT_FIELD, load_triage_form, save_triage_form
-from blueprints.console.forms import create_once, new_form_key, previous_result
+from blueprints.console.forms import create_once, previous_result
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json, with_redaction_labels
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.filter import ALL_FIELD, QuarantineFilter, parse_selection
 from blueprints.console.quarantine.line_diff import diff_lines
 from blueprints.console.quarantine.redrive import (
@@ -47,7 +47,7 @@ from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("amend", __name__)
+blueprint = SectionBlueprint("amend", __name__, section="quarantine")
 
 EMPTY_PATCH = "{\n  \n}"
 PATCH_CHANGED = (
@@ -96,18 +96,14 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
         try:
             job_id = create_once(session, lambda: jobs.start_job(session, admin, order))
         except ValidationFailed:
-            return render_page(
-                "quarantine/no_matches.html", session, section="quarantine", status=409
-            )
+            return render_page("quarantine/no_matches.html", session, status=409)
         return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
     return render_page(
         "quarantine/amend_event.html",
         session,
-        section="quarantine",
         status=422 if error else 200,
         event=event,
         json_text=edited,
-        form_key=new_form_key(),
         reason=reason,
         error=error,
         needs_force=needs_force,
@@ -124,7 +120,7 @@ def _render_if_not_amendable(session: Session, event: EventDetail) -> Response |
     if quarantined and not event.assigned:
         return None
     template = "quarantine/no_matches.html"
-    return render_page(template, session, section="quarantine", status=409, assigned=quarantined)
+    return render_page(template, session, status=409, assigned=quarantined)
 
 
 def _needs_force(session: Session, admin: Administrator, order: TriageRequest) -> bool:
@@ -250,7 +246,6 @@ def _render_patch_form(session: Session) -> Response:
     return render_page(
         "quarantine/amend_bulk.html",
         session,
-        section="quarantine",
         status=422 if error and status == 200 else status,
         selection=selection,
         dry_run=dry_run,
@@ -270,7 +265,6 @@ def _render_patch_form(session: Session) -> Response:
         **(_preview_patch(session, admin, dry_run, patch) if patch is not None else {}),
         reason=draft.get("why", "")[:MAX_REASON_LENGTH],
         pace=pace if pace in PACE_SECONDS else "first",
-        form_key=new_form_key(),
     )
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
@@ -18,7 +18,7 @@ from restante.reporting.canaries import load_canary
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("jobs", __name__)
+blueprint = SectionBlueprint("jobs", __name__, section="quarantine")
 
 PAGE_SIZE = 25
 
@@ -32,10 +32,8 @@ def index(session: Session) -> Response:
     return render_page(
         "quarantine/jobs.html",
         session,
-        section="quarantine",
         jobs=page,
         page_token=token,
-        is_first_page="page" not in request.args,
         names=display_names(session, admin.tenant_id, [job.actor_id for job in page]),
     )
 
@@ -103,7 +101,6 @@ def _render_job(
         canary=load_canary(session, admin, job),
         has_remaining=(job.awaits_canary or job.state is JobState.CANCELLED)
         and remaining.has_remaining(session, job.job_id),
-        may_continue=current_user.can(Permission.EVENTS_REDRIVE),
         stopped_by=stopper_id,
         names=display_names(
             session, admin.tenant_id, [job.actor_id, stopper_id, job.agent_public_id]

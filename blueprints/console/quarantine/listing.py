@@ -6,12 +6,12 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.console.filter_bar import MAX_SUGGESTIONS
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names
@@ -38,7 +38,7 @@ from restante.reporting.search_terms import list_terms
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("quarantine", __name__)
+blueprint = SectionBlueprint("quarantine", __name__, section="quarantine")
 
 PAGE_SIZE = 20
 MAX_SHARES = 5
@@ -61,7 +61,6 @@ def index(session: Session) -> Response:
     return render_page(
         "quarantine/causes.html",
         session,
-        section="quarantine",
         selection=selection,
         groups=mark_variants(session, admin, selection.filter, groups),
         trends=load_trends(
@@ -154,14 +153,12 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
     return render_page(
         "quarantine/events.html",
         session,
-        section="quarantine",
         selection=selection,
         group=group,
         **({} if group is None else _describe_cause(session, selection.filter, group)),
         count_cap=COUNT_CAP,
         rows=rows,
         page_token=token,
-        is_first_page=request.args.get("page") is None,
         running=running,
         names=display_names(
             session,
@@ -177,7 +174,7 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
 
 def _render_not_found(session: Session) -> Response:
     """Show that no event has this cause. A resolved cause looks the same as an unknown one."""
-    return render_page("quarantine/no_matches.html", session, section="quarantine", status=404)
+    return render_page("quarantine/no_matches.html", session, status=404)
 
 
 def _filter_choices(session: Session) -> dict[str, Any]:
@@ -190,8 +187,6 @@ def _filter_choices(session: Session) -> dict[str, Any]:
         "suggestions": {**terms, "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS)},
         "reasons": REASON_LABELS,
         "hours": TIME_RANGES,
-        "may_redrive": current_user.can(Permission.EVENTS_REDRIVE),
-        "may_discard": current_user.can(Permission.EVENTS_DISCARD),
     }
 
 

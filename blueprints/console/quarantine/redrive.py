@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.body_limits import BodyLimit
@@ -15,9 +15,9 @@ from blueprints.console.drafts import (
     load_triage_form,
     save_triage_form,
 )
-from blueprints.console.forms import create_once, new_form_key
+from blueprints.console.forms import create_once
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.filter import (
     ALL_FIELD,
     COUNTED_AT_FIELD,
@@ -43,7 +43,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("redrive", __name__)
+blueprint = SectionBlueprint("redrive", __name__, section="quarantine")
 
 MAX_REASON_LENGTH = 2_000
 MAX_INBOXES_SHOWN = 6
@@ -103,7 +103,6 @@ def _render_dry_run(session: Session, action: TriageAction) -> Response:
     return render_page(
         "quarantine/redrive_or_discard.html",
         session,
-        section="quarantine",
         action=action,
         selection=selection,
         dry_run=dry_run,
@@ -111,12 +110,9 @@ def _render_dry_run(session: Session, action: TriageAction) -> Response:
         reason=draft.get("why", "")[:MAX_REASON_LENGTH],
         pace=pace if (pace := draft.get("way")) in PACE_SECONDS else "first",
         patch=draft.get("patch", ""),
-        form_key=new_form_key(),
         force="force" in draft,
         error=draft.get("fault"),
         field=draft.get("field"),
-        may_redrive=current_user.can(Permission.EVENTS_REDRIVE),
-        may_discard=current_user.can(Permission.EVENTS_DISCARD),
     )
 
 
@@ -125,12 +121,7 @@ def render_no_matches(
 ) -> Response:
     """Show that no selected event is in quarantine. `everything` means that all were selected."""
     return render_page(
-        "quarantine/no_matches.html",
-        session,
-        section="quarantine",
-        status=status,
-        action=action,
-        everything=everything,
+        "quarantine/no_matches.html", session, status=status, action=action, everything=everything
     )
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
 from blueprints.console.forms import field_errors
 from blueprints.console.guard import deny, is_background_request, permission_required
 from blueprints.console.json_format import format_json
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, lookup_client
@@ -35,7 +35,7 @@ from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("questions", __name__)
+blueprint = SectionBlueprint("questions", __name__, section="questions")
 
 PAGE_SIZE = 25
 
@@ -146,12 +146,9 @@ def _render_list(session: Session, template: str, load_page: Callable[..., Page[
     return render_page(
         template,
         session,
-        section="questions",
         items=items,
         inboxes={agent.id: agent for agent in inboxes},
         page_token=next_token,
-        is_first_page=token is None,
-        may_create=current_user.can(Permission.ANSWERERS_WRITE),
         sent=_load_sent_answer(session),
         created=_load_created_inbox(session),
     )
@@ -174,7 +171,6 @@ def _render_question(
     return render_page(
         "questions/question.html",
         session,
-        section="questions",
         status=status,
         question=question,
         edited_proposal=typed.get("proposal", proposal or ""),

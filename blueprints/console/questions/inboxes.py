@@ -4,19 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import (
-    conflict_errors,
-    create_once,
-    field_errors,
-    find_form_changes,
-    new_form_key,
-)
+from blueprints.console.forms import conflict_errors, create_once, field_errors, find_form_changes
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, parse_list, render_settings
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.agents import MAX_DESCRIPTION_LENGTH
@@ -31,7 +25,7 @@ from restante.questions.inboxes import create_question_inbox
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("question_inboxes", __name__)
+blueprint = SectionBlueprint("question_inboxes", __name__, section="questions")
 
 FIELD = "answered_by"
 
@@ -107,12 +101,10 @@ def _render_form(
     return render_page(
         "questions/inbox_new.html",
         session,
-        section="questions",
         status=status,
         typed=values,
         projects=sorted(load_projects(session, current_user.admin.tenant_id)),
         max_name_length=MAX_NAME_LENGTH,
         max_description_length=MAX_DESCRIPTION_LENGTH,
-        form_key=new_form_key(),
         errors=errors or {},
     )

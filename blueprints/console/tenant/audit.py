@@ -9,14 +9,14 @@ from typing import Any
 from urllib.parse import urlencode
 
 import orjson
-from flask import Blueprint, Response, request
+from flask import Response, request
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.forms import INVALID_DATETIME, InvalidInput, join_errors, parse_datetime
 from blueprints.console.guard import is_background_request, permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import (
     add_security_headers,
     no_content,
@@ -36,7 +36,7 @@ from restante.storage.pagination import Page
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("audit", __name__)
+blueprint = SectionBlueprint("audit", __name__, section="audit")
 
 PAGE_SIZE = 20
 VERIFY_BATCH_SIZE = 2_000
@@ -94,12 +94,10 @@ def index(session: Session) -> Response:
     return render_page(
         "tenant/audit.html",
         session,
-        section="audit",
         audit_filter=audit_filter,
         filter_labels=FILTER_LABELS,
         entries=page.items,
         page_token=page.next_token,
-        is_first_page="page" not in request.args,
         actions=list(Action),
         names=names,
         actor_names=sorted({name for id_, name in names.items() if id_.startswith(_NAMED_IDS)}),
@@ -118,7 +116,6 @@ def show(session: Session, entry_id: str) -> Response:
     return render_page(
         "tenant/audit_entry.html",
         session,
-        section="audit",
         details=details,
         entry=details.entry,
         entry_json=_serialize_entry(details.entry),
@@ -157,13 +154,7 @@ def verify(session: Session) -> Response:
     if has_more:
         position = [progress.number, progress.last_hash.hex(), progress.entries]
         token = pagination.encode(session, token_scope, position)
-    return render_page(
-        "tenant/audit_verification.html",
-        session,
-        section="audit",
-        progress=progress,
-        token=token,
-    )
+    return render_page("tenant/audit_verification.html", session, progress=progress, token=token)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,10 +6,10 @@ import sys
 from collections.abc import Sequence
 from datetime import datetime
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.tenant.audit import ACTOR_LABELS, describe_entry
 from blueprints.console.user import current_user
@@ -26,7 +26,7 @@ from restante.storage.clock import database_now
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("platform", __name__)
+blueprint = SectionBlueprint("platform", __name__, section="platform")
 
 TENANTS_PER_PAGE = 25
 ENTRIES_PER_PAGE = 15
@@ -42,7 +42,6 @@ def index(session: Session) -> Response:
     return render_page(
         "tenant/platform.html",
         session,
-        section="platform",
         version=__version__,
         python=".".join(map(str, sys.version_info[:3])),
         public_url=app_state().settings.public_url,
@@ -97,7 +96,6 @@ def audit(session: Session) -> Response:
     return render_page(
         "tenant/platform_audit.html",
         session,
-        section="platform",
         page=page,
         describe_entry=describe_entry,
         actor_labels=ACTOR_LABELS,
@@ -107,7 +105,6 @@ def audit(session: Session) -> Response:
             [name for entry in page.items for name in (entry.actor_id, entry.target)],
         )
         | load_tenant_names(session, [entry.target for entry in page.items]),
-        is_first_page="page" not in request.args,
     )
 
 
@@ -138,13 +135,11 @@ def _render_tenants(session: Session, *, error: str | None = None, name: str = "
     return render_page(
         "tenant/platform_tenants.html",
         session,
-        section="platform",
         status=422 if error else 200,
         tenants=rows,
         count_cap=COUNT_CAP,
         page_token=token,
         current_page=request.args.get("page", ""),
-        is_first_page="page" not in request.args,
         error=error,
         tenant_name=name,
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.forms import (
@@ -16,7 +16,7 @@ from blueprints.console.forms import (
     submitted_fingerprints,
 )
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names, find_agent_id_by_name
@@ -35,7 +35,7 @@ from restante.permissions.roles import Permission
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("projects", __name__)
+blueprint = SectionBlueprint("projects", __name__, section="projects")
 
 PAGE_SIZE = 50
 UNIT_SECONDS = {"min": 60, "h": 3_600, "d": 86_400}
@@ -179,17 +179,14 @@ def _render_list(
     return render_page(
         "tenant/projects.html",
         session,
-        section="projects",
         status=status,
         projects=page.items,
         page_token=page.next_token,
-        is_first_page="page" not in request.args,
         names=display_names(
             session, admin.tenant_id, [project.unread_escalate_to for project in page.items]
         ),
         slug=slug,
         errors=errors or {},
-        may_change=current_user.can(Permission.AGENTS_WRITE),
     )
 
 
@@ -209,7 +206,6 @@ def _render_project(
     return render_page(
         "tenant/project.html",
         session,
-        section="projects",
         status=status,
         project=project,
         escalation_agent=current["unread_escalate_to"],
@@ -219,7 +215,6 @@ def _render_project(
         else submitted_fingerprints(submitted),
         errors=errors or {},
         saved="set" in request.args,
-        may_change=current_user.can(Permission.AGENTS_WRITE),
     )
 
 

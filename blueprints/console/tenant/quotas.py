@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.console.forms import (
     conflict_errors,
@@ -15,7 +15,7 @@ from blueprints.console.forms import (
     submitted_fingerprints,
 )
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.quotas import (
@@ -39,7 +39,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("quotas", __name__)
+blueprint = SectionBlueprint("quotas", __name__, section="platform")
 
 MAX_VALUE_LENGTH = 40
 _TEXTS = {
@@ -127,7 +127,6 @@ def _render_form(
     return render_page(
         "tenant/platform_quotas.html",
         session,
-        section="platform",
         status=status,
         tenant_name=tenant.name,
         tenant_id=encode_id(Prefix.TENANT, tenant.id),

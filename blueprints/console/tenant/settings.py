@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.forms import (
@@ -16,18 +16,18 @@ from blueprints.console.forms import (
     submitted_fingerprints,
 )
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import render_page
+from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.projects import list_projects
-from restante.accounts.tenants import MAX_PENDING, TenantSettings, change_settings, read_settings
+from restante.accounts.tenants import TenantSettings, change_settings, read_settings
 from restante.errors import ValidationFailed
 from restante.permissions.protocols import AgentProtocol
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("settings", __name__)
+blueprint = SectionBlueprint("settings", __name__, section="settings")
 
 MAX_PROJECTS_SHOWN = 20
 """The number of projects whose quarantine policy is listed."""
@@ -36,7 +36,7 @@ MAX_TEXT_LENGTH = 16_000
 
 @blueprint.get("/settings")
 @permission_required(Permission.SETTINGS_WRITE)
-def show(session: Session) -> Response:
+def index(session: Session) -> Response:
     """Show the settings form."""
     return _render_settings(session)
 
@@ -61,7 +61,7 @@ def update(session: Session) -> Response:
             fields=_submitted_values(form),
             hashes=submitted_fingerprints(form),
         )
-    return redirect(url_for("console.settings.show", set="yes"))
+    return redirect(url_for("console.settings.index", set="yes"))
 
 
 def _render_conflict(
@@ -135,14 +135,12 @@ def _render_settings(
     return render_page(
         "tenant/settings.html",
         session,
-        section="settings",
         status=status,
         settings=current,
         fields=_form_values(current) if fields is None else fields,
         fingerprints=fingerprints(_current_values(current)) if hashes is None else hashes,
         errors=errors or {},
         saved="set" in request.args,
-        max_pending_limit=MAX_PENDING,
         server=app_state().settings,
         projects=projects.items,
         more_projects=projects.next_token is not None,

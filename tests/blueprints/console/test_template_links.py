@@ -1,4 +1,4 @@
-"""Check that templates build internal URLs with `url_for`."""
+"""Check that templates build internal URLs with `url_for`, and name permissions that exist."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from restante.permissions.roles import Permission
 from tests.blueprints.support.world import World
 
 TEMPLATES = Path(__file__).parents[3] / "templates"
@@ -56,3 +57,9 @@ def test_templates_name_only_existing_endpoints(world: World) -> None:
     }
     assert endpoints
     assert endpoints - world.app.view_functions.keys() == set()
+
+
+def test_templates_name_only_existing_permissions() -> None:
+    names = set(re.findall(r"current_user\.can\('([^']*)'", "".join(read_templates().values())))
+    assert names
+    assert names - set(Permission) == set()
