@@ -33,6 +33,23 @@ class InvalidInput(RestanteError):
         self.back_url = back_url
 
 
+@dataclass(frozen=True, slots=True)
+class FormError:
+    """Why a form is shown again instead of being applied.
+
+    Attributes:
+        message: The text of the alert above the form. Templates read it as `error`.
+        field: The name of the field that `message` is about.
+        errors: The messages that appear next to their fields, by field name.
+        status: The HTTP status code of the page.
+    """
+
+    message: str | None = None
+    field: str | None = None
+    errors: Mapping[str, str] | None = None
+    status: int = 422
+
+
 def join_errors(errors: Mapping[str, str]) -> str:
     """Join field errors into one text, each prefixed with its field's name."""
     sentences = (

@@ -15,7 +15,7 @@ from blueprints.console.cookies import (
     delete_cookie,
     set_cookie,
 )
-from blueprints.console.forms import new_form_key
+from blueprints.console.forms import FormError, new_form_key
 from blueprints.console.guard import LIVE_HEADER, login_required
 from blueprints.console.incident import is_acknowledged
 from blueprints.console.login.passkey_forms import needs_passkey
@@ -117,6 +117,7 @@ def render_page(
     template: str,
     session: Session,
     *,
+    error: FormError | None = None,
     status: int = 200,
     badges: Mapping[str, Any] | None = None,
     live_url: str | None = None,
@@ -129,16 +130,21 @@ def render_page(
     Args:
         template: The template's path under `templates/console/`.
         session: The request's database session.
-        status: The HTTP status code.
+        error: Why the page shows a submitted form again.
+        status: The HTTP status code, if there is no `error`.
         badges: The result of `load_badges`, if the view has already called it.
         live_url: The URL from which live regions reload. By default, only a GET has live updates.
         context: Variables for the template.
 
     """
     current_url = _current_url()
+    error = error or FormError(status=status)
     return render(
         template,
-        status,
+        error.status,
+        error=error.message,
+        field=error.field,
+        errors=error.errors or {},
         nav_items=[item for item in NAV_ITEMS if current_user.can(item.permission)],
         **(load_badges(session, BADGE_COUNT_CAP) if badges is None else badges),
         live_url=live_url or (current_url if request.method == "GET" else None),

@@ -18,6 +18,7 @@ from blueprints.console.access.callback_status import (
 )
 from blueprints.console.filters import duration
 from blueprints.console.forms import (
+    FormError,
     InvalidInput,
     field_errors,
     join_errors,
@@ -125,9 +126,8 @@ def show(session: Session, callback_id: str) -> Response:
 def _render_callback(
     session: Session,
     callback_id: str,
+    error: FormError | None = None,
     *,
-    status: int = 200,
-    error: str | None = None,
     secret: str | None = None,
     reason: str = "",
 ) -> Response:
@@ -149,7 +149,7 @@ def _render_callback(
     return render_page(
         "access/callback.html",
         session,
-        status=status,
+        error=error,
         callback=callback,
         health=health,
         notice=None if is_background_request() else _NOTICES.get(request.args.get("notice", "")),
@@ -169,7 +169,6 @@ def _render_callback(
         max_failures=MAX_DELIVERY_FAILURES,
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,
-        error=error,
         secret=secret,
         reason=reason,
     )
@@ -353,8 +352,7 @@ def _render_failure(session: Session, callback_id: str, error: RestanteError) ->
     return _render_callback(
         session,
         callback_id,
-        status=status,
-        error=_describe_failure(error),
+        FormError(_describe_failure(error), status=status),
         reason=_reason()[:_MAX_ECHOED_LENGTH],
     )
 

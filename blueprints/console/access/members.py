@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flask import Response, request, url_for
 
-from blueprints.console.forms import field_errors, previous_result, save_result
+from blueprints.console.forms import FormError, field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
@@ -70,7 +70,7 @@ def create(session: Session) -> Response:
             session, current_user.admin, email=email, role=role
         )
     except ValidationFailed as error:
-        return _render_form(session, status=422, errors=field_errors(error))
+        return _render_form(session, FormError(errors=field_errors(error)))
     return _render_link(session, operator, secret)
 
 
@@ -94,14 +94,14 @@ def reinvite(session: Session, operator_id: str) -> Response:
 def create_recovery_link(session: Session, operator_id: str) -> Response:
     """Create a recovery link, and show it only in this response."""
     if not accepts_method(session, LoginMethod.CONSOLE_LINK):
-        return _render_member(session, operator_id, status=409, error=RECOVERY_UNAVAILABLE)
+        return _render_member(session, operator_id, FormError(RECOVERY_UNAVAILABLE, status=409))
     members.read_member(session, current_user.admin, operator_id)
     if previous_result(session) is not None:
-        return _render_member(session, operator_id, status=409, error=ALREADY_CREATED)
+        return _render_member(session, operator_id, FormError(ALREADY_CREATED, status=409))
     try:
         operator, secret = members.create_recovery_link(session, current_user.admin, operator_id)
     except OperatorDisabled as error:
-        return _render_member(session, operator_id, status=409, error=error.detail)
+        return _render_member(session, operator_id, FormError(error.detail, status=409))
     save_result(session, operator.id)
     return _render_link(session, operator, secret, is_recovery=True)
 
@@ -122,9 +122,9 @@ def set_role(session: Session, operator_id: str) -> Response:
     try:
         members.set_member_role(session, current_user.admin, operator_id, role)
     except ValidationFailed as error:
-        return _render_member(session, operator_id, status=422, error=field_errors(error)["role"])
+        return _render_member(session, operator_id, FormError(field_errors(error)["role"]))
     except members.LastAdministrator as error:
-        return _render_member(session, operator_id, status=409, error=error.detail)
+        return _render_member(session, operator_id, FormError(error.detail, status=409))
     return _redirect_to_member(operator_id)
 
 
@@ -135,7 +135,7 @@ def disable(session: Session, operator_id: str) -> Response:
     try:
         members.disable_member(session, current_user.admin, operator_id)
     except members.LastAdministrator as error:
-        return _render_member(session, operator_id, status=409, error=error.detail)
+        return _render_member(session, operator_id, FormError(error.detail, status=409))
     if request.form.get("revoke_logins") == "yes":
         members.revoke_logins_approved_by(session, current_user.admin, operator_id)
     return _redirect_to_member(operator_id)
@@ -187,17 +187,14 @@ def _roles_come_from_groups() -> bool:
     return bool(app_state().settings.oidc_groups)
 
 
-def _render_form(
-    session: Session, *, status: int = 200, errors: dict[str, str] | None = None
-) -> Response:
+def _render_form(session: Session, error: FormError | None = None) -> Response:
     return render_page(
         "access/member_invite.html",
         session,
-        status=status,
+        error=error,
         email=request.form.get("email", "")[:254],
         role=request.form.get("role", Role.OPERATOR.value),
         role_descriptions=ROLE_DESCRIPTIONS,
-        errors=errors or {},
         roles_from_groups=_roles_come_from_groups(),
     )
 
@@ -215,20 +212,14 @@ def _render_link(
     )
 
 
-def _render_member(
-    session: Session,
-    operator_id: str,
-    *,
-    status: int = 200,
-    error: str | None = None,
-) -> Response:
+def _render_member(session: Session, operator_id: str, error: FormError | None = None) -> Response:
     admin = current_user.admin
     member = members.read_member(session, admin, operator_id)
     logins = members.logins_approved_by(session, admin, member, limit=MAX_LOGINS_SHOWN + 1)
     return render_page(
         "access/member.html",
         session,
-        status=status,
+        error=error,
         member=member,
         sessions=members.list_member_sessions(session, admin, member),
         passkeys=members.list_member_passkeys(session, admin, member),
@@ -237,7 +228,6 @@ def _render_member(
         more_logins=len(logins) > MAX_LOGINS_SHOWN,
         may_approve=role_allows(member.operator.role, Permission.DEVICES_APPROVE),
         role_descriptions=ROLE_DESCRIPTIONS,
-        error=error,
         roles_from_groups=_roles_come_from_groups(),
         permissions=[
             _describe_permission(rule)

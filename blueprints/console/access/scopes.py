@@ -17,6 +17,7 @@ from blueprints.console.access.scope_labels import (
     SHORTCUT_KEYS,
     build_cell,
 )
+from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required, require_sudo
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
@@ -202,11 +203,11 @@ def apply(session: Session) -> Response | SudoRequired:
     admin, reason = current_user.admin, request.form.get("why", "").strip()
     changes = _parse_changes(session, admin)
     if not changes:
-        return render_preview(session, changes, status=422)
+        return render_preview(session, changes, FormError())
     if len(changes) > MAX_CHANGES:
         return render_preview(session, changes)
     if not reason or len(reason) > MAX_REASON_LENGTH:
-        return render_preview(session, changes, status=422, error=REASON_REQUIRED)
+        return render_preview(session, changes, FormError(REASON_REQUIRED))
     if not current_user.in_sudo_mode and any(change.given for change in changes):
         return require_sudo(session)
     try:
@@ -215,33 +216,31 @@ def apply(session: Session) -> Response | SudoRequired:
         errors = exc.members.get("errors") or [{}]
         detail = str(errors[0].get("detail", exc.detail)).rstrip(".")
         error = f"{detail[:1].upper()}{detail[1:]}. Nothing was changed."
-        return render_preview(session, changes, status=422, error=error)
+        return render_preview(session, changes, FormError(error))
     if stale:
         remaining = [change for change in changes if change not in stale]
-        return render_preview(session, remaining, status=409, error=GRANTS_CHANGED)
+        return render_preview(session, remaining, FormError(GRANTS_CHANGED, status=409))
     return redirect(url_for("console.scopes.index", applied=len(changes)))
 
 
 def render_preview(
     session: Session,
     changes: Sequence[ScopeChange],
+    error: FormError | None = None,
     *,
-    status: int = 200,
-    error: str | None = None,
     default_reason: str = "",
 ) -> Response:
     """Render the effects of the changes. `default_reason` fills the reason field at first."""
     if len(changes) > MAX_CHANGES:
-        changes, status, error = changes[:MAX_CHANGES], 422, TOO_MANY_CHANGES
+        changes, error = changes[:MAX_CHANGES], FormError(TOO_MANY_CHANGES)
     is_fragment = bool(htmx)
     return render_page(
         "access/_scope_effects.html" if is_fragment else "access/scope_preview.html",
         session,
-        status=status,
+        error=error,
         effects=preview_grant_changes(session, current_user.admin, changes),
         changes=changes,
         is_fragment=is_fragment,
-        error=error,
         reason=request.form.get("why", default_reason)[:MAX_ECHOED_LENGTH],
         count_cap=COUNT_CAP,
         max_agents=AGENT_COUNT_CAP,

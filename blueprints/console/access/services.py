@@ -8,7 +8,7 @@ from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import field_errors, previous_result, save_result
+from blueprints.console.forms import FormError, field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
@@ -108,7 +108,7 @@ def create(session: Session) -> Response:
     try:
         service = add_service(session, current_user.admin, name=name, scopes=scopes)
     except ValidationFailed as error:
-        return _render_form(session, status=422, errors=field_errors(error))
+        return _render_form(session, FormError(errors=field_errors(error)))
     url = url_for("console.services.show", service_id=service.public_id, new="service")
     return redirect_with_secret(session, url, service.client_secret)
 
@@ -136,7 +136,7 @@ def create_secret(session: Session, service_id: str) -> Response:
     try:
         credential = add_secret(session, current_user.admin, SERVICE, service_id)
     except TooManyKeys as error:
-        return _render_service(session, service_id, status=409, error=error.detail)
+        return _render_service(session, service_id, FormError(error.detail, status=409))
     save_result(session, credential.public_id.encode())
     return redirect_with_secret(session, url, credential.secret)
 
@@ -175,30 +175,21 @@ def _change_status(session: Session, service_id: str, status: ClientStatus) -> R
     return redirect(url_for("console.services.show", service_id=changed.public_id))
 
 
-def _render_form(
-    session: Session, *, status: int = 200, errors: dict[str, str] | None = None
-) -> Response:
+def _render_form(session: Session, error: FormError | None = None) -> Response:
     form = request.form
     return render_page(
         "access/service_new.html",
         session,
-        status=status,
+        error=error,
         groups=_group_scopes(),
         privileged_scopes=PRIVILEGED_SCOPES,
         name=form.get("name", "")[:190],
         checked_scopes=form.getlist("scope"),
         extra_scopes=form.get("more", "")[:4_000],
-        errors=errors or {},
     )
 
 
-def _render_service(
-    session: Session,
-    service_id: str,
-    *,
-    status: int = 200,
-    error: str | None = None,
-) -> Response:
+def _render_service(session: Session, service_id: str, error: FormError | None = None) -> Response:
     admin = current_user.admin
     service = read_client(session, admin, SERVICE, service_id)
     page = list_credentials(session, admin, SERVICE, service_id, limit=MAX_CREDENTIALS)
@@ -206,14 +197,13 @@ def _render_service(
     return render_page(
         "access/service.html",
         session,
-        status=status,
+        error=error,
         service=service,
         scopes=[
             (text, _describe_scope(text))
             for text in sorted(map(str, get_grants(session, service.id)))
         ],
         credentials=page.items,
-        error=error,
         can_add_secret=len(secrets) < MAX_SECRETS,
     )
 

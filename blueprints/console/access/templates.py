@@ -7,7 +7,7 @@ from flask import Response, request, url_for
 from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import BUILTIN_TEMPLATES
 from blueprints.console.access.scopes import render_preview
-from blueprints.console.forms import field_errors
+from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
@@ -90,7 +90,7 @@ def create(session: Session) -> Response:
             session, current_user.admin, request.form.get("name", "").strip(), rules
         )
     except ValidationFailed as error:
-        return _render_form(session, rules, status=422, errors=field_errors(error))
+        return _render_form(session, rules, FormError(errors=field_errors(error)))
     return redirect(url_for("console.scope_templates.show", template_id=template.public_id))
 
 
@@ -115,7 +115,7 @@ def apply(session: Session, template_id: str) -> Response:
     agent_names = list(dict.fromkeys(filter(None, map(str.strip, _agent_names().splitlines()))))
     if not 1 <= len(agent_names) <= MAX_AGENTS:
         error = f"Enter 1 to {MAX_AGENTS} agent names or IDs, one per line."
-        return _render_template(session, template_id, status=422, error=error)
+        return _render_template(session, template_id, FormError(error))
     slugs, changes = sorted(load_projects(session, admin.tenant_id)), []
     for text in agent_names:
         raw_id = find_agent_id_by_name(session, admin.tenant_id, text)
@@ -126,7 +126,7 @@ def apply(session: Session, template_id: str) -> Response:
                 raise NotFound
         except NotFound:
             error = f"Agent “{text[:80]}” was not found. Check the name or ID."
-            return _render_template(session, template_id, status=422, error=error)
+            return _render_template(session, template_id, FormError(error))
         current = get_grants(session, agent.id)
         exclusive = request.form.get("alone") == "yes"
         changes += template.changes(agent.public_id, current, slugs, exclusive=exclusive)
@@ -144,11 +144,7 @@ def remove(session: Session, template_id: str) -> Response:
 
 
 def _render_template(
-    session: Session,
-    template_id: str,
-    *,
-    status: int = 200,
-    error: str | None = None,
+    session: Session, template_id: str, error: FormError | None = None
 ) -> Response:
     admin = current_user.admin
     template = read_template(session, admin, template_id)
@@ -156,7 +152,7 @@ def _render_template(
     return render_page(
         "access/scope_template.html",
         session,
-        status=status,
+        error=error,
         scope_template=template,
         matching_projects={
             rule.pattern: [slug for slug in (ALL_PROJECTS, *slugs) if rule.matches(slug)]
@@ -164,28 +160,22 @@ def _render_template(
         },
         agents=_agent_names(),
         exclusive="alone" in request.form,
-        error=error,
         max_agents=MAX_AGENTS,
         names=display_names(session, admin.tenant_id, [template.created_by]),
     )
 
 
 def _render_form(
-    session: Session,
-    rules: list[TemplateRule],
-    *,
-    status: int = 200,
-    errors: dict[str, str] | None = None,
+    session: Session, rules: list[TemplateRule], error: FormError | None = None
 ) -> Response:
     rows = [*rules, *(TemplateRule("", ()) for _ in range(BLANK_ROWS))][:MAX_RULES]
     return render_page(
         "access/scope_template_new.html",
         session,
-        status=status,
+        error=error,
         rows=rows,
         can_add_rows=len(rules) + BLANK_ROWS < MAX_RULES,
         name=request.form.get("name", "")[:190],
-        errors=errors or {},
         slugs=sorted(load_projects(session, current_user.admin.tenant_id)),
         verbs=list(ScopeAction),
     )

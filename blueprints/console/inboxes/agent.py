@@ -9,6 +9,7 @@ from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import build_cell
+from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.redrive import parse_count
@@ -73,20 +74,13 @@ TABS = (
 
 
 def render_agent_page(
-    template: str,
-    session: Session,
-    inbox: InboxOverview,
-    *,
-    tab: str,
-    status: int = 200,
-    **context: Any,
+    template: str, session: Session, inbox: InboxOverview, *, tab: str, **context: Any
 ) -> Response:
     """Render a template with the agent's header and tabs."""
     return render_page(
         template,
         session,
         section="inboxes",
-        status=status,
         inbox=inbox,
         tab=tab,
         tabs=[item for item in TABS if current_user.can(item.permission)],
@@ -275,23 +269,16 @@ def remove(session: Session, agent_id: str) -> Response:
     agent = load_inbox(session, agent_id).agent
     if not 0 < len(reason) <= MAX_REMOVAL_REASON_LENGTH:
         error = f"Enter a reason of 1 to {MAX_REMOVAL_REASON_LENGTH} characters."
-        return _render_removal(session, agent_id, status=422, error=error, field="why")
+        return _render_removal(session, agent_id, FormError(error, field="why"))
     if request.form.get("typed", "").split() != agent.name.split():  # HTML shows spaces as one
         error = "The name does not match. Type the agent's name exactly as shown."
-        return _render_removal(session, agent_id, status=422, error=error, field="typed")
+        return _render_removal(session, agent_id, FormError(error, field="typed"))
     admin, kind = current_user.admin, PrincipalKind.AGENT
     changed = set_status(session, admin, kind, agent_id, ClientStatus.REMOVED, reason=reason)
     return redirect(url_for("console.inboxes.show", agent_id=changed.public_id))
 
 
-def _render_removal(
-    session: Session,
-    agent_id: str,
-    *,
-    status: int = 200,
-    error: str | None = None,
-    field: str | None = None,
-) -> Response:
+def _render_removal(session: Session, agent_id: str, error: FormError | None = None) -> Response:
     admin = current_user.admin
     inbox = load_inbox(session, agent_id)
     if inbox.agent.status is ClientStatus.REMOVED:
@@ -303,7 +290,7 @@ def _render_removal(
     return render_page(
         "inboxes/agent_remove.html",
         session,
-        status=status,
+        error=error,
         inbox=inbox,
         agent=inbox.agent,
         count_cap=INBOX_COUNT_CAP,
@@ -314,6 +301,4 @@ def _render_removal(
         webhooks=len(webhooks.items),
         reason=request.form.get("why", "")[:MAX_REMOVAL_REASON_LENGTH],
         max_reason_length=MAX_REMOVAL_REASON_LENGTH,
-        error=error,
-        field=field,
     )

@@ -9,6 +9,7 @@ from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.forms import (
+    FormError,
     conflict_errors,
     field_errors,
     find_form_changes,
@@ -136,13 +137,12 @@ def render_settings(
         session,
         inbox,
         tab="settings",
-        status=status,
         values=_format_settings(inbox.agent) | typed,
         fingerprints=pick_fingerprints(_read_settings(inbox.agent)),
         answerers_text=request.form.get("answered_by", "\n".join(answerers)),
         answerers_fingerprint=pick_fingerprints({"answered_by": answerers}),
         limits=context(session).limits,
         max_description_length=MAX_DESCRIPTION_LENGTH,
-        errors=errors or {},
+        error=FormError(errors=errors, status=status),
         saved="saved" in request.args,
     )

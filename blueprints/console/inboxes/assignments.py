@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import InvalidInput, create_once, join_errors, previous_result
+from blueprints.console.forms import (
+    FormError,
+    InvalidInput,
+    create_once,
+    join_errors,
+    previous_result,
+)
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE, UNKNOWN_ID
@@ -92,20 +100,16 @@ def cancel(session: Session, assignment_id: str) -> Response:
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
     admin, reason = current_user.admin, request.form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        return _render_assignment(session, assignment_id, status=422, error=INVALID_REASON)
+        return _render_assignment(session, assignment_id, FormError(INVALID_REASON))
     try:
         cancel_assignment(session, admin, raw_id, reason)
     except EventFinal:
-        return _render_assignment(session, assignment_id, status=409, error=ALREADY_ENDED)
+        return _render_assignment(session, assignment_id, FormError(ALREADY_ENDED, status=409))
     return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
 
 
 def _render_assignment(
-    session: Session,
-    assignment_id: str,
-    *,
-    status: int = 200,
-    error: str | None = None,
+    session: Session, assignment_id: str, error: FormError | None = None
 ) -> Response:
     admin = current_user.admin
     details = read_assignment(session, admin, decode_id(Prefix.ASSIGNMENT, assignment_id))
@@ -121,11 +125,10 @@ def _render_assignment(
     return render_page(
         "inboxes/assignment.html",
         session,
-        status=status,
+        error=error,
         assignment=assignment,
         decisions=details.decisions,
         events=details.events,
-        error=error,
         names=display_names(session, admin.tenant_id, parties),
         stuck=unread and assignment.unread_ms is None and _is_offline(session, assignment.agent_id),
         may_reassign=current_user.can(Permission.ASSIGNMENTS_REASSIGN)
@@ -158,13 +161,11 @@ def reassign(session: Session, assignment_id: str) -> Response:
         return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
     reason = form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        return _render_reassign_form(
-            session, assignment_id, status=422, error=INVALID_REASON, field="why"
-        )
+        return _render_reassign_form(session, assignment_id, FormError(INVALID_REASON, field="why"))
     agent_id = None
     if to != BY_POLICY and (agent_id := decode_id(Prefix.AGENT, to)) is None:
         error = "Select the agent that should receive this assignment."
-        return _render_reassign_form(session, assignment_id, status=422, error=error, field="to")
+        return _render_reassign_form(session, assignment_id, FormError(error, field="to"))
     try:
         if agent_id is None:
             policy_choice = preview_reassignment(session, admin, raw_id).to
@@ -172,7 +173,7 @@ def reassign(session: Session, assignment_id: str) -> Response:
                 "policy"
             ):
                 return _render_reassign_form(
-                    session, assignment_id, status=409, error=POLICY_CHOICE_CHANGED
+                    session, assignment_id, FormError(POLICY_CHOICE_CHANGED, status=409)
                 )
         create_once(
             session,
@@ -186,33 +187,27 @@ def reassign(session: Session, assignment_id: str) -> Response:
             ),
         )
     except EventFinal:
-        return _render_reassign_form(session, assignment_id, status=409, error=ALREADY_ENDED)
+        return _render_reassign_form(session, assignment_id, FormError(ALREADY_ENDED, status=409))
     except ValidationFailed as exc:
         (first_error,) = exc.members["errors"]
         field = first_error["pointer"].removeprefix("/")
         return _render_reassign_form(
             session,
             assignment_id,
-            status=422,
-            error=FORCE_REQUIRED if field == "force" else first_error["detail"],
-            field=field,
+            FormError(FORCE_REQUIRED if field == "force" else first_error["detail"], field=field),
         )
     return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
 
 
 def _render_reassign_form(
-    session: Session,
-    assignment_id: str,
-    *,
-    status: int = 200,
-    error: str | None = None,
-    field: str | None = None,
+    session: Session, assignment_id: str, error: FormError | None = None
 ) -> Response:
     admin, args = current_user.admin, request.values
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
     assignment = read_assignment(session, admin, raw_id).assignment
     also, to = args.get("also", "").strip()[:190], args.get("to", "")
     move = extra_id = None
+    others = []
     try:
         move = preview_reassignment(session, admin, raw_id)
         if also:
@@ -223,13 +218,11 @@ def _render_reassign_form(
                 session, admin, raw_id, agent_id=extra_id or UNKNOWN_ID
             )
             others = [c for c in extra_move.candidates if c not in move.candidates]
-        else:
-            others = []
+
     except EventFinal:
-        status, error, others = 409, error or ALREADY_ENDED, []
+        error = replace(error or FormError(ALREADY_ENDED), status=409)
     except ValidationFailed as exc:
-        detail = exc.members["errors"][0]["detail"]
-        status, error, others = 409, detail, []
+        error = FormError(exc.members["errors"][0]["detail"], status=409)
     candidates = [*move.candidates, *others] if move else []
     holder_id = move.loser if move and move.loses else None
     ids = {c.agent_id: encode_id(Prefix.AGENT, c.agent_id) for c in candidates}
@@ -240,7 +233,7 @@ def _render_reassign_form(
     return render_page(
         "inboxes/reassign.html",
         session,
-        status=status,
+        error=error,
         assignment=assignment,
         move=move,
         candidates=candidates,
@@ -252,7 +245,5 @@ def _render_reassign_form(
         to=to or (BY_POLICY if move and move.to else ids.get(extra_id or b"", "")),
         reason=request.form.get("why", "")[:MAX_REASON_LENGTH],
         force="force" in request.form,
-        error=error,
-        field=field,
         names=display_names(session, admin.tenant_id, [assignment.agent_id, *ids.values()]),
     )

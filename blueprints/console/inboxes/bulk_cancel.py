@@ -16,6 +16,7 @@ from blueprints.api.call import Affects
 from blueprints.console.forms import (
     FORM_KEY_FIELD,
     INVALID_DATETIME,
+    FormError,
     InvalidInput,
     create_once,
     field_errors,
@@ -77,14 +78,14 @@ def start(session: Session) -> Response:
     form, reason = request.form, request.form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
         errors = {"why": f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."}
-        return _render_form(session, form, status=422, errors=errors)
+        return _render_form(session, form, FormError(errors=errors))
     try:
         job_request = _build_request(session, form, reason)
         job_id = create_once(
             session, lambda: jobs.start_job(session, current_user.admin, job_request)
         )
     except (NotFound, ValidationFailed) as error:
-        return _render_form(session, form, status=422, errors=_describe(error))
+        return _render_form(session, form, FormError(errors=_describe(error)))
     return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
 
 
@@ -172,11 +173,7 @@ def _describe(error: NotFound | ValidationFailed) -> dict[str, str]:
 
 
 def _render_form(
-    session: Session,
-    fields: MultiDict[str, str],
-    *,
-    status: int = 200,
-    errors: dict[str, str] | None = None,
+    session: Session, fields: MultiDict[str, str], error: FormError | None = None
 ) -> Response:
     admin, preview, chosen = current_user.admin, None, None
     filters, event_ids = _read_filters(fields), _read_event_ids(fields)
@@ -184,14 +181,13 @@ def _render_form(
         if filters or event_ids:
             job_request = _build_request(session, fields, "")
             preview, chosen = jobs.preview_job(session, admin, job_request), job_request.chosen
-    except (NotFound, ValidationFailed) as error:
-        errors = _describe(error)
+    except (NotFound, ValidationFailed) as exc:
+        error = FormError(errors=_describe(exc), status=422 if error else 200)
     inboxes = preview.inboxes[:MAX_LISTED_INBOXES] if preview else ()
     return render_page(
         "inboxes/bulk_cancel.html",
         session,
-        status=status,
-        errors=errors or {},
+        error=error,
         text_filters=TEXT_FILTERS,
         time_filters=TIME_FILTERS,
         filters=filters,

@@ -8,7 +8,7 @@ from typing import Any
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import previous_result, save_result
+from blueprints.console.forms import FormError, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
@@ -57,7 +57,7 @@ def create_secret(session: Session, agent_id: str) -> Response:
     try:
         credential = add_secret(session, current_user.admin, AGENT, agent_id)
     except TooManyKeys as exc:
-        return _render_list(session, agent_id, status=409, error=exc.detail)
+        return _render_list(session, agent_id, FormError(exc.detail, status=409))
     save_result(session, credential.public_id.encode())
     return _redirect_to_secret(session, agent_id, credential.public_id, credential.secret)
 
@@ -71,15 +71,15 @@ def create_key(session: Session, agent_id: str) -> Response:
     load_inbox(session, agent_id)
     jwk = _parse_json_object(request.form.get("public_jwk", "")[:MAX_JWK_LENGTH])
     if jwk is None:
-        return _render_list(session, agent_id, status=422, error=INVALID_JWK)
+        return _render_list(session, agent_id, FormError(INVALID_JWK))
     try:
         credential = add_key(session, current_user.admin, AGENT, agent_id, public_jwk=jwk)
     except ValidationFailed as exc:
         first = (exc.members.get("errors") or [{}])[0]
         error = f"The key {first.get('detail', 'cannot be used').removesuffix('.')}."
-        return _render_list(session, agent_id, status=422, error=error)
+        return _render_list(session, agent_id, FormError(error))
     except TooManyKeys as exc:
-        return _render_list(session, agent_id, status=409, error=exc.detail)
+        return _render_list(session, agent_id, FormError(exc.detail, status=409))
     return redirect(
         url_for("console.credentials.index", agent_id=agent_id, created=credential.public_id)
     )
@@ -112,12 +112,7 @@ def _parse_json_object(text: str) -> dict[str, Any] | None:
 
 
 def _render_list(
-    session: Session,
-    agent_id: str,
-    *,
-    status: int = 200,
-    error: str | None = None,
-    secret: str | None = None,
+    session: Session, agent_id: str, error: FormError | None = None, *, secret: str | None = None
 ) -> Response:
     inbox = load_inbox(session, agent_id)
     page = list_credentials(
@@ -133,11 +128,10 @@ def _render_list(
         session,
         inbox,
         tab="credentials",
-        status=status,
+        error=error,
         credentials=page.items,
         page_token=page.next_token,
         max_secrets=MAX_SECRETS,
-        error=error,
         secret=secret,
         environment=format_environment(app_state().settings.public_url, agent_id, secret),
         created_id=request.args.get("created"),

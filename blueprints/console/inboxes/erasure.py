@@ -7,6 +7,7 @@ from typing import Any
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
+from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
@@ -29,7 +30,7 @@ MAX_REASON_LENGTH = 400
 @permission_required(Permission.DATA_ERASE)
 def confirm_event(session: Session, event_id: str) -> Response:
     """Show what erasing an event deletes."""
-    return _render_event_form(session, event_id, {})
+    return _render_event_form(session, event_id)
 
 
 @blueprint.post("/events/<event_id>/erase")
@@ -37,7 +38,7 @@ def confirm_event(session: Session, event_id: str) -> Response:
 def erase_event(session: Session, event_id: str) -> Response:
     """Erase an event and its copies."""
     if errors := _check_reason():
-        return _render_event_form(session, event_id, errors, status=422)
+        return _render_event_form(session, event_id, FormError(errors=errors))
     events.erase_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id), _reason())
     return redirect(url_for("console.events.show", event_id=event_id))
 
@@ -47,7 +48,7 @@ def erase_event(session: Session, event_id: str) -> Response:
 def confirm_agent(session: Session, agent_id: str) -> Response:
     """Show what erasing an agent deletes."""
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)
-    return _render_agent_form(session, agent, {})
+    return _render_agent_form(session, agent)
 
 
 @blueprint.post("/inboxes/<agent_id>/erase")
@@ -56,12 +57,12 @@ def erase_agent(session: Session, agent_id: str) -> Response:
     """Start the job that erases a removed agent, after checking the reason and the typed name."""
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)
     if agent.status is not ClientStatus.REMOVED:
-        return _render_agent_form(session, agent, {}, status=409)
+        return _render_agent_form(session, agent, FormError(status=409))
     errors = _check_reason()
     if request.form.get("typed", "").split() != agent.name.split():  # HTML shows spaces as one.
         errors["typed"] = "The name does not match. Type the agent's name exactly as shown."
     if errors:
-        return _render_agent_form(session, agent, errors, status=422)
+        return _render_agent_form(session, agent, FormError(errors=errors))
     job_id = agents.start_agent_erasure(session, current_user.admin, agent_id, _reason())
     return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
 
@@ -76,28 +77,17 @@ def _check_reason() -> dict[str, str]:
     return {"why": f"Enter a reason of 1 to {MAX_REASON_LENGTH} characters."}
 
 
-def _render_event_form(
-    session: Session, event_id: str, errors: dict[str, str], *, status: int = 200
-) -> Response:
+def _render_event_form(session: Session, event_id: str, error: FormError | None = None) -> Response:
     event = inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
-    return _render_form(session, "inboxes/event_erase.html", errors, status, event=event)
+    return _render_form("inboxes/event_erase.html", session, error=error, event=event)
 
 
-def _render_agent_form(
-    session: Session, agent: Client, errors: dict[str, str], *, status: int = 200
-) -> Response:
-    return _render_form(session, "inboxes/agent_erase.html", errors, status, agent=agent)
+def _render_agent_form(session: Session, agent: Client, error: FormError | None = None) -> Response:
+    return _render_form("inboxes/agent_erase.html", session, error=error, agent=agent)
 
 
-def _render_form(
-    session: Session, template: str, errors: dict[str, str], status: int, **context: Any
-) -> Response:
+def _render_form(template: str, session: Session, **context: Any) -> Response:
+    reason = _reason()[:MAX_REASON_LENGTH]
     return render_page(
-        template,
-        session,
-        status=status,
-        errors=errors,
-        reason=_reason()[:MAX_REASON_LENGTH],
-        max_reason_length=MAX_REASON_LENGTH,
-        **context,
+        template, session, reason=reason, max_reason_length=MAX_REASON_LENGTH, **context
     )

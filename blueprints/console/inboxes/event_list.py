@@ -9,6 +9,7 @@ from typing import Any
 from flask import Response, request, url_for
 
 from blueprints.console.filter_bar import MAX_SUGGESTIONS, with_query
+from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.event_filter import (
     FILTER_FIELDS,
@@ -99,7 +100,7 @@ def show_payloads() -> Response:
     else:
         page = run_in_db_session(lambda session: _list_events(session, parsed))
         payloads = read_payloads(database, admin, parsed.filter, page, max_bytes=_PREVIEW_BYTES)
-    context = {
+    context: dict[str, Any] = {
         "text": text,
         "wanted": query.value,
         "results": results,
@@ -162,6 +163,7 @@ def _render(
     parsed: ParsedFilter,
     page: EventPage,
     *,
+    status: int = 200,
     reads_selected: bool = False,
     **context: Any,
 ) -> Response:
@@ -182,7 +184,7 @@ def _render(
         live_url=_build_list_url(),  # A live update must not read payloads again.
         page=page,
         filters=parsed.fields,
-        errors=parsed.errors,
+        error=FormError(errors=parsed.errors, status=status),
         names={**names, **parsed.names},
         inbox_id=encode_id(Prefix.AGENT, inbox_id) if inbox_id and inbox_id != UNKNOWN_ID else None,
         page_token=None if parsed.errors else request.args.get("page"),

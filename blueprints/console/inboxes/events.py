@@ -7,6 +7,7 @@ from datetime import datetime
 from flask import Response, make_response, request, url_for
 
 from blueprints.api.call import Affects
+from blueprints.console.forms import FormError
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.inboxes.event_list import render_event_list
 from blueprints.console.inboxes.timeline import build_timeline, find_replacement
@@ -131,14 +132,14 @@ def cancel(session: Session, event_id: str) -> Response:
     reason = request.form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
         error = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."
-        return _render_event(session, event_id, status=422, error=error)
+        return _render_event(session, event_id, FormError(error))
     try:
         cancel_as_administrator(
             session, current_user.admin, decode_id(Prefix.EVENT, event_id), reason
         )
     except EventFinal as exc:
         error = f"This event is already {exc.members['event_status']}, so you cannot cancel it."
-        return _render_event(session, event_id, status=409, error=error)
+        return _render_event(session, event_id, FormError(error, status=409))
     return redirect(url_for("console.events.show", event_id=event_id))
 
 
@@ -149,14 +150,14 @@ def republish_event(session: Session, event_id: str) -> Response:
     reason = request.form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
         error = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."
-        return _render_event(session, event_id, status=422, error=error)
+        return _render_event(session, event_id, FormError(error))
     raw_id = decode_id(Prefix.EVENT, event_id)
     try:
         copy_id = republish(session, current_user.admin, raw_id, reason=reason).event_id
     except RepublishRefused as exc:
         # The second request of a double click leads to the same page as the first.
         if "republished_as" not in exc.members:
-            return _render_event(session, event_id, status=409, error=exc.detail)
+            return _render_event(session, event_id, FormError(exc.detail, status=409))
         copy_id = exc.members["republished_as"]
     return redirect(url_for("console.events.show", event_id=copy_id))
 
@@ -164,10 +165,9 @@ def republish_event(session: Session, event_id: str) -> Response:
 def _render_event(
     session: Session,
     event_id: str,
+    error: FormError | None = None,
     *,
     content: EventContent | None = None,
-    status: int = 200,
-    error: str | None = None,
     confirming_cancel: bool = False,
 ) -> Response:
     admin = current_user.admin
@@ -192,7 +192,6 @@ def _render_event(
         "inboxes/event.html",
         session,
         section="inboxes",
-        status=status,
         error=error,
         confirming_cancel=confirming_cancel,
         event=event,

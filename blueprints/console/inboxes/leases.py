@@ -9,7 +9,7 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.forms import InvalidInput, previous_result, save_result
+from blueprints.console.forms import FormError, InvalidInput, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -49,14 +49,14 @@ def release(session: Session, agent_id: str) -> Response:
         raise _invalid(agent, "Select at least one lease.")
     if len(reason) > MAX_REASON_LENGTH:
         error = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters."
-        return _render_form(session, agent, request.form, status=422, errors={"why": error})
+        return _render_form(session, agent, request.form, FormError(errors={"why": error}))
     if (stored := previous_result(session)) is not None:
         count = int.from_bytes(stored)
     else:
         admin = current_user.admin
         count = len(release_leases(session, admin, agent, generations, reason=reason or None))
         if not count:
-            return _render_form(session, agent, request.form, status=409)
+            return _render_form(session, agent, request.form, FormError(status=409))
         save_result(session, count.to_bytes(2))
     if len(generations) == 1:
         (event_id,) = generations
@@ -90,12 +90,7 @@ def _invalid(agent: Client, remedy: str) -> InvalidInput:
 
 
 def _render_form(
-    session: Session,
-    agent: Client,
-    fields: MultiDict[str, str],
-    *,
-    status: int = 200,
-    errors: dict[str, str] | None = None,
+    session: Session, agent: Client, fields: MultiDict[str, str], error: FormError | None = None
 ) -> Response:
     generations = _parse_leases(agent, fields)
     if "selected" in fields and not generations:
@@ -111,8 +106,7 @@ def _render_form(
     return render_page(
         "inboxes/release.html",
         session,
-        status=status,
-        errors=errors or {},
+        error=error,
         agent=agent,
         leases=leases[:MAX_LEASES],
         has_more=len(leases) > MAX_LEASES,

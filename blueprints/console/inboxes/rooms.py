@@ -6,7 +6,7 @@ from flask import Response, request, url_for
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.forms import create_once
+from blueprints.console.forms import FormError, create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.json_viewer import choose_message_bytes
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -78,7 +78,7 @@ def post_message(session: Session, room_id: str) -> Response:
     text = request.form.get("message", "").replace("\r\n", "\n").strip()
     if not 0 < len(text) <= MAX_MESSAGE_LENGTH:
         error = f"Enter a message of 1 to {MAX_MESSAGE_LENGTH:,} characters."
-        return _render_room(session, room_id, status=422, error=error)
+        return _render_room(session, room_id, FormError(errors={"message": error}))
 
     def post() -> bytes:
         max_bytes = app_state().settings.payload_limit_bytes
@@ -88,19 +88,19 @@ def post_message(session: Session, room_id: str) -> Response:
         create_once(session, post)
     except PayloadTooLarge:
         error = "The message is too large for this room. Shorten it."
-        return _render_room(session, room_id, status=422, error=error)
+        return _render_room(session, room_id, FormError(errors={"message": error}))
     except InboxFull:
         error = "The inbox of a member is full. Cancel some of its events, or raise its limit."
-        return _render_room(session, room_id, status=429, error=error)
+        return _render_room(session, room_id, FormError(errors={"message": error}, status=429))
     except QuotaExceeded as exceeded:
-        return _render_room(session, room_id, status=429, error=exceeded.detail)
+        return _render_room(
+            session, room_id, FormError(errors={"message": exceeded.detail}, status=429)
+        )
     view = request.form.get("view", "")[:_MAX_TOKEN_LENGTH] or None
     return redirect(url_for("console.rooms.show", room_id=room_id, view=view, _anchor="message"))
 
 
-def _render_room(
-    session: Session, room_id: str, *, status: int = 200, error: str | None = None
-) -> Response:
+def _render_room(session: Session, room_id: str, error: FormError | None = None) -> Response:
     admin = current_user.admin
     summary = read_room(session, admin, decode_id(Prefix.ROOM, room_id))
     before = _parse_post_number(request.args.get("before", ""))
@@ -121,7 +121,7 @@ def _render_room(
     return render_page(
         "inboxes/room.html",
         session,
-        status=status,
+        error=error,
         summary=summary,
         posts=posts,
         view=view if has_access(session, admin, summary.public_id, view) else None,
@@ -135,7 +135,6 @@ def _render_room(
         more_members=max(0, len(members) - MAX_MEMBERS_SHOWN),
         names=display_names(session, admin.tenant_id, parties),
         draft=request.form.get("message", ""),
-        errors={"message": error},
         max_length=MAX_MESSAGE_LENGTH,
     )
 

@@ -11,6 +11,7 @@ from typing import Any
 from flask import Response, request
 
 from blueprints.console.access.scope_labels import describe_scope
+from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.user import current_user
@@ -59,7 +60,7 @@ def confirm(session: Session) -> Response:
 def approve(session: Session) -> Response:
     """Approve the device login."""
     if request.form.get("same") != "yes":
-        return render_review(session, _user_code(), _agent(), error=_NOT_CONFIRMED)
+        return render_review(session, _user_code(), _agent(), FormError(_NOT_CONFIRMED))
     try:
         device = approve_device(
             session,
@@ -70,7 +71,7 @@ def approve(session: Session) -> Response:
         )
     except (InvalidScope, NotFound):
         # Nothing was changed. The review page shows why the approval is not possible.
-        return render_review(session, _user_code(), _agent(), status=409)
+        return render_review(session, _user_code(), _agent(), FormError(status=409))
     return _render_decision(session, _user_code(), device)
 
 
@@ -85,12 +86,7 @@ def deny(session: Session) -> Response:
 
 
 def render_review(
-    session: Session,
-    user_code: str,
-    agent_id: str,
-    *,
-    error: str | None = None,
-    status: int | None = None,
+    session: Session, user_code: str, agent_id: str, error: FormError | None = None
 ) -> Response:
     """Look up a code and render its review. Only a POST may call this.
 
@@ -102,18 +98,17 @@ def render_review(
     )
     if device is None or device.decided:
         return _render_decision(session, user_code, device)
-    status = status or (422 if error else 200)
     if device.principal_id is None and not agent_id:
-        return _render_agent_picker(session, user_code, device, status=status, error=error)
+        return _render_agent_picker(session, user_code, device, error)
     agent = device.principal_id or decode_id(Prefix.AGENT, agent_id) or _UNKNOWN_AGENT_ID
     try:
         details = review_device(session, current_user.admin.tenant_id, device, principal_id=agent)
     except NotFound:
-        return _render_agent_picker(session, user_code, device, status=422, error=NO_AGENT)
+        return _render_agent_picker(session, user_code, device, FormError(NO_AGENT))
     return render_page(
         "login/device_review.html",
         session,
-        status=status,
+        error=error,
         code=format_user_code(user_code),
         device=device,
         review=details,
@@ -122,22 +117,20 @@ def render_review(
         omitted_scopes=[describe_scope(scope) for scope in details.omitted_scopes],
         login_lifetime=FAMILY_LIFETIME,
         ip_address=request.remote_addr,
-        error=error,
     )
 
 
 def _render_agent_picker(
-    session: Session, user_code: str, device: DeviceRequest, *, status: int, error: str | None
+    session: Session, user_code: str, device: DeviceRequest, error: FormError | None = None
 ) -> Response:
     """Ask the operator to choose an agent, because the device did not name one."""
     return render_page(
         "login/device_agent.html",
         session,
-        status=status,
+        error=error,
         code=format_user_code(user_code),
         device=device,
         ip_address=request.remote_addr,
-        error=error,
         **load_agent_picker(session, current_user.admin.tenant_id),
     )
 

@@ -7,7 +7,7 @@ from typing import Any
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import previous_result, save_result
+from blueprints.console.forms import FormError, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_grants, load_inbox, render_agent_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
@@ -52,19 +52,19 @@ def create_secret(session: Session, agent_id: str) -> Response:
     try:
         credential = add_secret(session, current_user.admin, PrincipalKind.AGENT, agent_id)
     except TooManyKeys as error:
-        return _render_tab(session, agent_id, conflict=error.detail)
+        return _render_tab(session, agent_id, FormError(error.detail, status=409))
     save_result(session, credential.public_id.encode())
     return redirect_with_secret(session, url, credential.secret)
 
 
 def _render_tab(
-    session: Session, agent_id: str, *, secret: str | None = None, conflict: str | None = None
+    session: Session, agent_id: str, error: FormError | None = None, *, secret: str | None = None
 ) -> Response:
     """Render the tab, or raise NotFound.
 
     Args:
         secret: A client secret that was just created.
-        conflict: The reason why no secret was created. The status code is then 409.
+        error: The reason why no secret was created.
     """
     inbox, tenant_id = load_inbox(session, agent_id), current_user.admin.tenant_id
     agent = inbox.agent
@@ -91,7 +91,7 @@ def _render_tab(
         session,
         inbox,
         tab="connect",
-        status=409 if conflict else 200,
+        error=error,
         live_url=url_for(
             "console.connect.show",
             agent_id=agent.public_id,
@@ -104,6 +104,5 @@ def _render_tab(
         project=project,
         has_secret=secret is not None,
         is_new=request.args.get("new") == "agent",
-        conflict=conflict,
         allows_mcp=AgentProtocol.MCP in load_protocols(session, tenant_id),
     )

@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, urlsplit
 from flask import Response, abort, request, url_for
 
 from blueprints.console.access.scope_labels import BUILTIN_TEMPLATES, BUILTIN_TEMPLATES_BY_NAME
-from blueprints.console.forms import field_errors, previous_result, save_result
+from blueprints.console.forms import FormError, field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, parse_list
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -86,7 +86,7 @@ def create(session: Session) -> Response:
             agent = _create_agent(session, choices, project, with_secret=approval_url is None)
         except (ValidationFailed, QuotaExceeded) as error:
             # Raising rolls the transaction back, so that no new project is left behind.
-            abort(_render_errors(session, choices, error))
+            abort(_render_form(session, choices, form, _describe_error(error)))
         agent_id, secret = agent.id, agent.client_secret
         save_result(session, agent_id)
     public_id = encode_id(Prefix.AGENT, agent_id)
@@ -183,37 +183,30 @@ def _resume_approval(session: Session, url: str, agent_id: str) -> Response:
     return render_review(session, user_code, agent_id) if user_code else redirect(url)
 
 
-def _render_errors(
-    session: Session, choices: Choices, error: ValidationFailed | QuotaExceeded
-) -> Response:
+def _describe_error(error: ValidationFailed | QuotaExceeded) -> FormError:
     if isinstance(error, QuotaExceeded):
         field = "new_project" if error.members.get("quota") == "projects" else "name"
-        return _render_form(session, choices, request.form, 429, {field: error.detail})
+        return FormError(errors={field: error.detail}, status=429)
     errors = {}
     for name, problem in field_errors(error).items():
         field, subject = _ERRORS[name]
         errors[field] = f"{subject} {problem}"
-    return _render_form(session, choices, request.form, 422, errors)
+    return FormError(errors=errors)
 
 
 def _render_form(
-    session: Session,
-    choices: Choices,
-    values: Mapping[str, str],
-    status: int = 200,
-    errors: Mapping[str, str] | None = None,
+    session: Session, choices: Choices, values: Mapping[str, str], error: FormError | None = None
 ) -> Response:
     requested = [str(scope) for scope in _read_requested_scopes()]
     fields = ("name", "project", "new_project", "template", "capabilities")
     return render_page(
         "onboarding/new_agent.html",
         session,
-        status=status,
+        error=error,
         values={name: values.get(name, "") for name in fields},
-        errors=errors or {},
         choices=choices,
         builtin_templates=[template for template in BUILTIN_TEMPLATES if template.verbs],
         approval_url=_find_approval_url(),
         requested_scopes=requested,
-        checked_scopes=request.form.getlist("scope") if errors else requested,
+        checked_scopes=request.form.getlist("scope") if error else requested,
     )

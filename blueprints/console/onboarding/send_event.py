@@ -10,7 +10,7 @@ from flask import Response, request, url_for
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.forms import create_once
+from blueprints.console.forms import FormError, create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.amend import validate_json
@@ -67,22 +67,24 @@ def create(session: Session) -> Response:
     agent = _find_recipient(session, values["recipient"])
     errors = _validate(values, agent)
     if errors or agent is None:
-        return _render_form(session, values, status=422, errors=errors)
+        return _render_form(session, values, FormError(errors=errors))
     try:
         event_id = create_once(session, lambda: _publish(session, agent, values))
     except ValidationFailed as error:
-        return _render_form(session, values, status=422, errors=_describe_errors(error))
+        return _render_form(session, values, FormError(errors=_describe_errors(error)))
     except RecipientRefused:
         problem = "The agent cannot receive events in this project. Choose another project."
-        return _render_form(session, values, status=422, errors={"project": problem})
+        return _render_form(session, values, FormError(errors={"project": problem}))
     except InboxFull:
         problem = (
             "The inbox or the tenant has reached its limit of pending events. Cancel some events, "
             "or raise the limit."
         )
-        return _render_form(session, values, status=429, errors={"recipient": problem})
+        return _render_form(session, values, FormError(errors={"recipient": problem}, status=429))
     except QuotaExceeded as error:
-        return _render_form(session, values, status=429, errors={"recipient": error.detail})
+        return _render_form(
+            session, values, FormError(errors={"recipient": error.detail}, status=429)
+        )
     return redirect(url_for("console.events.show", event_id=encode_id(Prefix.EVENT, event_id)))
 
 
@@ -139,11 +141,7 @@ def _describe_errors(error: ValidationFailed) -> dict[str, str]:
 
 
 def _render_form(
-    session: Session,
-    values: Mapping[str, str],
-    *,
-    status: int = 200,
-    errors: Mapping[str, str] | None = None,
+    session: Session, values: Mapping[str, str], error: FormError | None = None
 ) -> Response:
     admin = current_user.admin
     agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_SUGGESTIONS).items
@@ -159,9 +157,8 @@ def _render_form(
     return render_page(
         "onboarding/send_event.html",
         session,
-        status=status,
+        error=error,
         values=values,
-        errors=errors or {},
         agents=agents,
         agent=agent,
         can_claim=bool(claimable),

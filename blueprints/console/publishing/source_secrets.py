@@ -9,7 +9,7 @@ from __future__ import annotations
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import field_errors, previous_result, save_result
+from blueprints.console.forms import FormError, field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
@@ -53,7 +53,7 @@ def update(session: Session, source_id: str) -> Response:
         _save_secret(session, source, secret)
     except ValidationFailed as error:
         message = f"The secret {field_errors(error)['secret']}"
-        return _render_form(session, source, status=422, error=message)
+        return _render_form(session, source, FormError(errors={"secret": message}))
     return redirect(url_for("console.sources.show", source_id=source_id))
 
 
@@ -91,13 +91,12 @@ def _save_secret(session: Session, source: SourceDetails, secret: str) -> None:
 
 
 def _render_form(
-    session: Session, source: SourceDetails, *, status: int = 200, error: str | None = None
+    session: Session, source: SourceDetails, error: FormError | None = None
 ) -> Response:
     return render_page(
         "publishing/source_secret.html",
         session,
-        status=status,
+        error=error,
         source=source,
         can_generate=source.scheme in CHOSEN_SECRET_SCHEMES,
-        errors={"secret": error},
     )

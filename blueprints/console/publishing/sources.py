@@ -13,6 +13,7 @@ from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.forms import (
+    FormError,
     conflict_errors,
     field_errors,
     find_form_changes,
@@ -246,12 +247,11 @@ def _render_form(
     return render_page(
         "publishing/source_form.html",
         session,
-        status=error_status if errors else 200,
         source=source,
         fields={name: _format_setting(value, "\n") for name, value in settings.items()},
         schemes=list(Scheme),
         selected_scheme=request.values.get("scheme", type=Scheme) or Scheme.GITHUB,
         projects=sorted(load_projects(session, current_user.admin.tenant_id)),
-        errors=errors or {},
+        error=FormError(errors=errors, status=error_status) if errors else None,
         fingerprints=hashes or {},
     )

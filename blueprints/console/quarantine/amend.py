@@ -14,7 +14,7 @@ from flask import Response, request, url_for
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
 from blueprints.console.drafts import DRAFT_FIELD, load_triage_form, save_triage_form
-from blueprints.console.forms import create_once, previous_result
+from blueprints.console.forms import FormError, create_once, previous_result
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json, with_redaction_labels
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -27,6 +27,7 @@ from blueprints.console.quarantine.redrive import (
     describe_dry_run,
     load_selection,
     parse_count,
+    read_saved_error,
     redirect_with_error,
     render_no_matches,
     switch_action,
@@ -101,11 +102,10 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
     return render_page(
         "quarantine/amend_event.html",
         session,
-        status=422 if error else 200,
         event=event,
         json_text=edited,
         reason=reason,
-        error=error,
+        error=FormError(error) if error else None,
         needs_force=needs_force,
         force=order.force,
         checked=step in ("check", "go"),
@@ -217,7 +217,7 @@ def _redirect_to_preview(session: Session) -> Response:
 
 
 def _render_patch_form(session: Session) -> Response:
-    admin, draft, status = current_user.admin, load_triage_form(session), 200
+    admin, draft, denied_status = current_user.admin, load_triage_form(session), None
     checked = "checked" in draft
     text, force = _patch_text(draft), _is_forced(draft)
     error = _validate_patch(text) if checked else None
@@ -225,7 +225,7 @@ def _render_patch_form(session: Session) -> Response:
         try:
             check_may_write(session, admin, text.encode())
         except PermissionDenied as denied:
-            error, status = deny(session, denied).detail, 403
+            error, denied_status = deny(session, denied).detail, 403
     checked = checked and error is None
     patch = text.encode() if checked else None
     selection = load_selection(session, draft)
@@ -238,7 +238,7 @@ def _render_patch_form(session: Session) -> Response:
     except ValidationFailed:
         return render_no_matches(session, "amend", status=404)
     if not dry_run.matched:
-        status = 404 if status == 200 and "cause" in selection.fields else status
+        status = denied_status or (404 if "cause" in selection.fields else 200)
         return render_no_matches(
             session, "amend", status=status, everything=ALL_FIELD in selection.fields
         )
@@ -246,7 +246,6 @@ def _render_patch_form(session: Session) -> Response:
     return render_page(
         "quarantine/amend_bulk.html",
         session,
-        status=422 if error and status == 200 else status,
         selection=selection,
         dry_run=dry_run,
         **describe_dry_run(session, admin, selection, dry_run),
@@ -259,8 +258,9 @@ def _render_patch_form(session: Session) -> Response:
         - (dry_run.removed or 0)
         - dry_run.total,
         checked=checked,
-        error=error or draft.get("fault"),
-        field="patch" if error else draft.get("field"),
+        error=FormError(error, "patch", status=denied_status or 422)
+        if error
+        else read_saved_error(draft),
         fit=dry_run.fit,
         **(_preview_patch(session, admin, dry_run, patch) if patch is not None else {}),
         reason=draft.get("why", "")[:MAX_REASON_LENGTH],

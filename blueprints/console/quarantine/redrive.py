@@ -15,7 +15,7 @@ from blueprints.console.drafts import (
     load_triage_form,
     save_triage_form,
 )
-from blueprints.console.forms import create_once
+from blueprints.console.forms import FormError, create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.filter import (
@@ -111,8 +111,7 @@ def _render_dry_run(session: Session, action: TriageAction) -> Response:
         pace=pace if (pace := draft.get("way")) in PACE_SECONDS else "first",
         patch=draft.get("patch", ""),
         force="force" in draft,
-        error=draft.get("fault"),
-        field=draft.get("field"),
+        error=read_saved_error(draft),
     )
 
 
@@ -151,6 +150,11 @@ def redirect_with_error(
     return redirect(
         url_for(TRIAGE_FORMS[action]) + selection.query(**reset, **{DRAFT_FIELD: draft})
     )
+
+
+def read_saved_error(draft: MultiDict[str, str]) -> FormError:
+    """Return the error that `redirect_with_error` saved. It has no message if there was none."""
+    return FormError(draft.get("fault"), draft.get("field"), status=200)
 
 
 def describe_dry_run(

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from typing import Any
 
 from flask import Response, request, url_for
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.forms import field_errors
+from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import deny, is_background_request, permission_required
 from blueprints.console.json_format import format_json
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -76,11 +76,11 @@ def answer(session: Session, event_id: str) -> Response | RestanteError:
             answer_question(session, person, current_user.origin, raw_id, _parse_reply())
         except ValidationFailed as error:
             question = _load_question(session, event_id)
-            return _render_question(session, question, status=422, errors=field_errors(error))
+            return _render_question(session, question, FormError(errors=field_errors(error)))
     except NotAnAnswerer as error:
         return deny(session, error)
     except QuestionClosed:
-        return _render_question(session, _load_question(session, event_id), status=409)
+        return _render_question(session, _load_question(session, event_id), FormError(status=409))
     return redirect(url_for("console.questions.next_question", answered=event_id))
 
 
@@ -155,11 +155,7 @@ def _render_list(session: Session, template: str, load_page: Callable[..., Page[
 
 
 def _render_question(
-    session: Session,
-    question: Question,
-    *,
-    status: int = 200,
-    errors: Mapping[str, str] | None = None,
+    session: Session, question: Question, error: FormError | None = None
 ) -> Response:
     """Render the question page. After a POST, its fields keep what the operator typed."""
     content, typed = question.content, request.form
@@ -171,11 +167,10 @@ def _render_question(
     return render_page(
         "questions/question.html",
         session,
-        status=status,
+        error=error,
         question=question,
         edited_proposal=typed.get("proposal", proposal or ""),
         typed_response=typed.get("response", ""),
-        was_refused=status == 409,
-        errors=errors or {},
+        was_refused=error is not None and error.status == 409,
         sent=_load_sent_answer(session),
     )

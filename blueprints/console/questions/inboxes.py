@@ -7,7 +7,13 @@ from collections.abc import Mapping
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import conflict_errors, create_once, field_errors, find_form_changes
+from blueprints.console.forms import (
+    FormError,
+    conflict_errors,
+    create_once,
+    field_errors,
+    find_form_changes,
+)
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, parse_list, render_settings
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -101,10 +107,9 @@ def _render_form(
     return render_page(
         "questions/inbox_new.html",
         session,
-        status=status,
         typed=values,
         projects=sorted(load_projects(session, current_user.admin.tenant_id)),
         max_name_length=MAX_NAME_LENGTH,
         max_description_length=MAX_DESCRIPTION_LENGTH,
-        errors=errors or {},
+        error=FormError(errors=errors, status=status),
     )

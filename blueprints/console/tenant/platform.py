@@ -8,6 +8,7 @@ from datetime import datetime
 
 from flask import Response, request, url_for
 
+from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
@@ -70,7 +71,7 @@ def create_tenant(session: Session) -> Response:
     try:
         add_tenant(session, current_user.operator, name, require_signatures=signed, audit=origin)
     except ValidationFailed as error:
-        return _render_tenants(session, error=error.members["errors"][0]["detail"], name=name)
+        return _render_tenants(session, FormError(error.members["errors"][0]["detail"]), name=name)
     return redirect(url_for("console.platform.tenants"))
 
 
@@ -128,18 +129,19 @@ def _describe_keys(keys: Sequence[ServerKey], now: datetime) -> list[tuple[Serve
     return described
 
 
-def _render_tenants(session: Session, *, error: str | None = None, name: str = "") -> Response:
+def _render_tenants(
+    session: Session, error: FormError | None = None, *, name: str = ""
+) -> Response:
     rows, token = list_tenants(
         session, current_user.operator, limit=TENANTS_PER_PAGE, token=request.args.get("page")
     )
     return render_page(
         "tenant/platform_tenants.html",
         session,
-        status=422 if error else 200,
+        error=error,
         tenants=rows,
         count_cap=COUNT_CAP,
         page_token=token,
         current_page=request.args.get("page", ""),
-        error=error,
         tenant_name=name,
     )

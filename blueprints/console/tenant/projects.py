@@ -9,6 +9,7 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.console.forms import (
     FormChanges,
+    FormError,
     conflict_errors,
     field_errors,
     find_form_changes,
@@ -60,7 +61,7 @@ def create(session: Session) -> Response:
             session, current_user.admin, slug, keep_payload_seconds=read_payload_retention()
         )
     except ValidationFailed as error:
-        return _render_list(session, status=422, slug=slug[:64], errors=field_errors(error))
+        return _render_list(session, FormError(errors=field_errors(error)), slug=slug[:64])
     return redirect(url_for("console.projects.show", slug=project.slug))
 
 
@@ -167,26 +168,19 @@ def _parse_number(name: str, project: ProjectSettings) -> int:
     return int(text)
 
 
-def _render_list(
-    session: Session,
-    *,
-    status: int = 200,
-    slug: str = "",
-    errors: dict[str, str] | None = None,
-) -> Response:
+def _render_list(session: Session, error: FormError | None = None, *, slug: str = "") -> Response:
     admin = current_user.admin
     page = list_projects(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
     return render_page(
         "tenant/projects.html",
         session,
-        status=status,
+        error=error,
         projects=page.items,
         page_token=page.next_token,
         names=display_names(
             session, admin.tenant_id, [project.unread_escalate_to for project in page.items]
         ),
         slug=slug,
-        errors=errors or {},
     )
 
 
@@ -206,14 +200,13 @@ def _render_project(
     return render_page(
         "tenant/project.html",
         session,
-        status=status,
         project=project,
         escalation_agent=current["unread_escalate_to"],
         fields=current if fields is None else fields,
         fingerprints=fingerprints(_current_values(project))
         if submitted is None
         else submitted_fingerprints(submitted),
-        errors=errors or {},
+        error=FormError(errors=errors, status=status),
         saved="set" in request.args,
     )
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from flask import Response, request, url_for
 
 from blueprints.console.forms import (
+    FormError,
     conflict_errors,
     field_errors,
     find_form_changes,
@@ -127,13 +128,12 @@ def _render_form(
     return render_page(
         "tenant/platform_quotas.html",
         session,
-        status=status,
         tenant_name=tenant.name,
         tenant_id=encode_id(Prefix.TENANT, tenant.id),
         rows=_build_rows(report),
         fields={**_format_limits(report), **(texts or {})},
         fingerprints=fingerprints(_get_limits(report)) if hashes is None else hashes,
-        errors=errors or {},
+        error=FormError(errors=errors, status=status),
         saved="set" in request.args,
         max_length=MAX_VALUE_LENGTH,
     )

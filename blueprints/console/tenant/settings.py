@@ -9,6 +9,7 @@ from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.forms import (
+    FormError,
     conflict_errors,
     field_errors,
     find_form_changes,
@@ -135,11 +136,10 @@ def _render_settings(
     return render_page(
         "tenant/settings.html",
         session,
-        status=status,
         settings=current,
         fields=_form_values(current) if fields is None else fields,
         fingerprints=fingerprints(_current_values(current)) if hashes is None else hashes,
-        errors=errors or {},
+        error=FormError(errors=errors, status=status),
         saved="set" in request.args,
         server=app_state().settings,
         projects=projects.items,
