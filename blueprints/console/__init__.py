@@ -101,7 +101,11 @@ def install(app: Flask) -> None:
         pairs=filter_bar.pair_with_labels,
         datetime_field=filter_bar.format_datetime_field,
     )
-    app.jinja_env.globals.update(sign_in_settings=account.get_sign_in_settings)
+    app.jinja_env.globals.update(
+        sign_in_settings=account.get_sign_in_settings,
+        describe_entry=audit.describe_entry,
+        actor_labels=audit.ACTOR_LABELS,
+    )
     app.jinja_env.tests["event_id"] = filters.is_event_id
     app.register_blueprint(blueprint)
     errors.register_routing_errors(app)

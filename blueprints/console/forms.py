@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, TypeVar
 
 import orjson
 from flask import request
@@ -21,7 +21,12 @@ from restante.storage.transaction import Session
 FORM_KEY_FIELD = "form_key"
 _MAX_FORM_KEY_LENGTH = 64
 FINGERPRINT_PREFIX = "was-"
+MAX_REASON_LENGTH = 2_000
+INVALID_CHOICE = "This value is not one of the available options"
 INVALID_DATETIME = "Enter a date (2031-05-01) or a date and time in UTC (2031-05-01T09:30)"
+
+
+_State = TypeVar("_State", bound=str)
 
 
 class InvalidInput(RestanteError):
@@ -187,6 +192,49 @@ def conflict_errors(conflicts: Iterable[str], current: Mapping[str, str]) -> dic
 
 def _fingerprint(value: Any) -> str:
     return hashlib.sha256(orjson.dumps(value)).hexdigest()[:16]
+
+
+def read_reason() -> str:
+    """Return the reason that the operator entered for the audit log."""
+    return request.form.get("why", "").strip()
+
+
+def check_reason(max_length: int = MAX_REASON_LENGTH) -> str | None:
+    """Return an error message if the reason is empty or too long, and None otherwise."""
+    if 0 < len(read_reason()) <= max_length:
+        return None
+    return f"Enter a reason of 1 to {max_length:,} characters."
+
+
+def read_state_filter(states: Iterable[_State]) -> _State | None:
+    """Return the state that the query string selects, if any. Raise InvalidInput if it is unknown."""
+    text = request.args.get("state")
+    selected = next((state for state in states if state == text), None)
+    if text and selected is None:
+        raise InvalidInput(join_errors({"state": INVALID_CHOICE}), back_url=request.path)
+    return selected
+
+
+def parse_count(text: str, max_digits: int = 9) -> int | None:
+    """Parse a count that may have thousands separators. Return None if it is invalid."""
+    plain = text.replace(",", "").replace("\N{NO-BREAK SPACE}", "").strip()
+    return int(plain) if plain.isascii() and plain.isdigit() and len(plain) <= max_digits else None
+
+
+def parse_times(
+    fields: Mapping[str, str], *names: str
+) -> tuple[dict[str, datetime], dict[str, str]]:
+    """Parse those of a filter's time fields that are set, and return the times and the errors.
+
+    A date in `until` includes that day.
+    """
+    times, errors = {}, {}
+    for name in filter(fields.get, names):
+        if at := parse_datetime(fields[name], timedelta(days=1 if name == "until" else 0)):
+            times[name] = at
+        else:
+            errors[name] = INVALID_DATETIME
+    return times, errors
 
 
 def parse_datetime(text: str, date_offset: timedelta = timedelta(0)) -> datetime | None:

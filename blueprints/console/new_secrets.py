@@ -6,12 +6,14 @@ The secret travels through the redirect in a sealed cookie, which the page delet
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import timedelta
 from urllib.parse import urlsplit
 
 from flask import Response, after_this_request, request
 
 from blueprints.console.cookies import SECRET_COOKIE, delete_cookie, read_cookie, set_cookie
+from blueprints.console.forms import previous_result, save_result
 from blueprints.console.guard import is_background_request
 from blueprints.console.responses import redirect
 from blueprints.console.sealed import seal, unseal
@@ -33,6 +35,15 @@ def redirect_with_secret(session: Session, url: str, secret: str | None) -> Resp
         token = seal(session, secret, purpose=f"secret {urlsplit(url).path}", lifetime=_LIFETIME)
         set_cookie(response, SECRET_COOKIE, token, max_age=_LIFETIME)
     return response
+
+
+def create_secret_once(session: Session, url: str, create: Callable[[], str | None]) -> Response:
+    """Call `create` unless this form was submitted before, and redirect with the secret it returns."""
+    secret = None
+    if previous_result(session) is None:
+        secret = create()
+        save_result(session, b"")
+    return redirect_with_secret(session, url, secret)
 
 
 def take_secret(session: Session) -> str | None:

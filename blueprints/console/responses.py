@@ -7,6 +7,7 @@ A redirect target that comes from the request must be a console page. This preve
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any
 from urllib.parse import quote
@@ -21,10 +22,12 @@ from blueprints.api.call import request_id
 from blueprints.console.cookies import (
     NEXT_COOKIE,
     SESSION_COOKIE,
+    VISITOR_COOKIE,
     csrf_token,
     get_theme,
     is_https,
     read_cookie,
+    set_cookie,
 )
 from blueprints.console.user import current_user
 from restante.cooperation import checkpoint
@@ -77,7 +80,8 @@ def render(
     Args:
         template: The template's path.
         status: The HTTP status code.
-        visitor: The visitor cookie, from which the CSRF token is derived before sign-in.
+        visitor: The visitor cookie, which the response sets. The CSRF token is derived from it
+            before sign-in.
         context: Variables for the template.
 
     """
@@ -90,6 +94,8 @@ def render(
         theme=get_theme(request),
         **context,
     )
+    if visitor is not None:
+        set_cookie(page, VISITOR_COOKIE, visitor)
     if not current_user.is_authenticated:
         page.render()
     return add_security_headers(page)
@@ -108,6 +114,12 @@ def htmx_redirect(url: str) -> Response:
 def json_response(data: dict[str, Any]) -> Response:
     """Return a JSON object for one of the console's scripts."""
     return add_security_headers(make_response(data))
+
+
+def attachment(body: bytes | Iterable[Any], media_type: str, filename: str) -> Response:
+    """Return a file to download. The file name must not contain untrusted text."""
+    headers = {"Content-Disposition": f'attachment; filename="{filename}"'}
+    return add_security_headers(Response(body, content_type=media_type, headers=headers))
 
 
 def no_content() -> Response:

@@ -39,7 +39,7 @@ def show_response(session: Session, attempt_id: str) -> Response:
 def redirect_from_response(session: Session, attempt_id: str) -> Response:
     """Redirect to the attempt when the browser loads the form's URL with a GET."""
     read_attempt(session, current_user.admin, attempt_id)  # Raises NotFound.
-    return redirect(url_for("console.callback_attempts.show", attempt_id=attempt_id))
+    return redirect(url_for(".show", attempt_id=attempt_id))
 
 
 def _render_attempt(session: Session, detail: AttemptDetail) -> Response:

@@ -118,12 +118,8 @@ class ChallengeCheck:
     names: tuple[str, ...] = ()
 
 
-def list_challenge_checks(health: Health, now: datetime) -> list[ChallengeCheck]:
-    """Return why the last challenge failed, if it did, and the findings of the last successful one."""
-    return list(_challenge_checks(health, now))
-
-
-def _challenge_checks(health: Health, now: datetime) -> Iterator[ChallengeCheck]:
+def iter_challenge_checks(health: Health, now: datetime) -> Iterator[ChallengeCheck]:
+    """Yield why the last challenge failed, if it did, and the findings of the last successful one."""
     callback = health.callback
     if health.challenge_cause is not None:
         cause = CAUSES[health.challenge_cause]

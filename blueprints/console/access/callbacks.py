@@ -14,24 +14,24 @@ from blueprints.api.call import Affects
 from blueprints.console.access.callback_status import (
     CHALLENGE_FAILURES,
     build_lifecycle,
-    list_challenge_checks,
+    iter_challenge_checks,
 )
 from blueprints.console.filters import duration
 from blueprints.console.forms import (
     FormError,
-    InvalidInput,
+    check_reason,
     field_errors,
-    join_errors,
     previous_result,
+    read_reason,
+    read_state_filter,
     save_result,
 )
 from blueprints.console.guard import is_background_request, permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.new_secrets import redirect_with_secret, take_secret
-from blueprints.console.quarantine.filter import INVALID_CHOICE
+from blueprints.console.lookups import load_names
+from blueprints.console.new_secrets import create_secret_once, take_secret
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
 from restante.audit.listing import list_entries
 from restante.errors import (
     CallbackConflict,
@@ -87,11 +87,7 @@ _MAX_ECHOED_LENGTH = 2_000
 def index(session: Session) -> Response:
     """List the callbacks that await approval and then the others, or only those in one state."""
     admin, args = current_user.admin, request.args
-    selected = args.get("state") or None
-    if selected is not None and selected not in FILTERS:
-        raise InvalidInput(
-            join_errors({"state": INVALID_CHOICE}), back_url=url_for("console.callbacks.index")
-        )
+    selected = read_state_filter(FILTERS)
     pending = None
     if selected is None and "page" not in args:
         pending = list_for_review(session, admin, limit=CALLBACKS_PER_PAGE, status=PENDING)
@@ -124,12 +120,7 @@ def show(session: Session, callback_id: str) -> Response:
 
 
 def _render_callback(
-    session: Session,
-    callback_id: str,
-    error: FormError | None = None,
-    *,
-    secret: str | None = None,
-    reason: str = "",
+    session: Session, callback_id: str, error: FormError | None = None, *, secret: str | None = None
 ) -> Response:
     """Render a callback's page, with an error or a newly created secret if given."""
     admin, now = current_user.admin, database_now(session)
@@ -158,19 +149,19 @@ def _render_callback(
         pending=inbox.counts[EventStatus.PENDING],
         count_cap=INBOX_COUNT_CAP,
         lifecycle=build_lifecycle(health, now),
-        checks=list_challenge_checks(health, now),
+        checks=list(iter_challenge_checks(health, now)),
         delivers_events=callback.mode is CallbackMode.DELIVER,
         projects=health.projects,
         attempts=attempts,
         page_token=token,
         history=history.items,
         more_history=history.next_token is not None,
-        names=display_names(session, admin.tenant_id, [entry.actor_id for entry in history.items]),
+        names=load_names(session, [entry.actor_id for entry in history.items]),
         max_failures=MAX_DELIVERY_FAILURES,
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,
         secret=secret,
-        reason=reason,
+        reason=read_reason()[:_MAX_ECHOED_LENGTH],
     )
 
 
@@ -258,9 +249,7 @@ def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes
     try:
         read_attempt(session, current_user.admin, attempt_id)
     except NotFound:
-        return redirect(
-            url_for("console.callbacks.show", callback_id=callback_id, notice="testing")
-        )
+        return redirect(url_for(".show", callback_id=callback_id, notice="testing"))
     return redirect(url_for("console.callback_attempts.show", attempt_id=attempt_id))
 
 
@@ -273,7 +262,7 @@ def retry(callback_id: str) -> Response:
     except (CallbackConflict, RateLimited) as error:
         return _report_failure(callback_id, error)
     notice = "retrying" if was_waiting else "not-waiting"
-    return redirect(url_for("console.callbacks.show", callback_id=callback_id, notice=notice))
+    return redirect(url_for(".show", callback_id=callback_id, notice=notice))
 
 
 @blueprint.post("/callbacks/<callback_id>/reject")
@@ -302,27 +291,24 @@ def suspend(session: Session, callback_id: str) -> Response:
 )
 def create_secret(session: Session, callback_id: str) -> Response:
     """Rotate the secret, and show the new one once."""
-    url = url_for("console.callbacks.show", callback_id=callback_id, new="secret")
-    if previous_result(session) is not None:
-        return redirect_with_secret(session, url, None)
-    secret, _ = rotate_secret(
-        session, current_user.admin, callback_id, app_state().challenger.secrets
+    url = url_for(".show", callback_id=callback_id, new="secret")
+    admin, secrets = current_user.admin, app_state().challenger.secrets
+    return create_secret_once(
+        session, url, lambda: rotate_secret(session, admin, callback_id, secrets)[0]
     )
-    save_result(session, callback_id.encode())
-    return redirect_with_secret(session, url, secret)
 
 
 def _decide(session: Session, callback_id: str, step: CallbackTransition) -> Response:
-    admin, reason = current_user.admin, _reason()
+    admin, reason = current_user.admin, read_reason()
     try:
         apply_decision(session, admin, callback_id, step, reason=reason)
     except (ValidationFailed, CallbackConflict) as error:
         return _render_failure(session, callback_id, error)
-    return redirect(url_for("console.callbacks.show", callback_id=callback_id))
+    return redirect(url_for(".show", callback_id=callback_id))
 
 
 def _activate(callback_id: str, step: CallbackTransition) -> Response:
-    admin, reason = current_user.admin, _reason()
+    admin, reason = current_user.admin, read_reason()
     return _run_outbound(
         callback_id,
         lambda: app_state().challenger.activate(admin, callback_id, step, reason=reason),
@@ -340,7 +326,7 @@ def _run_outbound(callback_id: str, operation: Callable[[], Callback]) -> Respon
         RateLimited,
     ) as error:
         return _report_failure(callback_id, error)
-    return redirect(url_for("console.callbacks.show", callback_id=callback_id))
+    return redirect(url_for(".show", callback_id=callback_id))
 
 
 def _report_failure(callback_id: str, error: RestanteError) -> Response:
@@ -350,20 +336,15 @@ def _report_failure(callback_id: str, error: RestanteError) -> Response:
 def _render_failure(session: Session, callback_id: str, error: RestanteError) -> Response:
     status = 422 if isinstance(error, ValidationFailed) else 409
     return _render_callback(
-        session,
-        callback_id,
-        FormError(_describe_failure(error), status=status),
-        reason=_reason()[:_MAX_ECHOED_LENGTH],
+        session, callback_id, FormError(_describe_failure(error), status=status)
     )
 
 
 def _describe_failure(error: RestanteError) -> str:
     match error:
         case ValidationFailed():
-            if not 1 <= len(_reason()) <= MAX_REASON_LENGTH:
-                return (
-                    f"Enter a reason of 1 to {MAX_REASON_LENGTH} characters. Nothing was changed."
-                )
+            if message := check_reason(MAX_REASON_LENGTH):
+                return f"{message} Nothing was changed."
             return f"Reason: {field_errors(error)['reason'].rstrip('.')}. Nothing was changed."
         case ChallengeFailed():
             reason = str(error.members.get("reason", ""))
@@ -376,7 +357,3 @@ def _describe_failure(error: RestanteError) -> str:
             wait = duration(timedelta(seconds=error.retry_after_seconds))
             return f"{error.detail.removesuffix(' Retry later.')} Nothing was sent. Try again in {wait}."
     return f"{error.detail} Nothing was changed."
-
-
-def _reason() -> str:
-    return request.form.get("why", "").strip()

@@ -179,7 +179,7 @@ def _describe_permission(rule: PermissionRule) -> str:
 
 
 def _redirect_to_member(operator_id: str) -> Response:
-    return redirect(url_for("console.members.show", operator_id=operator_id))
+    return redirect(url_for(".show", operator_id=operator_id))
 
 
 def _roles_come_from_groups() -> bool:

@@ -17,29 +17,28 @@ from blueprints.console.access.scope_labels import (
     SHORTCUT_KEYS,
     build_cell,
 )
-from blueprints.console.forms import FormError
+from blueprints.console.forms import FormError, check_reason, parse_count, read_reason
 from blueprints.console.guard import permission_required, require_sudo
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_grants, load_live_agent, load_names, load_slugs
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.clients import ClientStatus, find_client, read_client
+from restante.accounts.clients import find_client
 from restante.accounts.grants import (
     ALL_PROJECTS,
     MAX_CHANGES,
     MAX_REASON_LENGTH,
-    AgentGrants,
     ScopeChange,
     change_grants,
     get_grants,
     list_agent_grants,
     parse_grant_change,
 )
-from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries
-from restante.errors import NotFound, ValidationFailed
+from restante.errors import ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, SudoRequired
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scope
@@ -56,7 +55,6 @@ MAX_PROJECT_ROWS = 40
 ENTRIES_PER_PAGE = 50
 MAX_FORM_BYTES = 64 * 1024
 MAX_ECHOED_LENGTH = 2_000
-REASON_REQUIRED = f"Enter a reason of 1 to {MAX_REASON_LENGTH} characters. Nothing was changed."
 TOO_MANY_CHANGES = (
     f"You can apply up to {MAX_CHANGES} changes at a time, so only the first {MAX_CHANGES} "
     "are shown. Nothing was changed."
@@ -73,7 +71,7 @@ _WITHDRAWN, _GIVEN, _WHY = "removed: ", "added: ", "reason: "
 def index(session: Session) -> Response:
     """Show the matrix for one page of agents and as many projects as fit."""
     admin, args = current_user.admin, request.args
-    slugs = sorted(load_projects(session, admin.tenant_id))
+    slugs = load_slugs(session)
     name_part = args.get("name", "").strip()[:190]
     project = args["project"] if args.get("project") in slugs else None
     verb = args.get("verb", type=ScopeAction)
@@ -89,7 +87,6 @@ def index(session: Session) -> Response:
     start_slug = args.get("from", "")
     remaining = [project] if project else [slug for slug in slugs if slug >= start_slug]
     columns = [ALL_PROJECTS, *remaining[:MAX_PROJECT_COLUMNS]]
-    applied = args.get("applied", "")
     return render_page(
         "access/scopes.html",
         session,
@@ -103,7 +100,7 @@ def index(session: Session) -> Response:
         project=project,
         verb=verb,
         page_token=token,
-        applied=int(applied) if applied.isascii() and applied.isdigit() else None,
+        applied=parse_count(args.get("applied", "")),
         **_common_context(),
     )
 
@@ -129,7 +126,7 @@ def history(session: Session) -> Response:
         entries=changes,
         page_token=page.next_token,
         agent=agent,
-        names=display_names(session, admin.tenant_id, [*ids, agent]),
+        names=load_names(session, [*ids, agent]),
     )
 
 
@@ -137,12 +134,9 @@ def history(session: Session) -> Response:
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
     """Show one agent's scopes as a form. The parameter `template` preselects actions."""
-    admin, args = current_user.admin, request.args
-    client = read_client(session, admin, PrincipalKind.AGENT, agent_id)
-    if client.status is ClientStatus.REMOVED:
-        raise NotFound
-    agent = AgentGrants(client.id, client.name, client.status, get_grants(session, client.id))
-    slugs = sorted(load_projects(session, admin.tenant_id))
+    args = request.args
+    agent = load_grants(session, load_live_agent(session, agent_id))
+    slugs = load_slugs(session)
     start_slug = args.get("from", "")
     remaining = [slug for slug in slugs if slug >= start_slug]
     template = BUILTIN_TEMPLATES_BY_NAME.get(args.get("template", ""))
@@ -200,14 +194,14 @@ def preview(session: Session) -> Response:
 )
 def apply(session: Session) -> Response | SudoRequired:
     """Apply all the changes, or none of them. Only adding a scope requires sudo mode."""
-    admin, reason = current_user.admin, request.form.get("why", "").strip()
+    admin, reason = current_user.admin, read_reason()
     changes = _parse_changes(session, admin)
     if not changes:
         return render_preview(session, changes, FormError())
     if len(changes) > MAX_CHANGES:
         return render_preview(session, changes)
-    if not reason or len(reason) > MAX_REASON_LENGTH:
-        return render_preview(session, changes, FormError(REASON_REQUIRED))
+    if message := check_reason(MAX_REASON_LENGTH):
+        return render_preview(session, changes, FormError(f"{message} Nothing was changed."))
     if not current_user.in_sudo_mode and any(change.given for change in changes):
         return require_sudo(session)
     try:
@@ -220,7 +214,7 @@ def apply(session: Session) -> Response | SudoRequired:
     if stale:
         remaining = [change for change in changes if change not in stale]
         return render_preview(session, remaining, FormError(GRANTS_CHANGED, status=409))
-    return redirect(url_for("console.scopes.index", applied=len(changes)))
+    return redirect(url_for(".index", applied=len(changes)))
 
 
 def render_preview(

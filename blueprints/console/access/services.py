@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import FormError, field_errors, previous_result, save_result
+from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.new_secrets import redirect_with_secret, take_secret
+from blueprints.console.new_secrets import create_secret_once, redirect_with_secret, take_secret
 from blueprints.console.onboarding.snippets import format_environment
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
@@ -38,7 +39,7 @@ blueprint = SectionBlueprint("services", __name__, section="services")
 PAGE_SIZE = 50
 MAX_CREDENTIALS = MAX_SECRETS + MAX_PUBLIC_KEYS + MAX_LIVE  # All that a service can have.
 SERVICE = PrincipalKind.SERVICE
-SCOPE_DESCRIPTIONS: Mapping[TenantScope, str] = {
+SCOPE_DESCRIPTIONS: Mapping[str, str] = {
     TenantScope.EVENTS_PUBLISH: "Publish events to any agent in any project",
     TenantScope.EVENTS_READ: "View the status of any event",
     TenantScope.EVENTS_CANCEL: "Cancel events",
@@ -109,7 +110,7 @@ def create(session: Session) -> Response:
         service = add_service(session, current_user.admin, name=name, scopes=scopes)
     except ValidationFailed as error:
         return _render_form(session, FormError(errors=field_errors(error)))
-    url = url_for("console.services.show", service_id=service.public_id, new="service")
+    url = url_for(".show", service_id=service.public_id, new="service")
     return redirect_with_secret(session, url, service.client_secret)
 
 
@@ -130,15 +131,12 @@ def show(session: Session, service_id: str) -> Response:
 )
 def create_secret(session: Session, service_id: str) -> Response:
     """Create another secret and show it once. Earlier secrets stay valid until they are revoked."""
-    url = url_for("console.services.show", service_id=service_id, new="secret")
-    if previous_result(session) is not None:
-        return redirect_with_secret(session, url, None)
+    url = url_for(".show", service_id=service_id, new="secret")
+    add = partial(add_secret, session, current_user.admin, SERVICE, service_id)
     try:
-        credential = add_secret(session, current_user.admin, SERVICE, service_id)
+        return create_secret_once(session, url, lambda: add().secret)
     except TooManyKeys as error:
         return _render_service(session, service_id, FormError(error.detail, status=409))
-    save_result(session, credential.public_id.encode())
-    return redirect_with_secret(session, url, credential.secret)
 
 
 @blueprint.post("/services/<service_id>/credentials/<credential_id>/revoke")
@@ -146,7 +144,7 @@ def create_secret(session: Session, service_id: str) -> Response:
 def revoke(session: Session, service_id: str, credential_id: str) -> Response:
     """Revoke a credential."""
     revoke_credential(session, current_user.admin, SERVICE, service_id, credential_id)
-    return redirect(url_for("console.services.show", service_id=service_id, _anchor="credentials"))
+    return redirect(url_for(".show", service_id=service_id, _anchor="credentials"))
 
 
 @blueprint.post("/services/<service_id>/disable")
@@ -172,7 +170,7 @@ def remove(session: Session, service_id: str) -> Response:
 
 def _change_status(session: Session, service_id: str, status: ClientStatus) -> Response:
     changed = set_status(session, current_user.admin, SERVICE, service_id, status)
-    return redirect(url_for("console.services.show", service_id=changed.public_id))
+    return redirect(url_for(".show", service_id=changed.public_id))
 
 
 def _render_form(session: Session, error: FormError | None = None) -> Response:
@@ -200,7 +198,7 @@ def _render_service(session: Session, service_id: str, error: FormError | None =
         error=error,
         service=service,
         scopes=[
-            (text, _describe_scope(text))
+            (text, SCOPE_DESCRIPTIONS.get(text, ""))
             for text in sorted(map(str, get_grants(session, service.id)))
         ],
         credentials=page.items,
@@ -220,7 +218,7 @@ def _render_secret(session: Session, service_id: str, secret: str, *, is_new: bo
     )
 
 
-def _group_scopes() -> dict[str, list[tuple[TenantScope, str]]]:
+def _group_scopes() -> dict[str, list[tuple[str, str]]]:
     """Return (scope, description) pairs under each heading of the form."""
     return {
         title: [
@@ -230,14 +228,6 @@ def _group_scopes() -> dict[str, list[tuple[TenantScope, str]]]:
         ]
         for title, parts in SCOPE_GROUPS.items()
     }
-
-
-def _describe_scope(scope: str) -> str:
-    """Return a tenant scope's description, or an empty string for any other scope."""
-    return next(
-        (description for known, description in SCOPE_DESCRIPTIONS.items() if known.value == scope),
-        "",
-    )
 
 
 def _parse_scopes(form: MultiDict[str, str]) -> list[str]:

@@ -10,12 +10,11 @@ from blueprints.console.access.scopes import render_preview
 from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_live_agent, load_names, load_slugs
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.clients import ClientStatus, read_client
 from restante.accounts.grants import ALL_PROJECTS, get_grants
-from restante.accounts.names import display_names, find_agent_id_by_name
-from restante.accounts.projects import load_projects
+from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.scope_templates import (
     MAX_RULES,
     TemplateRule,
@@ -26,7 +25,6 @@ from restante.accounts.scope_templates import (
     rules_from_grants,
 )
 from restante.errors import NotFound, ValidationFailed
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, encode_id
@@ -34,7 +32,6 @@ from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("scope_templates", __name__, section="scopes")
 
-AGENT = PrincipalKind.AGENT
 BLANK_ROWS = 4
 """The number of empty rows below the filled ones."""
 MAX_AGENTS = 20
@@ -53,7 +50,7 @@ def index(session: Session) -> Response:
         stored=stored,
         templates=BUILTIN_TEMPLATES,
         agent=request.args.get("agent", "")[:190],
-        names=display_names(session, admin.tenant_id, [template.created_by for template in stored]),
+        names=load_names(session, [template.created_by for template in stored]),
     )
 
 
@@ -63,9 +60,7 @@ def new(session: Session) -> Response:
     """Show the form for a template. The parameter `agent` fills it with that agent's grants."""
     rules: list[TemplateRule] = []
     if agent := request.args.get("agent"):
-        client = read_client(session, current_user.admin, AGENT, agent)
-        if client.status is ClientStatus.REMOVED:
-            raise NotFound
+        client = load_live_agent(session, agent)
         rules = rules_from_grants(get_grants(session, client.id))
     return _render_form(session, rules)
 
@@ -91,7 +86,7 @@ def create(session: Session) -> Response:
         )
     except ValidationFailed as error:
         return _render_form(session, rules, FormError(errors=field_errors(error)))
-    return redirect(url_for("console.scope_templates.show", template_id=template.public_id))
+    return redirect(url_for(".show", template_id=template.public_id))
 
 
 @blueprint.get("/scopes/templates/<template_id>")
@@ -116,14 +111,12 @@ def apply(session: Session, template_id: str) -> Response:
     if not 1 <= len(agent_names) <= MAX_AGENTS:
         error = f"Enter 1 to {MAX_AGENTS} agent names or IDs, one per line."
         return _render_template(session, template_id, FormError(error))
-    slugs, changes = sorted(load_projects(session, admin.tenant_id)), []
+    slugs, changes = load_slugs(session), []
     for text in agent_names:
         raw_id = find_agent_id_by_name(session, admin.tenant_id, text)
         public_id = text if raw_id is None else encode_id(Prefix.AGENT, raw_id)
         try:
-            agent = read_client(session, admin, AGENT, public_id)
-            if agent.status is ClientStatus.REMOVED:
-                raise NotFound
+            agent = load_live_agent(session, public_id)
         except NotFound:
             error = f"Agent “{text[:80]}” was not found. Check the name or ID."
             return _render_template(session, template_id, FormError(error))
@@ -140,7 +133,7 @@ def apply(session: Session, template_id: str) -> Response:
 def remove(session: Session, template_id: str) -> Response:
     """Delete a template. No agent's scopes change."""
     remove_template(session, current_user.admin, template_id)
-    return redirect(url_for("console.scope_templates.index"))
+    return redirect(url_for(".index"))
 
 
 def _render_template(
@@ -148,7 +141,7 @@ def _render_template(
 ) -> Response:
     admin = current_user.admin
     template = read_template(session, admin, template_id)
-    slugs = sorted(load_projects(session, admin.tenant_id))
+    slugs = load_slugs(session)
     return render_page(
         "access/scope_template.html",
         session,
@@ -161,7 +154,7 @@ def _render_template(
         agents=_agent_names(),
         exclusive="alone" in request.form,
         max_agents=MAX_AGENTS,
-        names=display_names(session, admin.tenant_id, [template.created_by]),
+        names=load_names(session, [template.created_by]),
     )
 
 
@@ -176,7 +169,7 @@ def _render_form(
         rows=rows,
         can_add_rows=len(rules) + BLANK_ROWS < MAX_RULES,
         name=request.form.get("name", "")[:190],
-        slugs=sorted(load_projects(session, current_user.admin.tenant_id)),
+        slugs=load_slugs(session),
         verbs=list(ScopeAction),
     )
 

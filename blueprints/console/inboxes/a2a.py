@@ -56,4 +56,4 @@ def turn_off(session: Session, agent_id: str) -> Response:
 
 def _set_a2a(session: Session, agent_id: str, *, on: bool) -> Response:
     agent = change_agent(session, current_user.admin, agent_id, {"a2a": on})
-    return redirect(url_for("console.a2a.show", agent_id=agent.public_id))
+    return redirect(url_for(".show", agent_id=agent.public_id))

@@ -8,17 +8,15 @@ from typing import Any
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.access.scope_labels import build_cell
-from blueprints.console.forms import FormError
+from blueprints.console.access.scope_labels import MatrixCell, build_cell
+from blueprints.console.forms import FormError, check_reason, parse_count, read_reason
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.quarantine.redrive import parse_count
+from blueprints.console.lookups import load_grants, load_names, load_slugs
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.clients import Client, ClientStatus, set_status
+from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.grants import ALL_PROJECTS, AgentGrants, get_grants
-from restante.accounts.names import display_names
-from restante.accounts.projects import load_projects
 from restante.accounts.redaction import RedactedJson
 from restante.audit.listing import list_entries
 from restante.auth.credentials import list_credentials
@@ -98,9 +96,9 @@ def load_inbox(session: Session, agent_id: str) -> InboxOverview:
     return read_inbox(session, current_user.admin, agent_id)
 
 
-def load_grants(session: Session, agent: Client) -> AgentGrants:
-    """Return the agent together with its grants."""
-    return AgentGrants(agent.id, agent.name, agent.status, get_grants(session, agent.id))
+def load_cells(session: Session, granted: AgentGrants) -> list[MatrixCell]:
+    """Return the agent's actions in the project `*` and in each of the tenant's projects."""
+    return [build_cell(granted, slug) for slug in (ALL_PROJECTS, *load_slugs(session))]
 
 
 @blueprint.get("/inboxes/<agent_id>/in-flight")
@@ -150,14 +148,12 @@ def grants(session: Session, agent_id: str) -> Response:
     """List the agent's grants by project."""
     inbox = load_inbox(session, agent_id)
     granted = load_grants(session, inbox.agent)
-    slugs = [ALL_PROJECTS, *sorted(load_projects(session, current_user.admin.tenant_id))]
-    cells = [build_cell(granted, slug) for slug in slugs]
     return render_agent_page(
         "inboxes/agent_grants.html",
         session,
         inbox,
         tab="grants",
-        cells=[cell for cell in cells if cell.granted or cell.inherited],
+        cells=[cell for cell in load_cells(session, granted) if cell.granted or cell.inherited],
         grant_count=len(granted.grants),
     )
 
@@ -198,7 +194,7 @@ def history(session: Session, agent_id: str) -> Response:
         tab="history",
         entries=page.items,
         page_token=page.next_token,
-        names=display_names(session, admin.tenant_id, [entry.actor_id for entry in page.items]),
+        names=load_names(session, [entry.actor_id for entry in page.items]),
     )
 
 
@@ -226,7 +222,7 @@ def _render_memory(
     revealed: tuple[str, str, RedactedJson] | None = None,
 ) -> Response:
     inbox, admin, args = load_inbox(session, agent_id), current_user.admin, request.values
-    slugs = sorted(load_projects(session, admin.tenant_id))
+    slugs = load_slugs(session)
     project = args["project"] if args.get("project") in slugs else None
     key = args.get("key", "").strip()[:MAX_KEY_LENGTH]
     entries, token = list_memory(
@@ -250,7 +246,7 @@ def _render_memory(
         project=project,
         key=key,
         revealed=revealed,
-        names=display_names(session, admin.tenant_id, [entry.writer for entry in entries]),
+        names=load_names(session, [entry.writer for entry in entries]),
     )
 
 
@@ -265,16 +261,14 @@ def confirm_removal(session: Session, agent_id: str) -> Response:
 @permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
 def remove(session: Session, agent_id: str) -> Response:
     """Remove the agent permanently, after checking the reason and the typed name."""
-    reason = request.form.get("why", "").strip()
     agent = load_inbox(session, agent_id).agent
-    if not 0 < len(reason) <= MAX_REMOVAL_REASON_LENGTH:
-        error = f"Enter a reason of 1 to {MAX_REMOVAL_REASON_LENGTH} characters."
+    if error := check_reason(MAX_REMOVAL_REASON_LENGTH):
         return _render_removal(session, agent_id, FormError(error, field="why"))
     if request.form.get("typed", "").split() != agent.name.split():  # HTML shows spaces as one
         error = "The name does not match. Type the agent's name exactly as shown."
         return _render_removal(session, agent_id, FormError(error, field="typed"))
     admin, kind = current_user.admin, PrincipalKind.AGENT
-    changed = set_status(session, admin, kind, agent_id, ClientStatus.REMOVED, reason=reason)
+    changed = set_status(session, admin, kind, agent_id, ClientStatus.REMOVED, reason=read_reason())
     return redirect(url_for("console.inboxes.show", agent_id=changed.public_id))
 
 

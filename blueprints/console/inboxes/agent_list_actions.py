@@ -11,7 +11,7 @@ from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.listing import INBOXES_PER_PAGE, InboxQuery, parse_inbox_query
-from blueprints.console.responses import add_security_headers, redirect
+from blueprints.console.responses import attachment, redirect
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agents
 from restante.audit.chain import record
@@ -69,9 +69,7 @@ def export(session: Session) -> Response:
     rows = list(_iter_rows(session, query))
     reason = f"Agents exported: {len(rows)}"
     record(session, AuditEntry(admin.tenant_id, admin.audit, Action.AGENT_EXPORT, reason=reason))
-    response = Response([format_csv_row(EXPORT_COLUMNS), *rows], content_type=CSV_MEDIA_TYPE)
-    response.headers["Content-Disposition"] = 'attachment; filename="agents.csv"'
-    return add_security_headers(response)
+    return attachment([format_csv_row(EXPORT_COLUMNS), *rows], CSV_MEDIA_TYPE, "agents.csv")
 
 
 def _iter_rows(session: Session, query: InboxQuery) -> Iterator[str]:

@@ -94,7 +94,7 @@ def update(session: Session, agent_id: str) -> Response:
     except ValidationFailed as error:
         errors = {name: f"This value {problem}" for name, problem in field_errors(error).items()}
         return render_settings(session, agent_id, status=422, errors=errors)
-    return redirect(url_for("console.agent_settings.show", agent_id=agent.public_id, saved="yes"))
+    return redirect(url_for(".show", agent_id=agent.public_id, saved="yes"))
 
 
 def _format_settings(agent: Client) -> dict[str, str]:

@@ -8,19 +8,22 @@ from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
 from blueprints.console.forms import (
+    MAX_REASON_LENGTH,
     FormError,
-    InvalidInput,
-    create_once,
-    join_errors,
+    check_reason,
+    field_errors,
     previous_result,
+    read_reason,
+    read_state_filter,
+    save_result,
 )
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.quarantine.filter import INVALID_CHOICE, UNKNOWN_ID
-from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
+from blueprints.console.lookups import load_names
+from blueprints.console.quarantine.filter import UNKNOWN_ID
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names, find_agent_id_by_name
+from restante.accounts.names import find_agent_id_by_name
 from restante.coordination.assignments import AssignmentState
 from restante.coordination.reassign import OPEN_STATES, cancel_assignment, preview_reassignment
 from restante.coordination.reassign import reassign as reassign_assignment
@@ -41,7 +44,6 @@ blueprint = SectionBlueprint("assignments", __name__, section="assignments")
 PAGE_SIZE = 25
 BY_POLICY = "policy"
 ALREADY_ENDED = "This assignment has already finished, so it cannot be changed."
-INVALID_REASON = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."
 FORCE_REQUIRED = (
     "An agent is working on this assignment. To reassign it, confirm below that the work may be "
     "done twice."
@@ -56,11 +58,7 @@ POLICY_CHOICE_CHANGED = (
 def index(session: Session) -> Response:
     """List assignments, the unroutable ones first."""
     admin, args = current_user.admin, request.args
-    state = args.get("state", type=AssignmentState)
-    if args.get("state") and state is None:
-        raise InvalidInput(
-            join_errors({"state": INVALID_CHOICE}), back_url=url_for("console.assignments.index")
-        )
+    state = read_state_filter(AssignmentState)
     agent = args.get("agent", "").strip()[:190]
     agent_id = (
         (find_agent_id_by_name(session, admin.tenant_id, agent) or UNKNOWN_ID) if agent else None
@@ -82,7 +80,7 @@ def index(session: Session) -> Response:
         selected_state=state,
         agent=agent,
         states=STATE_ORDER,
-        names=display_names(session, admin.tenant_id, parties),
+        names=load_names(session, parties),
     )
 
 
@@ -97,15 +95,14 @@ def show(session: Session, assignment_id: str) -> Response:
 @permission_required(Permission.EVENTS_CANCEL, changes=Affects.ASSIGNMENTS)
 def cancel(session: Session, assignment_id: str) -> Response:
     """Cancel an assignment. An agent that has claimed its event is asked to stop."""
+    if message := check_reason():
+        return _render_assignment(session, assignment_id, FormError(message))
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
-    admin, reason = current_user.admin, request.form.get("why", "").strip()
-    if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        return _render_assignment(session, assignment_id, FormError(INVALID_REASON))
     try:
-        cancel_assignment(session, admin, raw_id, reason)
+        cancel_assignment(session, current_user.admin, raw_id, read_reason())
     except EventFinal:
         return _render_assignment(session, assignment_id, FormError(ALREADY_ENDED, status=409))
-    return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
+    return redirect(url_for(".show", assignment_id=assignment_id))
 
 
 def _render_assignment(
@@ -129,7 +126,7 @@ def _render_assignment(
         assignment=assignment,
         decisions=details.decisions,
         events=details.events,
-        names=display_names(session, admin.tenant_id, parties),
+        names=load_names(session, parties),
         stuck=unread and assignment.unread_ms is None and _is_offline(session, assignment.agent_id),
         may_reassign=current_user.can(Permission.ASSIGNMENTS_REASSIGN)
         and assignment.state in OPEN_STATES,
@@ -153,50 +150,38 @@ def confirm_reassign(session: Session, assignment_id: str) -> Response:
 @permission_required(Permission.ASSIGNMENTS_REASSIGN, changes=Affects.ASSIGNMENTS)
 def reassign(session: Session, assignment_id: str) -> Response:
     """Reassign the assignment, or show the form again with another candidate."""
-    form, admin = request.form, current_user.admin
-    if "consider" in form:
+    if "consider" in request.form:
         return _render_reassign_form(session, assignment_id)
-    raw_id, to = decode_id(Prefix.ASSIGNMENT, assignment_id), form.get("to", "")
-    if previous_result(session) is not None:
-        return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
-    reason = form.get("why", "").strip()
-    if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        return _render_reassign_form(session, assignment_id, FormError(INVALID_REASON, field="why"))
-    agent_id = None
-    if to != BY_POLICY and (agent_id := decode_id(Prefix.AGENT, to)) is None:
-        error = "Select the agent that should receive this assignment."
-        return _render_reassign_form(session, assignment_id, FormError(error, field="to"))
+    if previous_result(session) is None and (error := _try_reassign(session, assignment_id)):
+        return _render_reassign_form(session, assignment_id, error)
+    return redirect(url_for(".show", assignment_id=assignment_id))
+
+
+def _try_reassign(session: Session, assignment_id: str) -> FormError | None:
+    """Reassign the assignment as the form asks, or return why that is not possible."""
+    form, admin = request.form, current_user.admin
+    raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
+    if message := check_reason():
+        return FormError(message, field="why")
+    agent_id = decode_id(Prefix.AGENT, form.get("to", ""))
+    if agent_id is None and form.get("to") != BY_POLICY:
+        return FormError("Select the agent that should receive this assignment.", field="to")
+    force = form.get("force") == "yes"
     try:
         if agent_id is None:
-            policy_choice = preview_reassignment(session, admin, raw_id).to
-            if policy_choice and encode_id(Prefix.AGENT, policy_choice.agent_id) != form.get(
-                "policy"
-            ):
-                return _render_reassign_form(
-                    session, assignment_id, FormError(POLICY_CHOICE_CHANGED, status=409)
-                )
-        create_once(
-            session,
-            lambda: reassign_assignment(
-                session,
-                admin,
-                raw_id,
-                reason=reason,
-                agent_id=agent_id,
-                force=form.get("force") == "yes",
-            ),
+            choice = preview_reassignment(session, admin, raw_id).to
+            if choice and encode_id(Prefix.AGENT, choice.agent_id) != form.get("policy"):
+                return FormError(POLICY_CHOICE_CHANGED, status=409)
+        result = reassign_assignment(
+            session, admin, raw_id, reason=read_reason(), agent_id=agent_id, force=force
         )
     except EventFinal:
-        return _render_reassign_form(session, assignment_id, FormError(ALREADY_ENDED, status=409))
-    except ValidationFailed as exc:
-        (first_error,) = exc.members["errors"]
-        field = first_error["pointer"].removeprefix("/")
-        return _render_reassign_form(
-            session,
-            assignment_id,
-            FormError(FORCE_REQUIRED if field == "force" else first_error["detail"], field=field),
-        )
-    return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
+        return FormError(ALREADY_ENDED, status=409)
+    except ValidationFailed as error:
+        field, message = field_errors(error).popitem()
+        return FormError(FORCE_REQUIRED if field == "force" else message, field)
+    save_result(session, result)
+    return None
 
 
 def _render_reassign_form(
@@ -245,5 +230,5 @@ def _render_reassign_form(
         to=to or (BY_POLICY if move and move.to else ids.get(extra_id or b"", "")),
         reason=request.form.get("why", "")[:MAX_REASON_LENGTH],
         force="force" in request.form,
-        names=display_names(session, admin.tenant_id, [assignment.agent_id, *ids.values()]),
+        names=load_names(session, [assignment.agent_id, *ids.values()]),
     )

@@ -15,27 +15,24 @@ from werkzeug.datastructures import MultiDict
 from blueprints.api.call import Affects
 from blueprints.console.forms import (
     FORM_KEY_FIELD,
+    INVALID_CHOICE,
     INVALID_DATETIME,
+    MAX_REASON_LENGTH,
     FormError,
     InvalidInput,
-    create_once,
+    check_reason,
     field_errors,
     join_errors,
     parse_datetime,
+    read_reason,
 )
 from blueprints.console.guard import CSRF_FIELD, permission_required
 from blueprints.console.inboxes.event_filter import MAX_VALUE_LENGTH, VERBATIM_FIELDS
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.quarantine.filter import (
-    COUNTED_AT_FIELD,
-    INVALID_CHOICE,
-    MAX_SELECTED_EVENTS,
-    TIME_RANGES,
-)
-from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
-from blueprints.console.responses import redirect
+from blueprints.console.lookups import load_names
+from blueprints.console.quarantine.filter import COUNTED_AT_FIELD, MAX_SELECTED_EVENTS, TIME_RANGES
+from blueprints.console.quarantine.jobs import start_job_once
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
 from restante.errors import NotFound, ValidationFailed
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
@@ -75,18 +72,13 @@ def confirm(session: Session) -> Response:
 @permission_required(Permission.EVENTS_CANCEL, changes=Affects.QUARANTINE)
 def start(session: Session) -> Response:
     """Start the job. Events that were published after the dry run are not cancelled."""
-    form, reason = request.form, request.form.get("why", "").strip()
-    if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        errors = {"why": f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."}
-        return _render_form(session, form, FormError(errors=errors))
+    form = request.form
+    if message := check_reason():
+        return _render_form(session, form, FormError(errors={"why": message}))
     try:
-        job_request = _build_request(session, form, reason)
-        job_id = create_once(
-            session, lambda: jobs.start_job(session, current_user.admin, job_request)
-        )
+        return start_job_once(session, _build_request(session, form, read_reason()))
     except (NotFound, ValidationFailed) as error:
         return _render_form(session, form, FormError(errors=_describe(error)))
-    return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
 
 
 def _read_filters(fields: MultiDict[str, str]) -> dict[str, str]:
@@ -136,7 +128,7 @@ def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -
     if "hours" in filters and not filters.keys() & TIME_FILTERS.keys():
         since = counted_at - timedelta(hours=int(filters["hours"]))
     if sender := filters.get("sender"):
-        names = display_names(session, current_user.admin.tenant_id, [sender])
+        names = load_names(session, [sender])
         filters["sender"] = names.get(sender, sender)
     texts: dict[str, Any] = {name: filters.get(name) for name in TEXT_FILTERS}
     chosen = WaitingFilter(
@@ -195,7 +187,7 @@ def _render_form(
         event_ids=[encode_id(Prefix.EVENT, event_id) for event_id in event_ids],
         preview=preview,
         inboxes=inboxes,
-        names=display_names(session, admin.tenant_id, [agent_id for agent_id, _ in inboxes]),
+        names=load_names(session, [agent_id for agent_id, _ in inboxes]),
         reason=request.form.get("why", "")[:MAX_REASON_LENGTH],
         max_reason_length=MAX_REASON_LENGTH,
         max_filter_length=MAX_VALUE_LENGTH,

@@ -8,9 +8,9 @@ from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.waterfall import build_waterfall
 from blueprints.console.json_viewer import choose_message_bytes
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_names
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.permissions.roles import Permission
 from restante.reporting.content_access import ACCESS_MINUTES
@@ -62,7 +62,7 @@ def show(session: Session) -> Response:
         waterfall=build_waterfall(messages, database_now(session)),
         start=start,
         view=request.args["view"] if conversation.shows_contents else None,
-        names=display_names(session, admin.tenant_id, parties),
+        names=load_names(session, parties),
         projects_without_payloads=[
             slug
             for slug, project in sorted(load_projects(session, admin.tenant_id).items())
@@ -81,9 +81,7 @@ def show_contents(session: Session) -> Response:
     correlation_id = request.form.get("correlation_id", "")
     view = open_conversation(session, current_user.admin, correlation_id)
     start = _parse_start(request.form.get("start", ""))
-    return redirect(
-        url_for("console.conversations.show", correlation_id=correlation_id, start=start, view=view)
-    )
+    return redirect(url_for(".show", correlation_id=correlation_id, start=start, view=view))
 
 
 def _parse_start(text: str) -> str | None:

@@ -80,9 +80,7 @@ def create_key(session: Session, agent_id: str) -> Response:
         return _render_list(session, agent_id, FormError(error))
     except TooManyKeys as exc:
         return _render_list(session, agent_id, FormError(exc.detail, status=409))
-    return redirect(
-        url_for("console.credentials.index", agent_id=agent_id, created=credential.public_id)
-    )
+    return redirect(url_for(".index", agent_id=agent_id, created=credential.public_id))
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/revoke")
@@ -90,15 +88,13 @@ def create_key(session: Session, agent_id: str) -> Response:
 def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     """Revoke a credential with its tokens, signing keys and login, at once on all nodes."""
     revoke_credential(session, current_user.admin, AGENT, agent_id, credential_id)
-    return redirect(url_for("console.credentials.index", agent_id=agent_id))
+    return redirect(url_for(".index", agent_id=agent_id))
 
 
 def _redirect_to_secret(
     session: Session, agent_id: str, credential_id: str, secret: str | None
 ) -> Response:
-    url = url_for(
-        "console.credentials.index", agent_id=agent_id, created=credential_id, new="secret"
-    )
+    url = url_for(".index", agent_id=agent_id, created=credential_id, new="secret")
     return redirect_with_secret(session, url, secret)
 
 

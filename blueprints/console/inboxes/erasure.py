@@ -7,9 +7,10 @@ from typing import Any
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import FormError
+from blueprints.console.forms import FormError, check_reason, read_reason
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.quarantine.jobs import redirect_to_job
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, ClientStatus, read_client
@@ -17,7 +18,7 @@ from restante.erasure import agents, events
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("erasure", __name__, section="inboxes")
@@ -39,7 +40,9 @@ def erase_event(session: Session, event_id: str) -> Response:
     """Erase an event and its copies."""
     if errors := _check_reason():
         return _render_event_form(session, event_id, FormError(errors=errors))
-    events.erase_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id), _reason())
+    events.erase_event(
+        session, current_user.admin, decode_id(Prefix.EVENT, event_id), read_reason()
+    )
     return redirect(url_for("console.events.show", event_id=event_id))
 
 
@@ -63,18 +66,13 @@ def erase_agent(session: Session, agent_id: str) -> Response:
         errors["typed"] = "The name does not match. Type the agent's name exactly as shown."
     if errors:
         return _render_agent_form(session, agent, FormError(errors=errors))
-    job_id = agents.start_agent_erasure(session, current_user.admin, agent_id, _reason())
-    return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
-
-
-def _reason() -> str:
-    return request.form.get("why", "").strip()
+    job_id = agents.start_agent_erasure(session, current_user.admin, agent_id, read_reason())
+    return redirect_to_job(job_id)
 
 
 def _check_reason() -> dict[str, str]:
-    if 0 < len(_reason()) <= MAX_REASON_LENGTH:
-        return {}
-    return {"why": f"Enter a reason of 1 to {MAX_REASON_LENGTH} characters."}
+    message = check_reason(MAX_REASON_LENGTH)
+    return {"why": message} if message else {}
 
 
 def _render_event_form(session: Session, event_id: str, error: FormError | None = None) -> Response:
@@ -87,7 +85,7 @@ def _render_agent_form(session: Session, agent: Client, error: FormError | None 
 
 
 def _render_form(template: str, session: Session, **context: Any) -> Response:
-    reason = _reason()[:MAX_REASON_LENGTH]
+    reason = read_reason()[:MAX_REASON_LENGTH]
     return render_page(
         template, session, reason=reason, max_reason_length=MAX_REASON_LENGTH, **context
     )

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 
-from blueprints.console.forms import INVALID_DATETIME, parse_datetime
-from blueprints.console.quarantine.filter import INVALID_CHOICE, TIME_RANGES, UNKNOWN_ID
+from blueprints.console.forms import INVALID_CHOICE, parse_times
+from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
 from restante.accounts.names import display_names, find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.lifecycle import Status
@@ -62,12 +62,7 @@ def parse_event_filter(session: Session, tenant_id: bytes, args: Mapping[str, st
     if "project" in fields:
         project = load_projects(session, tenant_id).get(fields["project"])
         project_id = UNKNOWN_ID if project is None else project.id
-    times = {
-        name: parse_datetime(fields[name], timedelta(days=name == "until"))
-        for name in ("since", "until")
-        if name in fields
-    }
-    errors: dict[str, str] = {name: INVALID_DATETIME for name, at in times.items() if at is None}
+    times, errors = parse_times(fields, "since", "until")
     since, until = times.get("since"), times.get("until")
     if since and until and until <= since:
         errors["until"] = "The end of the time range must be later than its start"

@@ -18,11 +18,11 @@ from blueprints.console.inboxes.event_filter import (
 )
 from blueprints.console.json_format import with_redaction_labels
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_names, load_slugs
 from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
 from blueprints.console.responses import redirect
 from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.cooperation import cooperative
 from restante.errors import NotFound
@@ -175,7 +175,7 @@ def _render(
             selected = inspect_event(session, admin, raw_id)
             content = read_content(session, admin, raw_id) if reads_selected else None
     recipients = [event.recipient_id for event in (*page.events, selected) if event is not None]
-    names = display_names(session, admin.tenant_id, recipients)
+    names = load_names(session, recipients)
     inbox_id = parsed.filter.recipient_id
     scans_keys = parsed.filter.partial and parsed.filter.status is not Status.SCHEDULED
     return render_page(
@@ -234,7 +234,7 @@ def _list_choices(session: Session, page: EventPage) -> dict[str, Any]:
         choices[kind.value].update(list_terms(session, admin, kind, limit=MAX_SUGGESTIONS))
     return {name: sorted(values) for name, values in choices.items()} | {
         "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS),
-        "project": sorted(load_projects(session, admin.tenant_id)),
+        "project": load_slugs(session),
         "state": {status.value: status.capitalize() for status in Status},
         "hours": TIME_RANGES,
     }

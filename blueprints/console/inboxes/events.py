@@ -4,19 +4,18 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from flask import Response, make_response, request, url_for
+from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import FormError
+from blueprints.console.forms import FormError, check_reason, read_reason
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.inboxes.event_list import render_event_list
 from blueprints.console.inboxes.timeline import build_timeline, find_replacement
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
-from blueprints.console.responses import add_security_headers, redirect
+from blueprints.console.lookups import load_names
+from blueprints.console.responses import attachment, redirect
 from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import load_redacted_paths
 from restante.errors import EventFinal, NotFound, RepublishRefused, RestanteError
@@ -67,7 +66,7 @@ def unread(session: Session) -> Response:
         session,
         rows=rows,
         page_token=token,
-        names=display_names(session, admin.tenant_id, [row.recipient for row in rows]),
+        names=load_names(session, [row.recipient for row in rows]),
         projects={
             project.id: slug for slug, project in load_projects(session, admin.tenant_id).items()
         },
@@ -87,7 +86,7 @@ def open_payload(session: Session, event_id: str) -> Response:
     """Redirect to the event with its payload. As a POST, no other site can cause the audited read."""
     inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))  # Or NotFound.
     view = seal(session, "", purpose=request.path)
-    return redirect(url_for("console.events.show_payload", event_id=event_id, view=view))
+    return redirect(url_for(".show_payload", event_id=event_id, view=view))
 
 
 @blueprint.get("/events/<event_id>/cancel")
@@ -105,7 +104,7 @@ def show_payload(session: Session, event_id: str) -> Response:
     if unseal(session, request.args.get("view", ""), purpose=request.path) is not None:
         return _render_event(session, event_id, content=read_content(session, admin, raw_id))
     inspect_event(session, admin, raw_id)  # Raises NotFound.
-    return redirect(url_for("console.events.show", event_id=event_id))
+    return redirect(url_for(".show", event_id=event_id))
 
 
 @blueprint.post("/events/<event_id>/raw")
@@ -118,48 +117,40 @@ def download(session: Session, event_id: str) -> Response | RestanteError:
         return deny(session, denied)
     if payload is None:
         raise NotFound
-    response = make_response(payload)
-    response.headers["Content-Type"] = "application/json"
-    # The file name is only the event id, so the header holds no untrusted text.
-    response.headers["Content-Disposition"] = f'attachment; filename="{event_id}.json"'
-    return add_security_headers(response)
+    return attachment(payload, "application/json", f"{event_id}.json")
 
 
 @blueprint.post("/events/<event_id>/cancel")
 @permission_required(Permission.EVENTS_CANCEL, changes=Affects.EVENTS)
 def cancel(session: Session, event_id: str) -> Response:
     """Cancel an event. An agent that has claimed it is asked to stop, but its ack still wins."""
-    reason = request.form.get("why", "").strip()
-    if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        error = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."
+    if error := check_reason():
         return _render_event(session, event_id, FormError(error))
     try:
         cancel_as_administrator(
-            session, current_user.admin, decode_id(Prefix.EVENT, event_id), reason
+            session, current_user.admin, decode_id(Prefix.EVENT, event_id), read_reason()
         )
     except EventFinal as exc:
         error = f"This event is already {exc.members['event_status']}, so you cannot cancel it."
         return _render_event(session, event_id, FormError(error, status=409))
-    return redirect(url_for("console.events.show", event_id=event_id))
+    return redirect(url_for(".show", event_id=event_id))
 
 
 @blueprint.post("/events/<event_id>/republish")
 @permission_required(Permission.EVENTS_REDRIVE, changes=Affects.EVENTS)
 def republish_event(session: Session, event_id: str) -> Response:
     """Republish an event that expired at the end of the retention period, and redirect to the new event."""
-    reason = request.form.get("why", "").strip()
-    if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        error = f"Enter a reason of 1 to {MAX_REASON_LENGTH:,} characters."
+    if error := check_reason():
         return _render_event(session, event_id, FormError(error))
     raw_id = decode_id(Prefix.EVENT, event_id)
     try:
-        copy_id = republish(session, current_user.admin, raw_id, reason=reason).event_id
+        copy_id = republish(session, current_user.admin, raw_id, reason=read_reason()).event_id
     except RepublishRefused as exc:
         # The second request of a double click leads to the same page as the first.
         if "republished_as" not in exc.members:
             return _render_event(session, event_id, FormError(exc.detail, status=409))
         copy_id = exc.members["republished_as"]
-    return redirect(url_for("console.events.show", event_id=copy_id))
+    return redirect(url_for(".show", event_id=copy_id))
 
 
 def _render_event(
@@ -207,7 +198,7 @@ def _render_event(
         same_cause=min(same_cause, COUNT_CAP) - 1,
         same_cause_capped=same_cause > COUNT_CAP,
         assignment=_find_assignment_id(event),
-        names=display_names(session, admin.tenant_id, ids),
+        names=load_names(session, ids),
         unredacted=unredacted,
         may_answer=event.status is Status.PENDING
         and is_answerer(

@@ -9,11 +9,18 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.forms import FormError, InvalidInput, previous_result, save_result
+from blueprints.console.forms import (
+    MAX_REASON_LENGTH,
+    FormError,
+    InvalidInput,
+    parse_count,
+    previous_result,
+    read_reason,
+    save_result,
+)
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH, parse_count
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client
@@ -43,7 +50,7 @@ def confirm(session: Session, agent_id: str) -> Response:
 )
 def release(session: Session, agent_id: str) -> Response:
     """Release the leases in the form. A claim that was made since then is never released."""
-    agent, reason = load_inbox(session, agent_id).agent, request.form.get("why", "").strip()
+    agent, reason = load_inbox(session, agent_id).agent, read_reason()
     generations = _parse_leases(agent, request.form)
     if not generations:
         raise _invalid(agent, "Select at least one lease.")

@@ -10,22 +10,18 @@ from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.call import Affects
-from blueprints.console.access.scope_labels import build_cell
 from blueprints.console.filter_bar import with_query
-from blueprints.console.forms import InvalidInput, join_errors
+from blueprints.console.forms import INVALID_CHOICE, parse_count, read_state_filter
 from blueprints.console.guard import permission_required
 from blueprints.console.history_charts import load_charts
-from blueprints.console.inboxes.agent import load_grants, render_agent_page
+from blueprints.console.inboxes.agent import load_cells, render_agent_page
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.quarantine.filter import INVALID_CHOICE
-from blueprints.console.quarantine.redrive import parse_count
+from blueprints.console.lookups import load_grants, load_slugs
 from blueprints.console.responses import redirect
 from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agent
 from restante.accounts.clients import ClientStatus, set_status
-from restante.accounts.grants import ALL_PROJECTS
-from restante.accounts.projects import load_projects
 from restante.lifecycle import Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -90,7 +86,7 @@ def index(session: Session) -> Response:
         columns=COLUMNS,
         page=request.args.get("page"),
         state_labels=STATE_LABELS,
-        slugs=sorted(load_projects(session, admin.tenant_id)),
+        slugs=load_slugs(session),
         projects=load_granted_projects(session, page.lines),
         changed={name: parse_count(request.args.get(name, "")) for name in ("paused", "resumed")},
         sparklines={
@@ -105,12 +101,7 @@ def index(session: Session) -> Response:
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
     """Show an inbox's events by state, its events in flight and its agent's grants."""
-    admin, state = current_user.admin, request.args.get("state", type=Status)
-    if request.args.get("state") and state is None:
-        raise InvalidInput(
-            join_errors({"state": INVALID_CHOICE}),
-            back_url=url_for("console.inboxes.show", agent_id=agent_id),
-        )
+    admin, state = current_user.admin, read_state_filter(Status)
     inbox = read_inbox(session, admin, agent_id)
     # The scheduled event that is due next matters most.
     default_order = "oldest" if state is Status.SCHEDULED else "newest"
@@ -131,9 +122,7 @@ def show(session: Session, agent_id: str) -> Response:
     in_flight, more_in_flight = list_events(
         session, admin, inbox.agent, Status.CLAIMED, limit=MAX_IN_FLIGHT_SHOWN, newest_first=False
     )
-    grants = load_grants(session, inbox.agent)
-    slugs = [ALL_PROJECTS, *sorted(load_projects(session, admin.tenant_id))]
-    cells = [build_cell(grants, slug) for slug in slugs]
+    cells = load_cells(session, load_grants(session, inbox.agent))
     return render_agent_page(
         "inboxes/agent_inbox.html",
         session,
@@ -186,7 +175,7 @@ def enable(session: Session, agent_id: str) -> Response:
 
 
 def _redirect_to_inbox(public_id: str) -> Response:
-    return redirect(url_for("console.inboxes.show", agent_id=public_id, _anchor="actions"))
+    return redirect(url_for(".show", agent_id=public_id, _anchor="actions"))
 
 
 class Column(NamedTuple):

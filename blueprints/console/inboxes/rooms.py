@@ -10,9 +10,9 @@ from blueprints.console.forms import FormError, create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.json_viewer import choose_message_bytes
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_names
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
 from restante.accounts.tenants import load_redacted_paths
 from restante.coordination.posts import add_operator_post
 from restante.coordination.rooms import list_room_members
@@ -44,7 +44,7 @@ def index(session: Session) -> Response:
         session,
         rooms=rooms,
         page_token=token,
-        names=display_names(session, admin.tenant_id, [item.room.created_by for item in rooms]),
+        names=load_names(session, [item.room.created_by for item in rooms]),
     )
 
 
@@ -64,7 +64,7 @@ def show_posts(session: Session, room_id: str) -> Response:
         session, admin, read_room(session, admin, decode_id(Prefix.ROOM, room_id)).room
     )
     before = _parse_post_number(request.form.get("before", ""))
-    return redirect(url_for("console.rooms.show", room_id=room_id, before=before, view=view))
+    return redirect(url_for(".show", room_id=room_id, before=before, view=view))
 
 
 @blueprint.post("/rooms/<room_id>/messages")
@@ -97,7 +97,7 @@ def post_message(session: Session, room_id: str) -> Response:
             session, room_id, FormError(errors={"message": exceeded.detail}, status=429)
         )
     view = request.form.get("view", "")[:_MAX_TOKEN_LENGTH] or None
-    return redirect(url_for("console.rooms.show", room_id=room_id, view=view, _anchor="message"))
+    return redirect(url_for(".show", room_id=room_id, view=view, _anchor="message"))
 
 
 def _render_room(session: Session, room_id: str, error: FormError | None = None) -> Response:
@@ -133,7 +133,7 @@ def _render_room(session: Session, room_id: str, error: FormError | None = None)
         newer=newer if summary.posts.count(after=newer - 1) else None,
         members=members[:MAX_MEMBERS_SHOWN],
         more_members=max(0, len(members) - MAX_MEMBERS_SHOWN),
-        names=display_names(session, admin.tenant_id, parties),
+        names=load_names(session, parties),
         draft=request.form.get("message", ""),
         max_length=MAX_MESSAGE_LENGTH,
     )

@@ -35,7 +35,7 @@ def index(session: Session) -> Response:
 def revoke(session: Session, session_id: str) -> Response:
     """End one of the operator's own sessions."""
     revoke_session(session, current_user.operator, session_id, audit=current_user.origin)
-    return redirect(url_for("console.account.index"))
+    return redirect(url_for(".index"))
 
 
 @blueprint.post("/account/sessions/revoke-others")
@@ -43,7 +43,7 @@ def revoke(session: Session, session_id: str) -> Response:
 def revoke_other_sessions(session: Session) -> Response:
     """End all of the operator's sessions except the current one."""
     revoke_sessions_except_current(session, current_user, audit=current_user.origin)
-    return redirect(url_for("console.account.index"))
+    return redirect(url_for(".index"))
 
 
 def render_account(

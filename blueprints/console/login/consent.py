@@ -148,7 +148,7 @@ def resume() -> Response:
     if query is None:
         return _render_expired()
     pending = _save_request(_parse_query(query))
-    response = redirect(url_for("console.consent.show", draft_id=pending.draft_id))
+    response = redirect(url_for(".show", draft_id=pending.draft_id))
     delete_cookie(response, AUTHORIZATION_COOKIE)
     return response
 

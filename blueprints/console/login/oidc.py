@@ -98,9 +98,7 @@ def redirect_to_provider(
     )
     if isinstance(url, LoginFailed):
         return _render_failure(url, flow)
-    response = render("login/oidc_redirect.html", provider=flow.name, url=url)
-    set_cookie(response, VISITOR_COOKIE, visitor)
-    return response
+    return render("login/oidc_redirect.html", visitor=visitor, provider=flow.name, url=url)
 
 
 def _render_failure(failure: LoginFailed, flow: OidcFlow) -> Response:
@@ -119,7 +117,6 @@ def _render_failure(failure: LoginFailed, flow: OidcFlow) -> Response:
         sudo_url=failure.sudo_return_path
         and url_with_next("console.sudo.new", failure.sudo_return_path),
     )
-    set_cookie(response, VISITOR_COOKIE, visitor)
     if failure.reason is OidcFailure.PROVIDER:
         response.headers["Retry-After"] = "10"
     return response

@@ -101,8 +101,6 @@ def _render_options(*, status: int = 200, error: str | None = None) -> Response:
         resumes_form=next_url is not None and parse_draft_url(next_url) is not None,
         error=error,
     )
-    if visitor is not None:
-        set_cookie(response, VISITOR_COOKIE, visitor)
     if next_url is not None:
         set_cookie(response, NEXT_COOKIE, next_url, max_age=NEXT_COOKIE_LIFETIME)
     return response
@@ -128,17 +126,14 @@ def confirm(secret: str) -> Response:
         if isinstance(operator, LinkRejected):
             return _render_invalid_link(operator)
         visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
-        response = render(
+        return render(
             "login/link_confirm.html",
             operator=operator,
             is_recovery=is_recovery_link(session, secret),
             visitor=visitor,
         )
-        set_cookie(response, VISITOR_COOKIE, visitor)
-        return response
 
-    response: Response = run_in_db_session(render_link)
-    return response
+    return run_in_db_session(render_link)
 
 
 @blueprint.post("/sign-in/<secret>")
@@ -160,8 +155,7 @@ def create(secret: str) -> Response:
             token, url_after_link(session, login.operator, next_url) if login else next_url
         )
 
-    response: Response = run_in_db_session(use_link)
-    return response
+    return run_in_db_session(use_link)
 
 
 @blueprint.post("/sign-out")
@@ -169,7 +163,7 @@ def create(secret: str) -> Response:
 def sign_out(session: Session) -> Response:
     """End the session on the server and delete its cookie."""
     end_session(session, read_cookie(request, SESSION_COOKIE) or "", audit=current_user.origin)
-    response = redirect(url_for("console.sign_in.signed_out"))
+    response = redirect(url_for(".signed_out"))
     response.headers["Clear-Site-Data"] = '"cache"'
     delete_cookie(response, SESSION_COOKIE)
     return response
@@ -190,7 +184,7 @@ def signed_out() -> Response:
 
 def _render_invalid_link(failure: LinkRejected) -> Response:
     if failure.reason is LinkRejectionReason.NEEDS_PROVIDER:
-        return redirect(url_for("console.sign_in.index"))
+        return redirect(url_for(".index"))
     if failure.reason is LinkRejectionReason.DISABLED:
         return render("login/link_error.html", 403, reason=failure.reason)
     return render(

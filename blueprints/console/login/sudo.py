@@ -98,7 +98,7 @@ def start_oidc() -> Response:
     flow, token = app_state().oidc_flow, read_cookie(request, SESSION_COOKIE)
     check_public_request(token)
     if flow is None or token is None:
-        return redirect(url_for("console.sudo.new"))
+        return redirect(url_for(".new"))
     visitor = read_cookie(request, VISITOR_COOKIE)
     return redirect_to_provider(flow, visitor, next_url=_next_url(), reauthenticate=True)
 

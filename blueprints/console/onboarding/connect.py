@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import FormError, previous_result, save_result
+from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
-from blueprints.console.inboxes.agent import load_grants, load_inbox, render_agent_page
-from blueprints.console.new_secrets import redirect_with_secret, take_secret
+from blueprints.console.inboxes.agent import load_inbox, render_agent_page
+from blueprints.console.lookups import load_grants
+from blueprints.console.new_secrets import create_secret_once, take_secret
 from blueprints.console.onboarding.snippets import ConnectionDetails, build_guides
 from blueprints.console.user import current_user
 from restante.accounts.grants import ALL_PROJECTS, list_granted_projects
@@ -46,15 +48,12 @@ def create_secret(session: Session, agent_id: str) -> Response:
     chosen: dict[str, Any] = {
         name: request.form.get(name, "")[:64] or None for name in ("project", "client")
     }
-    url = url_for("console.connect.show", agent_id=agent_id, new="secret", **chosen)
-    if previous_result(session) is not None:
-        return redirect_with_secret(session, url, None)
+    url = url_for(".show", agent_id=agent_id, new="secret", **chosen)
+    add = partial(add_secret, session, current_user.admin, PrincipalKind.AGENT, agent_id)
     try:
-        credential = add_secret(session, current_user.admin, PrincipalKind.AGENT, agent_id)
+        return create_secret_once(session, url, lambda: add().secret)
     except TooManyKeys as error:
         return _render_tab(session, agent_id, FormError(error.detail, status=409))
-    save_result(session, credential.public_id.encode())
-    return redirect_with_secret(session, url, credential.secret)
 
 
 def _render_tab(

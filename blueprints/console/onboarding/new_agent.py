@@ -18,6 +18,7 @@ from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, parse_list
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.login.device import render_review
+from blueprints.console.lookups import load_slugs
 from blueprints.console.new_secrets import redirect_with_secret
 from blueprints.console.responses import NEXT_FIELD, match_rule, redirect, safe_next_url
 from blueprints.console.tenant.projects import read_payload_retention
@@ -25,7 +26,7 @@ from blueprints.console.user import current_user
 from restante.accounts.agents import add_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import ALL_PROJECTS, MAX_GRANTS
-from restante.accounts.projects import add_project, load_projects
+from restante.accounts.projects import add_project
 from restante.accounts.scope_templates import ScopeTemplate, list_templates
 from restante.errors import QuotaExceeded, ValidationFailed
 from restante.notifications.console_feed import Topic
@@ -98,7 +99,7 @@ def create(session: Session) -> Response:
 
 def _load_choices(session: Session) -> Choices:
     admin = current_user.admin
-    return Choices(sorted(load_projects(session, admin.tenant_id)), list_templates(session, admin))
+    return Choices(load_slugs(session), list_templates(session, admin))
 
 
 def _create_agent(

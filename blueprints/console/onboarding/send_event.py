@@ -13,13 +13,13 @@ from blueprints.api.call import Affects
 from blueprints.console.forms import FormError, create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_live_agent, load_slugs
 from blueprints.console.quarantine.amend import validate_json
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.clients import Client, ClientStatus, list_clients, read_client
+from restante.accounts.clients import Client, list_clients, read_client
 from restante.accounts.grants import list_granted_projects
 from restante.accounts.names import MAX_NAME_LENGTH, resolve_agent_id
-from restante.accounts.projects import load_projects
 from restante.errors import InboxFull, NotFound, QuotaExceeded, RecipientRefused, ValidationFailed
 from restante.inbox.publishing.operators import publish_as_operator
 from restante.permissions.principal import PrincipalKind
@@ -95,10 +95,9 @@ def _find_recipient(session: Session, address: str) -> Client | None:
     admin = current_user.admin
     agent_id = encode_id(Prefix.AGENT, resolve_agent_id(session, admin.tenant_id, address))
     try:
-        agent = read_client(session, admin, PrincipalKind.AGENT, agent_id)
+        return load_live_agent(session, agent_id)
     except NotFound:
         return None
-    return None if agent.status is ClientStatus.REMOVED else agent
 
 
 def _validate(values: Mapping[str, str], agent: Client | None) -> dict[str, str]:
@@ -149,7 +148,7 @@ def _render_form(
         values = {**values, "recipient": agents[0].name}
     agent = _find_recipient(session, values["recipient"])
     if agent is None:
-        claimable = projects = sorted(load_projects(session, admin.tenant_id))
+        claimable = projects = load_slugs(session)
     else:
         list_projects = partial(list_granted_projects, session, admin.tenant_id, agent.id)
         claimable = list_projects(ScopeAction.CLAIM)

@@ -8,9 +8,9 @@ from flask import Response, request, url_for
 
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_names
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
 from restante.accounts.redaction import RedactedJson
 from restante.permissions.roles import Permission
 from restante.reporting.schedules import read_schedule_payload
@@ -45,7 +45,7 @@ def index(session: Session) -> Response:
         session,
         schedules=schedules,
         page_token=token,
-        names=display_names(session, admin.tenant_id, [item.created_by for item in schedules]),
+        names=load_names(session, [item.created_by for item in schedules]),
         explain=explain_expression,
     )
 
@@ -70,7 +70,7 @@ def show_payload(session: Session, schedule_id: str) -> Response:
 def pause(session: Session, schedule_id: str) -> Response:
     """Pause the schedule."""
     pause_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
-    return redirect(url_for("console.schedules.show", schedule_id=schedule_id))
+    return redirect(url_for(".show", schedule_id=schedule_id))
 
 
 @blueprint.post("/schedules/<schedule_id>/resume")
@@ -78,7 +78,7 @@ def pause(session: Session, schedule_id: str) -> Response:
 def resume(session: Session, schedule_id: str) -> Response:
     """Resume the schedule at its next occurrence."""
     resume_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
-    return redirect(url_for("console.schedules.show", schedule_id=schedule_id))
+    return redirect(url_for(".show", schedule_id=schedule_id))
 
 
 @blueprint.post("/schedules/<schedule_id>/delete")
@@ -86,7 +86,7 @@ def resume(session: Session, schedule_id: str) -> Response:
 def delete(session: Session, schedule_id: str) -> Response:
     """Delete the schedule. The events that it published are kept."""
     delete_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
-    return redirect(url_for("console.schedules.index"))
+    return redirect(url_for(".index"))
 
 
 def _decode(schedule_id: str) -> bytes | None:
@@ -112,7 +112,7 @@ def _render_schedule(
         recipients=recipients,
         priority=publication.priority,
         ordering_key=publication.ordering_key,
-        names=display_names(session, admin.tenant_id, [schedule.created_by, *recipients]),
+        names=load_names(session, [schedule.created_by, *recipients]),
         payload=payload,
     )
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import FormError, field_errors, previous_result, save_result
+from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.new_secrets import redirect_with_secret, take_secret
+from blueprints.console.new_secrets import create_secret_once, take_secret
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
@@ -48,7 +48,8 @@ def update(session: Session, source_id: str) -> Response:
     source = get_source(session, current_user.admin, source_id)
     secret = request.form.get("secret", "").strip()
     if not secret and source.scheme in CHOSEN_SECRET_SCHEMES:
-        return _generate(session, source)
+        url = url_for(".edit", source_id=source.public_id, new="secret")
+        return create_secret_once(session, url, lambda: _generate(session, source))
     try:
         _save_secret(session, source, secret)
     except ValidationFailed as error:
@@ -69,14 +70,10 @@ def revoke_old(session: Session, source_id: str) -> Response:
     return redirect(url_for("console.sources.show", source_id=source_id))
 
 
-def _generate(session: Session, source: SourceDetails) -> Response:
-    url = url_for("console.source_secrets.edit", source_id=source.public_id, new="secret")
-    if previous_result(session) is not None:
-        return redirect_with_secret(session, url, None)
+def _generate(session: Session, source: SourceDetails) -> str:
     secret = generate_secret(source.scheme)
     _save_secret(session, source, secret)
-    save_result(session, source.id)
-    return redirect_with_secret(session, url, secret)
+    return secret
 
 
 def _save_secret(session: Session, source: SourceDetails, secret: str) -> None:

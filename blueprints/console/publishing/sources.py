@@ -22,10 +22,10 @@ from blueprints.console.forms import (
 )
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_slugs
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import display_names, find_agent_id_by_name
-from restante.accounts.projects import load_projects
 from restante.errors import RecipientRefused, ValidationFailed
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
@@ -98,7 +98,7 @@ def create(session: Session) -> Response:
         )
     except (ValidationFailed, RecipientRefused) as error:
         return _render_form(session, None, settings, errors=_describe_errors(error))
-    return redirect(url_for("console.sources.show", source_id=source.public_id))
+    return redirect(url_for(".show", source_id=source.public_id))
 
 
 @blueprint.get("/sources/<source_id>")
@@ -163,7 +163,7 @@ def update(session: Session, source_id: str) -> Response:
         return _render_form(
             session, source, submitted, errors=_describe_errors(error), hashes=hashes
         )
-    return redirect(url_for("console.sources.show", source_id=source_id))
+    return redirect(url_for(".show", source_id=source_id))
 
 
 @blueprint.get("/sources/<source_id>/delete")
@@ -179,7 +179,7 @@ def confirm_delete(session: Session, source_id: str) -> Response:
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
     delete_source(session, current_user.admin, source_id)
-    return redirect(url_for("console.sources.index"))
+    return redirect(url_for(".index"))
 
 
 def _parse_form(session: Session) -> dict[str, Any]:
@@ -251,7 +251,7 @@ def _render_form(
         fields={name: _format_setting(value, "\n") for name, value in settings.items()},
         schemes=list(Scheme),
         selected_scheme=request.values.get("scheme", type=Scheme) or Scheme.GITHUB,
-        projects=sorted(load_projects(session, current_user.admin.tenant_id)),
+        projects=load_slugs(session),
         error=FormError(errors=errors, status=error_status) if errors else None,
         fingerprints=hashes or {},
     )

@@ -9,32 +9,40 @@ from hashlib import sha256
 from typing import Any
 
 import orjson
-from flask import Response, request, url_for
+from flask import Response, request
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.drafts import DRAFT_FIELD, load_triage_form, save_triage_form
-from blueprints.console.forms import FormError, create_once, previous_result
+from blueprints.console.drafts import load_triage_form
+from blueprints.console.forms import (
+    MAX_REASON_LENGTH,
+    FormError,
+    check_reason,
+    parse_count,
+    previous_result,
+    read_reason,
+)
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json, with_redaction_labels
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.quarantine.filter import ALL_FIELD, QuarantineFilter, parse_selection
+from blueprints.console.lookups import load_names
+from blueprints.console.quarantine.filter import ALL_FIELD, parse_selection
+from blueprints.console.quarantine.jobs import redirect_to_job, start_job_once
 from blueprints.console.quarantine.line_diff import diff_lines
 from blueprints.console.quarantine.redrive import (
-    MAX_REASON_LENGTH,
+    INVALID_PACE,
+    INVALID_REASON,
     PACE_SECONDS,
     SELECTION_CHANGED,
     describe_dry_run,
     load_selection,
-    parse_count,
     read_saved_error,
+    redirect_to_form,
     redirect_with_error,
     render_no_matches,
     switch_action,
 )
-from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound, RestanteError, ValidationFailed
 from restante.inbox.json_text import MAX_DEPTH, NESTED
@@ -66,9 +74,9 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
     event = inspect_event(session, admin, raw_id)
     step, edited = request.form.get("step"), request.form.get("payload", "")
     edited = edited.replace("\r\n", "\n")
-    reason = request.form.get("why", "").strip()
+    reason = read_reason()
     if step == "go" and (job_id := previous_result(session)) is not None:
-        return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
+        return redirect_to_job(job_id)
     if (error_page := _render_if_not_amendable(session, event)) is not None:
         return error_page
     try:
@@ -89,16 +97,15 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
     else:
         error = validate_json(edited, max_bytes=app_state().settings.payload_limit_bytes)
         diff = diff_lines(original, edited) if error is None else None
-        if error is None and step == "go" and not 0 < len(reason) <= MAX_REASON_LENGTH:
+        if error is None and step == "go" and check_reason():
             error = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters."
         elif error is None and step == "go" and needs_force and not order.force:
             error = "This event might run twice or in the wrong order. Select “Amend anyway” to continue."
     if step == "go" and error is None:
         try:
-            job_id = create_once(session, lambda: jobs.start_job(session, admin, order))
+            return start_job_once(session, order)
         except ValidationFailed:
             return render_page("quarantine/no_matches.html", session, status=409)
-        return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
     return render_page(
         "quarantine/amend_event.html",
         session,
@@ -110,7 +117,7 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
         force=order.force,
         checked=step in ("check", "go"),
         diff=diff,
-        names=display_names(session, admin.tenant_id, [event.recipient_id]),
+        names=load_names(session, [event.recipient_id]),
     )
 
 
@@ -155,7 +162,53 @@ def validate_json(text: str, *, max_bytes: int, noun: str = "payload") -> str | 
 @permission_required(Permission.EVENTS_REDRIVE)
 def confirm_bulk(session: Session) -> Response:
     """Show the merge patch form, and a dry run once the patch has been checked."""
-    return _render_patch_form(session)
+    admin, draft, denied_status = current_user.admin, load_triage_form(session), None
+    checked = "checked" in draft
+    text, force = _patch_text(draft), _is_forced(draft)
+    error = _validate_patch(text) if checked else None
+    if checked and error is None:
+        try:
+            check_may_write(session, admin, text.encode())
+        except PermissionDenied as denied:
+            error, denied_status = deny(session, denied).detail, 403
+    checked = checked and error is None
+    patch = text.encode() if checked else None
+    selection = load_selection(session, draft)
+    order = TriageRequest(
+        action=TriageAction.PATCH,
+        chosen=selection.target,
+        reason="",
+        merge_patch=patch,
+        force=force,
+    )
+    try:
+        dry_run = jobs.preview_job(session, admin, replace(order, canary=True))
+    except ValidationFailed:
+        return render_no_matches(session, "amend", status=404)
+    if not dry_run.matched:
+        status = denied_status or (404 if "cause" in selection.fields else 200)
+        return render_no_matches(
+            session, "amend", status=status, everything=ALL_FIELD in selection.fields
+        )
+    return render_page(
+        "quarantine/amend_bulk.html",
+        session,
+        **describe_dry_run(session, selection, dry_run, draft),
+        json_text=text or EMPTY_PATCH,
+        patch_hash=_hash_patch(draft),
+        force=force,
+        amended_count=dry_run.total - len(dry_run.fit.left_out if dry_run.fit else ()),
+        skipped_count=dry_run.matched
+        - (dry_run.assigned or 0)
+        - (dry_run.removed or 0)
+        - dry_run.total,
+        checked=checked,
+        error=FormError(error, "patch", status=denied_status or 422)
+        if error
+        else read_saved_error(draft),
+        fit=dry_run.fit,
+        **(_preview_patch(session, admin, dry_run, patch) if patch is not None else {}),
+    )
 
 
 @blueprint.post("/quarantine/amend")
@@ -174,24 +227,22 @@ def bulk(session: Session) -> Response:
 def _start_patch_job(session: Session) -> Response:
     form, admin = request.form, current_user.admin
     if (job_id := previous_result(session)) is not None:
-        return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
-    reason, pace = form.get("why", "").strip(), form.get("way", "")
+        return redirect_to_job(job_id)
+    reason, pace = read_reason(), form.get("way", "")
     error, field = "", ""
-    if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        error, field = (
-            f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters. Nothing was changed.",
-            "why",
-        )
+    if check_reason():
+        error, field = INVALID_REASON, "why"
     elif pace not in PACE_SECONDS:
-        error, field = "Select a rate. Nothing was changed.", "way"
+        error, field = INVALID_PACE, "way"
     elif form.get("seen") != _hash_patch(form):
         error = PATCH_CHANGED
     if error or _validate_patch(_patch_text(form)) is not None:
         return redirect_with_error(session, "amend", error, field, checked="yes")
     expected = parse_count(form.get("total", ""))
-    order = _build_patch_order(
-        parse_selection(session, admin, form),
-        patch=_patch_text(form).encode(),
+    order = TriageRequest(
+        action=TriageAction.PATCH,
+        chosen=parse_selection(session, admin, form).target,
+        merge_patch=_patch_text(form).encode(),
         reason=reason,
         force=_is_forced(form),
         stagger_seconds=PACE_SECONDS[pace],
@@ -199,73 +250,18 @@ def _start_patch_job(session: Session) -> Response:
         expected=-1 if expected is None else expected,
     )
     try:
-        job_id = create_once(session, lambda: jobs.start_job(session, admin, order))
+        return start_job_once(session, order)
     except SelectionChanged:
         return redirect_with_error(session, "amend", SELECTION_CHANGED, checked="yes")
     except ValidationFailed:
         return render_no_matches(session, "amend", status=404)
     except PermissionDenied:  # The preview page shows and audits the denial.
         return _redirect_to_preview(session)
-    return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
 
 
 def _redirect_to_preview(session: Session) -> Response:
     """Save the input and redirect to the dry run, so that the page can be reloaded."""
-    selection = parse_selection(session, current_user.admin, request.form)
-    draft = save_triage_form(session, checked="yes")
-    return redirect(url_for("console.amend.confirm_bulk") + selection.query(**{DRAFT_FIELD: draft}))
-
-
-def _render_patch_form(session: Session) -> Response:
-    admin, draft, denied_status = current_user.admin, load_triage_form(session), None
-    checked = "checked" in draft
-    text, force = _patch_text(draft), _is_forced(draft)
-    error = _validate_patch(text) if checked else None
-    if checked and error is None:
-        try:
-            check_may_write(session, admin, text.encode())
-        except PermissionDenied as denied:
-            error, denied_status = deny(session, denied).detail, 403
-    checked = checked and error is None
-    patch = text.encode() if checked else None
-    selection = load_selection(session, draft)
-    try:
-        dry_run = jobs.preview_job(
-            session,
-            admin,
-            replace(_build_patch_order(selection, patch=patch, force=force), canary=True),
-        )
-    except ValidationFailed:
-        return render_no_matches(session, "amend", status=404)
-    if not dry_run.matched:
-        status = denied_status or (404 if "cause" in selection.fields else 200)
-        return render_no_matches(
-            session, "amend", status=status, everything=ALL_FIELD in selection.fields
-        )
-    pace = draft.get("way", "first")
-    return render_page(
-        "quarantine/amend_bulk.html",
-        session,
-        selection=selection,
-        dry_run=dry_run,
-        **describe_dry_run(session, admin, selection, dry_run),
-        json_text=text or EMPTY_PATCH,
-        patch_hash=_hash_patch(draft),
-        force=force,
-        amended_count=dry_run.total - len(dry_run.fit.left_out if dry_run.fit else ()),
-        skipped_count=dry_run.matched
-        - (dry_run.assigned or 0)
-        - (dry_run.removed or 0)
-        - dry_run.total,
-        checked=checked,
-        error=FormError(error, "patch", status=denied_status or 422)
-        if error
-        else read_saved_error(draft),
-        fit=dry_run.fit,
-        **(_preview_patch(session, admin, dry_run, patch) if patch is not None else {}),
-        reason=draft.get("why", "")[:MAX_REASON_LENGTH],
-        pace=pace if pace in PACE_SECONDS else "first",
-    )
+    return redirect_to_form(session, "amend", {"checked": "yes"})
 
 
 def _preview_patch(
@@ -287,17 +283,6 @@ def _preview_patch(
         "sample": encode_id(Prefix.EVENT, first),
         "redacted": bool(patched[0].rules),
     }
-
-
-def _build_patch_order(
-    selection: QuarantineFilter, *, patch: bytes | None, **options: Any
-) -> TriageRequest:
-    return TriageRequest(
-        action=TriageAction.PATCH,
-        chosen=selection.target,
-        merge_patch=patch,
-        **{"reason": "", **options},
-    )
 
 
 def _hash_patch(form: Mapping[str, str]) -> str:

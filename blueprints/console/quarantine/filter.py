@@ -15,7 +15,7 @@ from urllib.parse import urlencode
 from flask import url_for
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console.forms import INVALID_DATETIME, InvalidInput, join_errors, parse_datetime
+from blueprints.console.forms import INVALID_CHOICE, InvalidInput, join_errors, parse_times
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
@@ -32,7 +32,6 @@ REASON_LABELS = {
     "release_loop": "Release limit reached",
     "loop": "Loop limit reached",
 }
-INVALID_CHOICE = "This value is not one of the available options"
 MAX_SELECTED_EVENTS = 100
 _CAUSE = re.compile(r"[0-9a-f]{32}")
 _FILTER_LABELS = {
@@ -178,12 +177,7 @@ def parse_filter(
     cause = fields.get("cause")
     if cause is not None and not _CAUSE.fullmatch(cause):
         cause = "none"
-    times = {
-        name: parse_datetime(fields[name], timedelta(days=name == "until"))
-        for name in ("since", "until", COUNTED_AT_FIELD)
-        if name in fields
-    }
-    errors: dict[str, str] = {name: INVALID_DATETIME for name, at in times.items() if at is None}
+    times, errors = parse_times(fields, "since", "until", COUNTED_AT_FIELD)
     if fields.get("hours", "1") not in TIME_RANGES:
         errors["hours"] = INVALID_CHOICE
     if fields.get("reason", "rejected") not in REASON_LABELS:

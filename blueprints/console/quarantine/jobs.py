@@ -5,11 +5,12 @@ from __future__ import annotations
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
+from blueprints.console.forms import create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_names
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs, remaining
 from restante.quarantine.jobs import JobState, find_cancelling_actor, list_jobs
@@ -34,7 +35,7 @@ def index(session: Session) -> Response:
         session,
         jobs=page,
         page_token=token,
-        names=display_names(session, admin.tenant_id, [job.actor_id for job in page]),
+        names=load_names(session, [job.actor_id for job in page]),
     )
 
 
@@ -57,7 +58,7 @@ def progress(session: Session, job_id: str) -> Response:
 def cancel(session: Session, job_id: str) -> Response:
     """Stop a job. Events that it has already processed stay as they are."""
     job = jobs.cancel_job(session, current_user.admin, decode_id(Prefix.JOB, job_id))
-    return redirect(url_for("console.jobs.show", job_id=job.public_id))
+    return redirect(url_for(".show", job_id=job.public_id))
 
 
 @blueprint.post("/jobs/<job_id>/continue")
@@ -73,7 +74,7 @@ def resume(session: Session, job_id: str) -> Response:
         remaining.skip_canary(session, admin, raw_id)
     elif new_id := remaining.continue_job(session, admin, raw_id, canary="test" in request.form):
         job_id = encode_id(Prefix.JOB, new_id)
-    return redirect(url_for("console.jobs.show", job_id=job_id))
+    return redirect(url_for(".show", job_id=job_id))
 
 
 @blueprint.post("/jobs/<job_id>/dismiss")
@@ -81,7 +82,18 @@ def resume(session: Session, job_id: str) -> Response:
 def dismiss(session: Session, job_id: str) -> Response:
     """Remove a stopped job from the overview's alerts."""
     remaining.dismiss_job(session, current_user.admin, decode_id(Prefix.JOB, job_id))
-    return redirect(url_for("console.jobs.show", job_id=job_id))
+    return redirect(url_for(".show", job_id=job_id))
+
+
+def start_job_once(session: Session, order: jobs.TriageRequest) -> Response:
+    """Start a job unless this form was submitted before, and redirect to the job."""
+    job_id = create_once(session, lambda: jobs.start_job(session, current_user.admin, order))
+    return redirect_to_job(job_id)
+
+
+def redirect_to_job(job_id: bytes) -> Response:
+    """Redirect to a job's page."""
+    return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
 
 
 def _render_job(
@@ -102,8 +114,6 @@ def _render_job(
         has_remaining=(job.awaits_canary or job.state is JobState.CANCELLED)
         and remaining.has_remaining(session, job.job_id),
         stopped_by=stopper_id,
-        names=display_names(
-            session, admin.tenant_id, [job.actor_id, stopper_id, job.agent_public_id]
-        ),
+        names=load_names(session, [job.actor_id, stopper_id, job.agent_public_id]),
         may_cancel=current_user.can(jobs.REQUIRED_PERMISSIONS[job.action]),
     )

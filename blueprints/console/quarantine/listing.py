@@ -12,10 +12,9 @@ from blueprints.console.filter_bar import MAX_SUGGESTIONS
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_names, load_slugs
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
-from restante.accounts.projects import load_projects
 from restante.inbox.search_index import TermKind
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import (
@@ -71,9 +70,7 @@ def index(session: Session) -> Response:
         max_causes=MAX_GROUPS,
         running=running,
         last_job=jobs[0] if jobs else None,
-        names=display_names(
-            session, admin.tenant_id, [*actor_ids, *(group.recipient_id for group in groups)]
-        ),
+        names=load_names(session, [*actor_ids, *(group.recipient_id for group in groups)]),
         **_filter_choices(session),
     )
 
@@ -150,6 +147,7 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
         with_payloads=False,
     )
     rows = [_parse_row(text) for text in documents]
+    actor_ids = [progress.job.actor_id for progress in running]
     return render_page(
         "quarantine/events.html",
         session,
@@ -160,14 +158,7 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
         rows=rows,
         page_token=token,
         running=running,
-        names=display_names(
-            session,
-            admin.tenant_id,
-            [
-                *(row["recipient_id"] for row in rows),
-                *(progress.job.actor_id for progress in running),
-            ],
-        ),
+        names=load_names(session, [*(row["recipient_id"] for row in rows), *actor_ids]),
         **_filter_choices(session),
     )
 
@@ -183,7 +174,7 @@ def _filter_choices(session: Session) -> dict[str, Any]:
         kind.value: list_terms(session, admin, kind, limit=MAX_SUGGESTIONS) for kind in TermKind
     }
     return {
-        "projects": sorted(load_projects(session, admin.tenant_id)),
+        "projects": load_slugs(session),
         "suggestions": {**terms, "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS)},
         "reasons": REASON_LABELS,
         "hours": TIME_RANGES,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from flask import Response, request, url_for
@@ -15,9 +16,16 @@ from blueprints.console.drafts import (
     load_triage_form,
     save_triage_form,
 )
-from blueprints.console.forms import FormError, create_once
+from blueprints.console.forms import (
+    MAX_REASON_LENGTH,
+    FormError,
+    check_reason,
+    parse_count,
+    read_reason,
+)
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_names
 from blueprints.console.quarantine.filter import (
     ALL_FIELD,
     COUNTED_AT_FIELD,
@@ -25,11 +33,10 @@ from blueprints.console.quarantine.filter import (
     check_query,
     parse_selection,
 )
+from blueprints.console.quarantine.jobs import start_job_once
 from blueprints.console.quarantine.listing import CAUSE_COUNT_CAP
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names
-from restante.accounts.operators import Administrator
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
@@ -40,18 +47,19 @@ from restante.quarantine.progress import list_job_progress
 from restante.reporting.event_detail import inspect_event
 from restante.reporting.inboxes import read_inbox
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("redrive", __name__, section="quarantine")
 
-MAX_REASON_LENGTH = 2_000
 MAX_INBOXES_SHOWN = 6
 """The number of affected inboxes that a dry run names."""
 SELECTION_CHANGED = (
     "The matching events changed after the dry run, so the job was not started. "
     "Review the new counts and submit again."
 )
+INVALID_REASON = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters. Nothing was changed."
+INVALID_PACE = "Select a rate. Nothing was changed."
 PACE_SECONDS = {"first": 0.05, "spread": 0.05, "slow": 1.0, "now": 0.0}
 """Seconds between events. `first` sends one event as a canary, and the rest once it completes."""
 
@@ -91,8 +99,9 @@ def discard(session: Session) -> Response:
 def _render_dry_run(session: Session, action: TriageAction) -> Response:
     admin, draft = current_user.admin, load_triage_form(session)
     selection = load_selection(session, draft)
+    order = TriageRequest(action=action, chosen=selection.target, reason="", canary=True)
     try:
-        dry_run = jobs.preview_job(session, admin, _build_request(action, selection, canary=True))
+        dry_run = jobs.preview_job(session, admin, order)
     except ValidationFailed:
         return render_no_matches(session, action, status=404)
     if not dry_run.matched:  # A cause without events is treated as unknown.
@@ -104,11 +113,7 @@ def _render_dry_run(session: Session, action: TriageAction) -> Response:
         "quarantine/redrive_or_discard.html",
         session,
         action=action,
-        selection=selection,
-        dry_run=dry_run,
-        **describe_dry_run(session, admin, selection, dry_run),
-        reason=draft.get("why", "")[:MAX_REASON_LENGTH],
-        pace=pace if (pace := draft.get("way")) in PACE_SECONDS else "first",
+        **describe_dry_run(session, selection, dry_run, draft),
         patch=draft.get("patch", ""),
         force="force" in draft,
         error=read_saved_error(draft),
@@ -140,16 +145,26 @@ def load_selection(session: Session, draft: MultiDict[str, str]) -> QuarantineFi
     return selection if selection.counted_at else selection.as_of(database_now(session))
 
 
+def redirect_to_form(
+    session: Session, action: str, extra: Mapping[str, str], *, recount: bool = False
+) -> Response:
+    """Save the input and `extra` as a draft, and redirect to an action's form for the same events.
+
+    With `recount`, the form also selects the events that were quarantined after the dry run.
+    """
+    selection = parse_selection(session, current_user.admin, request.form)
+    overrides = {DRAFT_FIELD: save_triage_form(session, **extra)}
+    if recount:
+        overrides[COUNTED_AT_FIELD] = ""
+    return redirect(url_for(TRIAGE_FORMS[action]) + selection.query(**overrides))
+
+
 def redirect_with_error(
     session: Session, action: str, error: str, field: str = "", **extra: str
 ) -> Response:
     """Save the input and the error as a draft, and redirect to the form for the same events."""
-    selection = parse_selection(session, current_user.admin, request.form)
-    draft = save_triage_form(session, fault=error, field=field, **extra)
-    reset = {COUNTED_AT_FIELD: ""} if error == SELECTION_CHANGED else {}
-    return redirect(
-        url_for(TRIAGE_FORMS[action]) + selection.query(**reset, **{DRAFT_FIELD: draft})
-    )
+    saved = {"fault": error, "field": field, **extra}
+    return redirect_to_form(session, action, saved, recount=error == SELECTION_CHANGED)
 
 
 def read_saved_error(draft: MultiDict[str, str]) -> FormError:
@@ -158,9 +173,10 @@ def read_saved_error(draft: MultiDict[str, str]) -> FormError:
 
 
 def describe_dry_run(
-    session: Session, admin: Administrator, selection: QuarantineFilter, dry_run: TriageJob
+    session: Session, selection: QuarantineFilter, dry_run: TriageJob, draft: MultiDict[str, str]
 ) -> dict[str, Any]:
-    """Return the template variables for a dry run: causes, first event, inboxes and running jobs."""
+    """Return the template variables for a dry run: its events, running jobs and saved input."""
+    admin = current_user.admin
     cap = EVENT_COUNT_CAP if "cause" in selection.fields else CAUSE_COUNT_CAP
     causes = [] if selection.events else list_groups(session, admin, selection.filter, cap=cap)
     if "cause" in selection.fields:
@@ -176,14 +192,15 @@ def describe_dry_run(
     ids = [agent_id for agent_id, _ in dry_run.inboxes[:MAX_INBOXES_SHOWN]]
     if first is not None:
         ids.append(first.recipient_id)
-    names = display_names(
-        session, admin.tenant_id, [*ids, *(progress.job.actor_id for progress in running)]
-    )
     return {
+        "selection": selection,
+        "dry_run": dry_run,
+        "reason": draft.get("why", "")[:MAX_REASON_LENGTH],
+        "pace": draft["way"] if draft.get("way") in PACE_SECONDS else "first",
         "cause": causes[0] if causes and "cause" in selection.fields else None,
         "causes": causes,
         "first_event": first,
-        "names": names,
+        "names": load_names(session, [*ids, *(progress.job.actor_id for progress in running)]),
         "running": running,
         "max_inboxes": MAX_INBOXES_SHOWN,
         "inboxes": {agent_id: read_inbox(session, admin, agent_id) for agent_id in set(ids)},
@@ -198,22 +215,15 @@ def switch_action(session: Session, **extra: str) -> Response | None:
     action = request.form.get("to")
     if action not in TRIAGE_FORMS:
         return None
-    selection = parse_selection(session, current_user.admin, request.form)
-    draft = save_triage_form(session, **extra)
-    return redirect(
-        url_for(TRIAGE_FORMS[action])
-        + selection.query(**{COUNTED_AT_FIELD: "", DRAFT_FIELD: draft})
-    )
+    return redirect_to_form(session, action, extra, recount=True)
 
 
 def _start_job(session: Session, action: TriageAction) -> Response:
     admin, form = current_user.admin, request.form
     if (response := switch_action(session)) is not None:
         return response
-    reason = form.get("why", "").strip()
-    if not reason or len(reason) > MAX_REASON_LENGTH:
-        error = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters. Nothing was changed."
-        return redirect_with_error(session, action, error, "why")
+    if check_reason():
+        return redirect_with_error(session, action, INVALID_REASON, "why")
     force = action is TriageAction.REDRIVE and form.get("force") == "yes"
     expected = parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
@@ -227,33 +237,19 @@ def _start_job(session: Session, action: TriageAction) -> Response:
         return redirect_with_error(session, action, error, "typed")
     pace = form.get("way", "first") if action is TriageAction.REDRIVE else "now"
     if pace not in PACE_SECONDS:
-        error = "Select a rate. Nothing was changed."
-        return redirect_with_error(session, action, error, "way")
-    order = _build_request(
-        action,
-        parse_selection(session, admin, form),
-        reason=reason,
+        return redirect_with_error(session, action, INVALID_PACE, "way")
+    order = TriageRequest(
+        action=action,
+        chosen=parse_selection(session, admin, form).target,
+        reason=read_reason(),
         force=force,
         stagger_seconds=PACE_SECONDS[pace],
         canary=pace == "first",
         expected=-1 if expected is None else expected,
     )
     try:
-        job_id = create_once(session, lambda: jobs.start_job(session, admin, order))
+        return start_job_once(session, order)
     except SelectionChanged:
         return redirect_with_error(session, action, SELECTION_CHANGED)
     except ValidationFailed:
         return render_no_matches(session, action, status=404)
-    return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
-
-
-def _build_request(
-    action: TriageAction, selection: QuarantineFilter, **options: Any
-) -> TriageRequest:
-    return TriageRequest(action=action, chosen=selection.target, **{"reason": "", **options})
-
-
-def parse_count(text: str) -> int | None:
-    """Parse a count that may have thousands separators. Return None if it is invalid."""
-    plain = text.replace(",", "").replace("\N{NO-BREAK SPACE}", "").strip()
-    return int(plain) if plain.isascii() and plain.isdigit() and len(plain) < 10 else None

@@ -81,7 +81,7 @@ def answer(session: Session, event_id: str) -> Response | RestanteError:
         return deny(session, error)
     except QuestionClosed:
         return _render_question(session, _load_question(session, event_id), FormError(status=409))
-    return redirect(url_for("console.questions.next_question", answered=event_id))
+    return redirect(url_for(".next_question", answered=event_id))
 
 
 @blueprint.get("/questions/next")
@@ -93,8 +93,8 @@ def next_question(session: Session) -> Response:
     sent = _load_sent_answer(session)
     query: dict[str, Any] = {"answered": sent and sent.public_id}
     if not queue:
-        return redirect(url_for("console.questions.index", **query))
-    return redirect(url_for("console.questions.show", event_id=queue[0].public_id, **query))
+        return redirect(url_for(".index", **query))
+    return redirect(url_for(".show", event_id=queue[0].public_id, **query))
 
 
 def _parse_reply() -> Reply:

@@ -17,6 +17,7 @@ from blueprints.console.forms import (
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, parse_list, render_settings
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_slugs
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.agents import MAX_DESCRIPTION_LENGTH
@@ -108,7 +109,7 @@ def _render_form(
         "questions/inbox_new.html",
         session,
         typed=values,
-        projects=sorted(load_projects(session, current_user.admin.tenant_id)),
+        projects=load_slugs(session),
         max_name_length=MAX_NAME_LENGTH,
         max_description_length=MAX_DESCRIPTION_LENGTH,
         error=FormError(errors=errors, status=status),

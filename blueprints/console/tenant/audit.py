@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass
-from datetime import timedelta
 from typing import Any
-from urllib.parse import urlencode
 
 import orjson
 from flask import Response, request
@@ -14,15 +12,14 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
-from blueprints.console.forms import INVALID_DATETIME, InvalidInput, join_errors, parse_datetime
+from blueprints.console.filter_bar import with_query
+from blueprints.console.forms import InvalidInput, join_errors, parse_times
 from blueprints.console.guard import is_background_request, permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.responses import (
-    add_security_headers,
-    no_content,
-)
+from blueprints.console.lookups import load_names
+from blueprints.console.responses import attachment, no_content
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names, find_id_by_name
+from restante.accounts.names import find_id_by_name
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
@@ -90,7 +87,7 @@ def index(session: Session) -> Response:
             session, admin.tenant_id, limit=PAGE_SIZE, token=token, **audit_filter.filters
         )
     ids = [id_ for entry in page.items for id_ in (entry.actor_id, entry.target)]
-    names = display_names(session, admin.tenant_id, ids)
+    names = load_names(session, ids)
     return render_page(
         "tenant/audit.html",
         session,
@@ -101,8 +98,6 @@ def index(session: Session) -> Response:
         actions=list(Action),
         names=names,
         actor_names=sorted({name for id_, name in names.items() if id_.startswith(_NAMED_IDS)}),
-        describe_entry=describe_entry,
-        actor_labels=ACTOR_LABELS,
     )
 
 
@@ -119,11 +114,7 @@ def show(session: Session, entry_id: str) -> Response:
         details=details,
         entry=details.entry,
         entry_json=_serialize_entry(details.entry),
-        names=display_names(
-            session, admin.tenant_id, [details.entry.actor_id, details.entry.target]
-        ),
-        describe_entry=describe_entry,
-        actor_labels=ACTOR_LABELS,
+        names=load_names(session, [details.entry.actor_id, details.entry.target]),
     )
 
 
@@ -174,8 +165,7 @@ class AuditFilter:
 
     def query(self, **overrides: str) -> str:
         """Return the filter as a query string. An empty override removes its field."""
-        fields = {name: text for name, text in {**self.fields, **overrides}.items() if text}
-        return f"?{urlencode(fields)}" if fields else ""
+        return with_query("", self.fields, overrides)
 
 
 def parse_audit_filter(
@@ -198,14 +188,8 @@ def parse_audit_filter(
         if name in fields:
             text = fields[name]
             filters[name] = find_id_by_name(session, admin.tenant_id, text) or text
-    for name, date_offset in (("since", timedelta(0)), ("until", timedelta(days=1))):
-        if name in fields:
-            at = parse_datetime(fields[name], date_offset)
-            if at is None:
-                errors[name] = INVALID_DATETIME
-            else:
-                filters[name] = at
-    return AuditFilter(fields, filters, errors)
+    times, time_errors = parse_times(fields, "since", "until")
+    return AuditFilter(fields, filters | times, errors | time_errors)
 
 
 def describe_entry(entry: StoredEntry, names: Mapping[str, str]) -> str | None:
@@ -242,9 +226,7 @@ def export(session: Session) -> Response:
     record(session, AuditEntry(admin.tenant_id, admin.audit, Action.AUDIT_EXPORT, reason=reason))
     serialize, media_type = _FORMATS[format_]
     entries = _stream_entries(first_page, admin.tenant_id, audit_filter.filters)
-    response = Response(serialize(entries), content_type=media_type)
-    response.headers["Content-Disposition"] = f'attachment; filename="audit.{format_}"'
-    return add_security_headers(response)
+    return attachment(serialize(entries), media_type, f"audit.{format_}")
 
 
 def _stream_entries(

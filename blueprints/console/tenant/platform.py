@@ -12,7 +12,6 @@ from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
-from blueprints.console.tenant.audit import ACTOR_LABELS, describe_entry
 from blueprints.console.user import current_user
 from restante import __version__
 from restante.accounts.names import display_names
@@ -72,7 +71,7 @@ def create_tenant(session: Session) -> Response:
         add_tenant(session, current_user.operator, name, require_signatures=signed, audit=origin)
     except ValidationFailed as error:
         return _render_tenants(session, FormError(error.members["errors"][0]["detail"]), name=name)
-    return redirect(url_for("console.platform.tenants"))
+    return redirect(url_for(".tenants"))
 
 
 @blueprint.post("/platform/tenants/<tenant_id>/suspend")
@@ -98,8 +97,6 @@ def audit(session: Session) -> Response:
         "tenant/platform_audit.html",
         session,
         page=page,
-        describe_entry=describe_entry,
-        actor_labels=ACTOR_LABELS,
         names=display_names(
             session,
             None,
@@ -112,7 +109,7 @@ def audit(session: Session) -> Response:
 def _change_suspension(session: Session, tenant_id: str, *, suspended: bool) -> Response:
     operator, audit = current_user.operator, current_user.origin
     change_suspension(session, operator, tenant_id, suspended=suspended, audit=audit)
-    return redirect(url_for("console.platform.tenants", page=request.form.get("page") or None))
+    return redirect(url_for(".tenants", page=request.form.get("page") or None))
 
 
 def _describe_keys(keys: Sequence[ServerKey], now: datetime) -> list[tuple[ServerKey, str]]:

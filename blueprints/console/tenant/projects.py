@@ -18,9 +18,10 @@ from blueprints.console.forms import (
 )
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_names
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names, find_agent_id_by_name
+from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import (
     OPERATORS,
@@ -62,7 +63,7 @@ def create(session: Session) -> Response:
         )
     except ValidationFailed as error:
         return _render_list(session, FormError(errors=field_errors(error)), slug=slug[:64])
-    return redirect(url_for("console.projects.show", slug=project.slug))
+    return redirect(url_for(".show", slug=project.slug))
 
 
 @blueprint.get("/projects/<slug>")
@@ -94,7 +95,7 @@ def update(session: Session, slug: str) -> Response:
         message = "Enter the name of an agent that has a scope in this project"
         errors = {"unread_escalate_to": message}
         return _render_project(session, project, status=422, errors=errors, submitted=form)
-    return redirect(url_for("console.projects.show", slug=project.slug, set="yes"))
+    return redirect(url_for(".show", slug=project.slug, set="yes"))
 
 
 def read_payload_retention() -> int:
@@ -177,9 +178,7 @@ def _render_list(session: Session, error: FormError | None = None, *, slug: str 
         error=error,
         projects=page.items,
         page_token=page.next_token,
-        names=display_names(
-            session, admin.tenant_id, [project.unread_escalate_to for project in page.items]
-        ),
+        names=load_names(session, [project.unread_escalate_to for project in page.items]),
         slug=slug,
     )
 
@@ -215,7 +214,7 @@ def _form_values(
     session: Session, admin: Administrator, project: ProjectSettings
 ) -> dict[str, str]:
     """Return the current settings as the form displays them."""
-    names = display_names(session, admin.tenant_id, [project.unread_escalate_to])
+    names = load_names(session, [project.unread_escalate_to])
     number, unit = _split_duration(project.unread_after_seconds)
     return {
         "on_quarantine": project.on_quarantine.value,

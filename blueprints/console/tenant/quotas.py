@@ -112,7 +112,7 @@ def update(session: Session, tenant_id: str) -> Response:
         )
     limits = {Quota(name): limit for name, limit in changes.changed.items()}
     change_tenant_quotas(session, operator, tenant_id, limits, current_user.origin)
-    return redirect(url_for("console.quotas.edit", tenant_id=tenant_id, set="yes"))
+    return redirect(url_for(".edit", tenant_id=tenant_id, set="yes"))
 
 
 def _render_form(

@@ -62,7 +62,7 @@ def update(session: Session) -> Response:
             fields=_submitted_values(form),
             hashes=submitted_fingerprints(form),
         )
-    return redirect(url_for("console.settings.index", set="yes"))
+    return redirect(url_for(".index", set="yes"))
 
 
 def _render_conflict(
