@@ -5,7 +5,7 @@ from __future__ import annotations
 from flask import request, url_for
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console.forms import FINGERPRINT_PREFIX
+from blueprints.console.edit_form import FINGERPRINT_PREFIX, EditForm
 from blueprints.console.quarantine.filter import SELECTION_FIELDS
 from blueprints.console.responses import referring_page
 from blueprints.console.user import current_user
@@ -21,15 +21,11 @@ TRIAGE_FORMS = {
     "discard": "console.redrive.confirm_discard",
 }
 """The endpoint of each triage action's form. The forms share their input."""
-_SOURCE_SETTINGS = ("name", "project", "recipients", "types", "ordering_key_pointer")
 _SAVABLE_FIELDS = frozenset(
     {
         *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
         *("change", "agent", "grant", "shown", "alone", "agents", "from", "project", "template"),
-        *("description", "answered_by", f"{FINGERPRINT_PREFIX}answered_by"),
-        *("new_project", "keep_payloads", "capabilities", "next", "requested", "client"),
-        *("had", "scheme", *_SOURCE_SETTINGS),
-        *(f"{FINGERPRINT_PREFIX}{name}" for name in _SOURCE_SETTINGS),
+        *("new_project", "keep_payloads", "capabilities", "next", "requested", "client", "had"),
         *(f"{column}-{row}" for column in ("pattern", "verb") for row in range(100)),
     }
 )
@@ -39,12 +35,18 @@ _TRIAGE_DRAFT = "/quarantine"
 _TRIAGE_FIELDS = frozenset({"patch", "why", "way", "force"})
 
 
-def save_form(session: Session, owner: SignedIn | Operator) -> str | None:
-    """Save the submitted form, and return the draft's id. Return None if it may hold a secret."""
+def save_form(
+    session: Session, owner: SignedIn | Operator, form: type[EditForm] | None
+) -> str | None:
+    """Save the submitted form, and return the draft's id. Return None if it may hold a secret.
+
+    The fields of `form` and their fingerprints are known to hold no secret.
+    """
+    savable = _SAVABLE_FIELDS.union(form.list_names() if form else ())
     fields = [
         (name, value) for name, values in request.form.lists() if name != "csrf" for value in values
     ]
-    if any(name not in _SAVABLE_FIELDS for name, _ in fields):
+    if any(name.removeprefix(FINGERPRINT_PREFIX) not in savable for name, _ in fields):
         return None
     return save_draft(session, owner, Draft(request.path, referring_page(), tuple(fields)))
 

@@ -1,4 +1,4 @@
-"""Form helpers: field errors, double submissions, concurrent edits and dates."""
+"""Form helpers: field errors, double submissions, reasons, filters and dates."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, TypeVar
+from typing import TypeVar
 
-import orjson
 from flask import request
 
 from blueprints.console.filters import full_stop
@@ -20,7 +19,6 @@ from restante.storage.transaction import Session
 
 FORM_KEY_FIELD = "form_key"
 _MAX_FORM_KEY_LENGTH = 64
-FINGERPRINT_PREFIX = "was-"
 MAX_REASON_LENGTH = 2_000
 INVALID_CHOICE = "This value is not one of the available options"
 INVALID_DATETIME = "Enter a date (2031-05-01) or a date and time in UTC (2031-05-01T09:30)"
@@ -136,62 +134,6 @@ def _hash_form() -> str:
 
 def _form_key() -> str:
     return request.form.get(FORM_KEY_FIELD, "")[:_MAX_FORM_KEY_LENGTH]
-
-
-@dataclass(frozen=True, slots=True)
-class FormChanges:
-    """The settings that a form changes.
-
-    Attributes:
-        changed: The new value of each setting that the operator edited.
-        conflicts: The edited settings that someone else has changed since the form was shown.
-
-    """
-
-    changed: Mapping[str, Any]
-    conflicts: frozenset[str]
-
-
-def fingerprints(values: Mapping[str, Any]) -> dict[str, str]:
-    """Return hidden fields, such as `was-max_pending`, with a hash of each displayed value.
-
-    They show later which settings the operator edited. The values must be JSON-serializable.
-    """
-    return {f"{FINGERPRINT_PREFIX}{name}": _fingerprint(value) for name, value in values.items()}
-
-
-def submitted_fingerprints(form: Mapping[str, str]) -> dict[str, str]:
-    """Return the fingerprints that came with a form, to show the same form again."""
-    return {name: text for name, text in form.items() if name.startswith(FINGERPRINT_PREFIX)}
-
-
-def find_form_changes(
-    form: Mapping[str, str], submitted: Mapping[str, Any], current: Mapping[str, Any]
-) -> FormChanges:
-    """Compare submitted and current values. A missing fingerprint counts as a conflict."""
-    changed = {
-        name: value
-        for name, value in submitted.items()
-        if value != current[name] and _fingerprint(value) != form.get(FINGERPRINT_PREFIX + name)
-    }
-    conflicts = {
-        name
-        for name in changed
-        if _fingerprint(current[name]) != form.get(FINGERPRINT_PREFIX + name)
-    }
-    return FormChanges(changed, frozenset(conflicts))
-
-
-def conflict_errors(conflicts: Iterable[str], current: Mapping[str, str]) -> dict[str, str]:
-    """Return an error for each conflicting setting, with its current value as text."""
-    return {
-        name: f"Someone else changed this setting while you were editing. It is now: {current[name]}"
-        for name in conflicts
-    }
-
-
-def _fingerprint(value: Any) -> str:
-    return hashlib.sha256(orjson.dumps(value)).hexdigest()[:16]
 
 
 def read_reason() -> str:

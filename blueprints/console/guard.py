@@ -20,6 +20,7 @@ from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, read_form
 from blueprints.console.cookies import SESSION_COOKIE, csrf_token, read_cookie
 from blueprints.console.drafts import save_form, save_interrupted_triage
+from blueprints.console.edit_form import EditForm
 from blueprints.console.responses import (
     Page,
     htmx_redirect,
@@ -71,11 +72,13 @@ class SudoForm:
     Attributes:
         label: The text of the button that finally submits the form.
         resume: The endpoint that receives the saved form, if it is not the original one.
+        form: The class that declares its fields, if it has one.
 
     """
 
     label: str
     resume: str | None = None
+    form: type[EditForm] | None = None
 
 
 def permission_required(
@@ -84,6 +87,7 @@ def permission_required(
     sudo_label: str | None = None,
     draft_label: str | None = None,
     sudo_resume: str | None = None,
+    draft_form: type[EditForm] | None = None,
     changes: Sequence[Topic] = Affects.TENANT,
     polled: bool = False,
     own_transactions: bool = False,
@@ -103,6 +107,7 @@ def permission_required(
         draft_label: Like `sudo_label`, but do not require sudo mode. The form is saved if the
             session has expired, or if the view returns `require_sudo()`.
         sudo_resume: The endpoint that receives the saved form instead of this view.
+        draft_form: The form whose fields may be saved. None of them may hold a secret.
         changes: The live-update topics that a POST changes.
         polled: The page sends this request by itself, so it does not extend the session.
         own_transactions: The view makes an outbound request or a long computation, which no
@@ -139,7 +144,7 @@ def permission_required(
             return result
 
         if label := sudo_label or draft_label:
-            setattr(guarded, _SUDO_FORM, SudoForm(label, sudo_resume))
+            setattr(guarded, _SUDO_FORM, SudoForm(label, sudo_resume, draft_form))
         return requires(signed_in(permission))(guarded)
 
     return decorate
@@ -272,15 +277,15 @@ def _notify_watchers(session: Session, topics: Sequence[Topic]) -> None:
         after_commit(session, lambda: feed.record(tenant_id, topics))
 
 
-def _is_sudo_form() -> bool:
-    return request.method == "POST" and find_sudo_form(request.path) is not None
+def _find_submitted_sudo_form() -> SudoForm | None:
+    return find_sudo_form(request.path) if request.method == "POST" else None
 
 
 def require_sudo(session: Session) -> SudoRequired:
     """Save the form if possible, and return the error that leads to re-authentication."""
-    return (
-        SudoRequired(draft=save_form(session, current_user)) if _is_sudo_form() else SudoRequired()
-    )
+    if submitted := _find_submitted_sudo_form():
+        return SudoRequired(draft=save_form(session, current_user, submitted.form))
+    return SudoRequired()
 
 
 def _handle_invalid_session() -> Response:
@@ -293,8 +298,8 @@ def _handle_invalid_session() -> Response:
 
 def _save_interrupted_form(session: Session, operator: Operator) -> str | None:
     """Save the form, and return the URL that resumes it. Return None if nothing was saved."""
-    if _is_sudo_form() and not htmx:
-        draft_id = save_form(session, operator)
+    if (submitted := _find_submitted_sudo_form()) and not htmx:
+        draft_id = save_form(session, operator, submitted.form)
         return None if draft_id is None else url_for("console.sudo.show_draft", draft_id=draft_id)
     if request.method == "POST" or safe_next_url(request.full_path) is None:
         return save_interrupted_triage(session, operator)

@@ -13,9 +13,10 @@ from urllib.parse import parse_qsl, urlsplit
 from flask import Response, abort, request, url_for
 
 from blueprints.console.access.scope_labels import BUILTIN_TEMPLATES, BUILTIN_TEMPLATES_BY_NAME
+from blueprints.console.edit_form import split_words
 from blueprints.console.forms import FormError, field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
-from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, parse_list
+from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.login.device import render_review
 from blueprints.console.lookups import load_slugs
@@ -118,7 +119,7 @@ def _create_agent(
             admin,
             name=form.get("name", "").strip(),
             grants=grants,
-            capabilities=parse_list(form.get("capabilities", "")),
+            capabilities=split_words(form.get("capabilities", "")),
             with_secret=with_secret,
         )
     except ValidationFailed as error:

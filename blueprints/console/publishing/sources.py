@@ -6,27 +6,22 @@ is a step of its own (`source_secrets`), because each provider issues it at a di
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from flask import Response, request, url_for
+from wtforms import ValidationError
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import (
-    FormError,
-    conflict_errors,
-    field_errors,
-    find_form_changes,
-    fingerprints,
-    submitted_fingerprints,
-)
+from blueprints.console.edit_form import EditField, EditForm, LinesField, TextField
+from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.lookups import load_slugs
+from blueprints.console.lookups import load_names, load_slugs
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import display_names, find_agent_id_by_name
-from restante.errors import RecipientRefused, ValidationFailed
+from restante.accounts.names import find_agent_id_by_name
+from restante.errors import RecipientRefused, RestanteError
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
 from restante.reporting.sources import REFUSAL_WINDOW
@@ -43,13 +38,60 @@ from restante.sources.manage import (
 )
 from restante.sources.schemes import Scheme
 from restante.storage.transaction import Session
-from restante_server.extensions import app_state
+from restante_server.extensions import app_state, db
 
 blueprint = SectionBlueprint("sources", __name__, section="sources")
 
 PAGE_SIZE = 50
 MAX_FORM_BYTES = 64 * 1024
 """Leaves room for long lists of recipients and types, as the API does."""
+
+
+class ListField(LinesField):
+    """A list that keeps its order, separated by commas or line breaks."""
+
+    def parse(self, text: str) -> Any:
+        items = [item for line in text.replace(",", "\n").splitlines() if (item := line.strip())]
+        return None if self.optional and not items else items
+
+
+class RecipientsField(ListField):
+    """A list of agents. A line that is an agent's name is not split at its commas."""
+
+    def parse(self, text: str) -> list[str]:
+        lines = [line.strip() for line in text.splitlines()]
+        unclear = [line for line in lines if "," in line and line.isprintable()][:MAX_RECIPIENTS]
+        tenant_id, split = current_user.admin.tenant_id, super().parse
+        names = {line for line in unclear if find_agent_id_by_name(db.session(), tenant_id, line)}
+        return [item for line in lines for item in ([line] if line in names else split(line))]
+
+
+class SourceForm(EditForm):
+    """A source's settings. The form is saved in drafts, so it must not have a field for a secret."""
+
+    name = TextField()
+    project = TextField()
+    recipients = RecipientsField()
+    types = ListField("Event types", optional=True)
+    ordering_key_pointer = EditField("Ordering key", optional=True)  # Spaces are significant.
+
+    error_format = "The {label} {problem}"
+
+    def describe_error(self, error: RestanteError) -> FormError:
+        if isinstance(error, RecipientRefused):
+            return FormError(errors={"recipients": describe_refused_recipients(error)})
+        return super().describe_error(error)
+
+
+class NewSourceForm(SourceForm):
+    """The settings of a new source, and its provider, which cannot be changed later."""
+
+    scheme = TextField()
+
+    def validate_scheme(self, field: TextField) -> None:
+        if field.data not in list(Scheme):
+            raise ValidationError("Choose a provider")
+        field.data = Scheme(field.data)
 
 
 @blueprint.get("/sources")
@@ -72,32 +114,23 @@ def index(session: Session) -> Response:
 @permission_required(Permission.SOURCES_WRITE)
 def new(session: Session) -> Response:
     """Show the form for a new source."""
-    return _render_form(session, None, {})
+    return _render_form(session, NewSourceForm())
 
 
 @blueprint.post("/sources/new")
 @permission_required(
     Permission.SOURCES_WRITE,
     sudo_label="Create source",
+    draft_form=NewSourceForm,
     changes=Affects.SOURCES,
     max_bytes=MAX_FORM_BYTES,
 )
 def create(session: Session) -> Response:
     """Create a source without a secret, and redirect to its set-up steps."""
-    settings = _parse_form(session)
-    try:
-        if (scheme := request.form.get("scheme", type=Scheme)) is None:
-            return _render_form(session, None, settings, errors={"scheme": "Choose a provider"})
-        source = create_source(
-            session,
-            current_user.admin,
-            app_state().source_secrets,
-            scheme=scheme,
-            secret=None,
-            **settings,
-        )
-    except (ValidationFailed, RecipientRefused) as error:
-        return _render_form(session, None, settings, errors=_describe_errors(error))
+    form, secrets = NewSourceForm(), app_state().source_secrets
+    source = form.create(partial(create_source, session, current_user.admin, secrets, secret=None))
+    if source is None:
+        return _render_form(session, form)
     return redirect(url_for(".show", source_id=source.public_id))
 
 
@@ -112,7 +145,7 @@ def show(session: Session, source_id: str) -> Response:
         session,
         source=source,
         url=source.build_url(app_state().settings.public_url),
-        names=display_names(session, source.tenant_id, source.recipients),
+        names=load_names(session, source.recipients),
         skipped_recipients=[
             public_id
             for public_id, raw_id in agents.resolve(source.recipients).items()
@@ -129,41 +162,25 @@ def show(session: Session, source_id: str) -> Response:
 def edit(session: Session, source_id: str) -> Response:
     """Show the form for a source's settings."""
     source = get_source(session, current_user.admin, source_id)
-    current = _load_settings(session, source)
-    return _render_form(session, source, current, hashes=fingerprints(current))
+    return _render_form(session, _load_form(session, source), source)
 
 
 @blueprint.post("/sources/<source_id>/edit")
 @permission_required(
     Permission.SOURCES_WRITE,
     sudo_label="Save source",
+    draft_form=SourceForm,
     changes=Affects.SOURCES,
     max_bytes=MAX_FORM_BYTES,
 )
 def update(session: Session, source_id: str) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
-    admin, submitted = current_user.admin, _parse_form(session)
+    admin, secrets = current_user.admin, app_state().source_secrets
     source = get_source(session, admin, source_id, locked=True)
-    current = _load_settings(session, source)
-    changes = find_form_changes(request.form, submitted, current)
-    if changes.conflicts:
-        texts = {name: _format_setting(value, ", ") or "empty" for name, value in current.items()}
-        return _render_form(
-            session,
-            source,
-            {**current, **changes.changed},
-            errors=conflict_errors(changes.conflicts, texts),
-            hashes=fingerprints(current),
-            error_status=409,
-        )
-    try:
-        update_source(session, admin, app_state().source_secrets, source_id, **changes.changed)
-    except (ValidationFailed, RecipientRefused) as error:
-        hashes = submitted_fingerprints(request.form)
-        return _render_form(
-            session, source, submitted, errors=_describe_errors(error), hashes=hashes
-        )
-    return redirect(url_for(".show", source_id=source_id))
+    form = _load_form(session, source)
+    if form.save(lambda changes: update_source(session, admin, secrets, source_id, **changes)):
+        return redirect(url_for(".show", source_id=source_id))
+    return _render_form(session, form, source)
 
 
 @blueprint.get("/sources/<source_id>/delete")
@@ -182,76 +199,21 @@ def delete(session: Session, source_id: str) -> Response:
     return redirect(url_for(".index"))
 
 
-def _parse_form(session: Session) -> dict[str, Any]:
-    """Return the submitted settings, in the form that the engine and `_load_settings` use."""
-    form = request.form
-    return {
-        "name": form.get("name", "").strip(),
-        "project": form.get("project", ""),
-        "recipients": _parse_recipients(session, form.get("recipients", "")),
-        "types": _split_list(form.get("types", "")) or None,
-        "ordering_key_pointer": form.get("ordering_key_pointer") or None,
-    }
+def _load_form(session: Session, source: Source) -> SourceForm:
+    """Return the form for a source, with its recipients by name."""
+    names = load_names(session, source.recipients)
+    return SourceForm(source, recipients=[names.get(id_, id_) for id_ in source.recipients])
 
 
-def _parse_recipients(session: Session, text: str) -> list[str]:
-    """Split the text like `_split_list`, but keep a line that is an agent's name with a comma."""
-    lines = [line.strip() for line in text.splitlines()]
-    unclear = [line for line in lines if "," in line and line.isprintable()][:MAX_RECIPIENTS]
-    tenant_id = current_user.admin.tenant_id
-    names = {line for line in unclear if find_agent_id_by_name(session, tenant_id, line)}
-    return [item for line in lines for item in ([line] if line in names else _split_list(line))]
-
-
-def _split_list(text: str) -> list[str]:
-    """Split the text at line breaks and commas."""
-    return [stripped for item in text.replace(",", "\n").splitlines() if (stripped := item.strip())]
-
-
-def _load_settings(session: Session, source: Source) -> dict[str, Any]:
-    """Return a source's editable settings, with its recipients by name."""
-    names = display_names(session, source.tenant_id, source.recipients)
-    return {
-        "name": source.name,
-        "project": source.project,
-        "recipients": [names.get(agent_id, agent_id) for agent_id in source.recipients],
-        "types": source.types and list(source.types),
-        "ordering_key_pointer": source.ordering_key_pointer,
-    }
-
-
-def _format_setting(value: str | list[str] | None, separator: str) -> str:
-    return separator.join(value) if isinstance(value, list) else value or ""
-
-
-def _describe_errors(error: ValidationFailed | RecipientRefused) -> dict[str, str]:
-    if isinstance(error, RecipientRefused):
-        return {"recipients": describe_refused_recipients(error)}
-    subjects = {"ordering_key_pointer": "The ordering key", "types": "The event types"}
-    return {
-        name: f"{subjects.get(name, f'The {name}')} {message}"
-        for name, message in field_errors(error).items()
-    }
-
-
-def _render_form(
-    session: Session,
-    source: Source | None,
-    settings: Mapping[str, Any],
-    *,
-    errors: Mapping[str, str] | None = None,
-    hashes: Mapping[str, str] | None = None,
-    error_status: int = 422,
-) -> Response:
+def _render_form(session: Session, form: SourceForm, source: Source | None = None) -> Response:
     """Render the form that edits `source`, or that creates a source if it is None."""
     return render_page(
         "publishing/source_form.html",
         session,
         source=source,
-        fields={name: _format_setting(value, "\n") for name, value in settings.items()},
+        form=form,
+        error=form.error,
         schemes=list(Scheme),
         selected_scheme=request.values.get("scheme", type=Scheme) or Scheme.GITHUB,
         projects=load_slugs(session),
-        error=FormError(errors=errors, status=error_status) if errors else None,
-        fingerprints=hashes or {},
     )

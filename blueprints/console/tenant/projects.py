@@ -2,27 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any
+from functools import partial
 
 from flask import Response, request, url_for
-from werkzeug.datastructures import MultiDict
 
-from blueprints.console.forms import (
-    FormChanges,
-    FormError,
-    conflict_errors,
-    field_errors,
-    find_form_changes,
-    fingerprints,
-    submitted_fingerprints,
-)
+from blueprints.console.edit_form import EditField, EditForm, WholeNumberField
+from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import find_agent_id_by_name
-from restante.accounts.operators import Administrator
 from restante.accounts.projects import (
     OPERATORS,
     OnQuarantine,
@@ -32,17 +23,80 @@ from restante.accounts.projects import (
     list_projects,
     read_project,
 )
-from restante.errors import RecipientRefused, ValidationFailed
+from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
+from restante_server.extensions import db
 
 blueprint = SectionBlueprint("projects", __name__, section="projects")
 
 PAGE_SIZE = 50
-UNIT_SECONDS = {"min": 60, "h": 3_600, "d": 86_400}
+UNIT_SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
 """The length of each unit in which a duration can be entered."""
 POLICY_LABELS = {OnQuarantine.SKIP: "Continue", OnQuarantine.HOLD: "Hold"}
+UNKNOWN_AGENT = "Enter the name of an agent that has a scope in this project"
+
+
+class PolicyField(EditField):
+    """What happens to an ordering key when one of its events is quarantined."""
+
+    def parse(self, text: str) -> OnQuarantine:
+        if text not in POLICY_LABELS:
+            raise ValueError("Select Continue or Hold")
+        return OnQuarantine(text)
+
+    def describe(self, value: OnQuarantine) -> str:
+        return POLICY_LABELS[value]
+
+
+class DurationField(WholeNumberField):
+    """A number of seconds, entered in the unit that the control `unit` selects."""
+
+    max_digits = 9
+
+    def parse(self, text: str) -> int:
+        self.unit = request.form.get("unit", "")
+        return super().parse(text) * UNIT_SECONDS.get(self.unit, 1)
+
+    def describe(self, value: int | None) -> str:
+        return " ".join(_split_duration(value)) if value else "never"
+
+    def process_data(self, value: int | None) -> None:
+        self.data = value
+        self.text, self.unit = _split_duration(value) if value else ("", "h")
+
+
+class EscalationField(EditField):
+    """The id of an agent, entered by name. No name means the operators."""
+
+    def parse(self, text: str) -> str:
+        if not (name := text.strip()[:190]):
+            return OPERATORS
+        agent_id = find_agent_id_by_name(db.session(), current_user.admin.tenant_id, name)
+        if agent_id is None:
+            raise ValueError(UNKNOWN_AGENT)
+        return encode_id(Prefix.AGENT, agent_id)
+
+    def format(self, value: str) -> str:
+        return load_names(db.session(), [value]).get(value, "")
+
+
+class ProjectForm(EditForm):
+    """A project's settings."""
+
+    on_quarantine = PolicyField()
+    unread_after_seconds = DurationField(optional=True)
+    unread_escalate_to = EscalationField()
+    max_hops = WholeNumberField()
+    keep_payload_seconds = WholeNumberField()
+
+    empty_label = "operators"  # Only `unread_escalate_to` can be empty.
+
+    def describe_error(self, error: RestanteError) -> FormError:
+        if isinstance(error, RecipientRefused):
+            return FormError(errors={"unread_escalate_to": UNKNOWN_AGENT})
+        return super().describe_error(error)
 
 
 @blueprint.get("/projects")
@@ -62,7 +116,7 @@ def create(session: Session) -> Response:
             session, current_user.admin, slug, keep_payload_seconds=read_payload_retention()
         )
     except ValidationFailed as error:
-        return _render_list(session, FormError(errors=field_errors(error)), slug=slug[:64])
+        return _render_list(session, FormError(errors=field_errors(error)))
     return redirect(url_for(".show", slug=project.slug))
 
 
@@ -70,32 +124,19 @@ def create(session: Session) -> Response:
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, slug: str) -> Response:
     """Show a project's settings."""
-    return _render_project(session, read_project(session, current_user.admin, slug))
+    project = read_project(session, current_user.admin, slug)
+    return _render_project(session, project, ProjectForm(project))
 
 
 @blueprint.post("/projects/<slug>")
 @permission_required(Permission.AGENTS_WRITE)
 def update(session: Session, slug: str) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
-    admin, form = current_user.admin, request.form
-    project = read_project(session, admin, slug, locked=True)
-    try:
-        changes = find_form_changes(
-            form, _parse_form(session, admin.tenant_id, project), _current_values(project)
-        )
-        if changes.conflicts:
-            return _render_conflict(session, project, changes)
-        if changes.changed:
-            change_project(session, admin, slug, changes.changed)
-    except ValidationFailed as error:
-        return _render_project(
-            session, project, status=422, errors=field_errors(error), submitted=form
-        )
-    except RecipientRefused:
-        message = "Enter the name of an agent that has a scope in this project"
-        errors = {"unread_escalate_to": message}
-        return _render_project(session, project, status=422, errors=errors, submitted=form)
-    return redirect(url_for(".show", slug=project.slug, set="yes"))
+    project = read_project(session, current_user.admin, slug, locked=True)
+    form = ProjectForm(project)
+    if form.save(partial(change_project, session, current_user.admin, slug)):
+        return redirect(url_for(".show", slug=project.slug, set="yes"))
+    return _render_project(session, project, form)
 
 
 def read_payload_retention() -> int:
@@ -103,73 +144,7 @@ def read_payload_retention() -> int:
     return 7 * UNIT_SECONDS["d"] if request.form.get("keep_payloads") == "yes" else 0
 
 
-def _render_conflict(session: Session, project: ProjectSettings, changes: FormChanges) -> Response:
-    """Show the operator's edits, with the current value next to each conflicting field."""
-    current = _form_values(session, current_user.admin, project)
-    descriptions = current | {
-        "on_quarantine": POLICY_LABELS[project.on_quarantine],
-        "unread_after_seconds": f"{current['unread_after_seconds']} {current['unit']}"
-        if project.unread_after_seconds
-        else "never",
-        "unread_escalate_to": current["unread_escalate_to"] or "operators",
-    }
-    names = {*changes.changed, *({"unit"} if "unread_after_seconds" in changes.changed else ())}
-    fields = current | {name: request.form.get(name, "")[:190] for name in names}
-    return _render_project(
-        session,
-        project,
-        status=409,
-        errors=conflict_errors(changes.conflicts, descriptions),
-        fields=fields,
-    )
-
-
-def _current_values(project: ProjectSettings) -> dict[str, Any]:
-    """Return the current settings in the form that `_parse_form` returns."""
-    return {
-        "on_quarantine": project.on_quarantine,
-        "unread_after_seconds": project.unread_after_seconds,
-        "unread_escalate_to": project.unread_escalate_to,
-        "max_hops": project.max_hops,
-        "keep_payload_seconds": project.keep_payload_seconds,
-    }
-
-
-def _parse_form(session: Session, tenant_id: bytes, project: ProjectSettings) -> dict[str, Any]:
-    """Return the submitted settings. Raise ValidationFailed or RecipientRefused if they are invalid."""
-    form = request.form
-    policy, after = form.get("on_quarantine", ""), form.get("unread_after_seconds", "").strip()
-    if policy not in list(OnQuarantine):
-        raise ValidationFailed.at("/on_quarantine", "Select Continue or Hold")
-    if after and not (after.isascii() and after.isdigit() and len(after) < 10):
-        raise ValidationFailed.at(
-            "/unread_after_seconds", "Enter a whole number, or leave this empty"
-        )
-    numbers = {name: _parse_number(name, project) for name in ("max_hops", "keep_payload_seconds")}
-    agent_name = form.get("unread_escalate_to", "").strip()
-    escalate_to = OPERATORS
-    if agent_name:
-        agent_id = find_agent_id_by_name(session, tenant_id, agent_name[:190])
-        if agent_id is None:
-            raise RecipientRefused
-        escalate_to = encode_id(Prefix.AGENT, agent_id)
-    seconds = int(after) * UNIT_SECONDS.get(form.get("unit", ""), 1) if after else None
-    return {
-        "on_quarantine": OnQuarantine(policy),
-        "unread_after_seconds": seconds,
-        "unread_escalate_to": escalate_to,
-        **numbers,
-    }
-
-
-def _parse_number(name: str, project: ProjectSettings) -> int:
-    text = request.form.get(name, str(getattr(project, name))).replace(",", "").strip()
-    if not (text.isascii() and text.isdigit() and len(text) < 10):
-        raise ValidationFailed.at(f"/{name}", "Enter a whole number")
-    return int(text)
-
-
-def _render_list(session: Session, error: FormError | None = None, *, slug: str = "") -> Response:
+def _render_list(session: Session, error: FormError | None = None) -> Response:
     admin = current_user.admin
     page = list_projects(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
     return render_page(
@@ -179,57 +154,15 @@ def _render_list(session: Session, error: FormError | None = None, *, slug: str 
         projects=page.items,
         page_token=page.next_token,
         names=load_names(session, [project.unread_escalate_to for project in page.items]),
-        slug=slug,
+        slug=request.form.get("slug", "").strip()[:64],
     )
 
 
-def _render_project(
-    session: Session,
-    project: ProjectSettings,
-    *,
-    status: int = 200,
-    errors: dict[str, str] | None = None,
-    fields: dict[str, str] | None = None,
-    submitted: MultiDict[str, str] | None = None,
-) -> Response:
-    """Render the page. With `submitted`, the form keeps its submitted values and fingerprints."""
-    current = _form_values(session, current_user.admin, project)
-    if submitted is not None:
-        fields = {name: submitted.get(name, "")[:190] for name in current}
-    return render_page(
-        "tenant/project.html",
-        session,
-        project=project,
-        escalation_agent=current["unread_escalate_to"],
-        fields=current if fields is None else fields,
-        fingerprints=fingerprints(_current_values(project))
-        if submitted is None
-        else submitted_fingerprints(submitted),
-        error=FormError(errors=errors, status=status),
-        saved="set" in request.args,
-    )
+def _render_project(session: Session, project: ProjectSettings, form: ProjectForm) -> Response:
+    return render_page("tenant/project.html", session, project=project, form=form, error=form.error)
 
 
-def _form_values(
-    session: Session, admin: Administrator, project: ProjectSettings
-) -> dict[str, str]:
-    """Return the current settings as the form displays them."""
-    names = load_names(session, [project.unread_escalate_to])
-    number, unit = _split_duration(project.unread_after_seconds)
-    return {
-        "on_quarantine": project.on_quarantine.value,
-        "unread_after_seconds": number,
-        "unit": unit,
-        "unread_escalate_to": names.get(project.unread_escalate_to, ""),
-        "max_hops": str(project.max_hops),
-        "keep_payload_seconds": str(project.keep_payload_seconds),
-    }
-
-
-def _split_duration(seconds: int | None) -> tuple[str, str]:
+def _split_duration(seconds: int) -> tuple[str, str]:
     """Return a duration in the largest unit that divides it, such as (`90`, `min`)."""
-    if seconds is None:
-        return "", "h"
-    units = [unit for unit, length in UNIT_SECONDS.items() if seconds % length == 0]
-    unit = units[-1] if units else "s"
-    return str(seconds // UNIT_SECONDS.get(unit, 1)), unit
+    unit = next(unit for unit in reversed(UNIT_SECONDS) if seconds % UNIT_SECONDS[unit] == 0)
+    return str(seconds // UNIT_SECONDS[unit]), unit

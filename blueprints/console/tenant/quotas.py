@@ -5,16 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from flask import Response, request, url_for
+from flask import Response, url_for
 
-from blueprints.console.forms import (
-    FormError,
-    conflict_errors,
-    field_errors,
-    find_form_changes,
-    fingerprints,
-    submitted_fingerprints,
-)
+from blueprints.console.edit_form import EditField, EditForm
+from blueprints.console.forms import field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
@@ -36,13 +30,11 @@ from restante.quotas.limits import (
     format_usage,
     parse_limit,
 )
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 blueprint = SectionBlueprint("quotas", __name__, section="platform")
 
-MAX_VALUE_LENGTH = 40
 _TEXTS = {
     Quota.AGENTS: ("Agents", "Removed agents do not count."),
     Quota.SERVICES: ("Services", "Removed services do not count."),
@@ -71,6 +63,29 @@ class QuotaRow:
     percent: int | None
 
 
+class QuotaField(EditField):
+    """The limit of the quota that the field is named after. No text means its default."""
+
+    max_length = 40
+
+    def parse(self, text: str) -> int | None:
+        try:
+            return parse_limit(Quota(self.name), text[: self.max_length].strip() or DEFAULT)
+        except ValidationFailed as error:
+            raise ValueError(field_errors(error)[self.name]) from error
+
+    def format(self, value: int | None) -> str:
+        return format_limit(Quota(self.name), value)
+
+
+class QuotasForm(EditForm):
+    """A tenant's limits, with one field for each quota."""
+
+
+for _quota in Quota:
+    setattr(QuotasForm, _quota.value, QuotaField())
+
+
 @blueprint.get("/settings/quotas")
 @permission_required(Permission.SETTINGS_WRITE)
 def show(session: Session) -> Response:
@@ -83,68 +98,35 @@ def show(session: Session) -> Response:
 @permission_required(Permission.TENANTS_READ)
 def edit(session: Session, tenant_id: str) -> Response:
     """Show a tenant's usage, with the form that changes its quotas."""
-    return _render_form(session, *read_tenant_quotas(session, current_user.operator, tenant_id))
+    tenant, report = read_tenant_quotas(session, current_user.operator, tenant_id)
+    return _render_form(session, tenant, report, _build_form(report))
 
 
 @blueprint.post("/platform/tenants/<tenant_id>/quotas")
 @permission_required(Permission.TENANTS_WRITE, sudo_label="Change quotas")
 def update(session: Session, tenant_id: str) -> Response:
     """Save the edited quotas, unless someone else has changed one of them in the meantime."""
-    operator, form = current_user.operator, request.form
-    tenant, report = read_tenant_quotas(session, operator, tenant_id, locked=True)
-    texts = {str(quota): form[quota][:MAX_VALUE_LENGTH] for quota in Quota if quota in form}
-    submitted: dict[str, int | None] = {}
-    errors: dict[str, str] = {}
-    for name, text in texts.items():
-        try:
-            submitted[name] = parse_limit(Quota(name), text.strip() or DEFAULT)
-        except ValidationFailed as error:
-            errors |= field_errors(error)
-    if errors:
-        return _render_form(
-            session, tenant, report, 422, errors, texts, submitted_fingerprints(form)
-        )
-    changes = find_form_changes(form, submitted, _get_limits(report))
-    if changes.conflicts:
-        errors = conflict_errors(changes.conflicts, _format_limits(report))
-        return _render_form(
-            session, tenant, report, 409, errors, {n: texts[n] for n in changes.changed}
-        )
-    limits = {Quota(name): limit for name, limit in changes.changed.items()}
-    change_tenant_quotas(session, operator, tenant_id, limits, current_user.origin)
-    return redirect(url_for(".edit", tenant_id=tenant_id, set="yes"))
+    tenant, report = read_tenant_quotas(session, current_user.operator, tenant_id, locked=True)
+    form = _build_form(report)
+
+    def change(edited: Mapping[str, int | None]) -> None:
+        limits = {Quota(name): limit for name, limit in edited.items()}
+        change_tenant_quotas(session, current_user.operator, tenant_id, limits, current_user.origin)
+
+    if form.save(change):
+        return redirect(url_for(".edit", tenant_id=tenant_id, set="yes"))
+    return _render_form(session, tenant, report, form)
+
+
+def _build_form(report: QuotaReport) -> QuotasForm:
+    return QuotasForm(**{quota.value: limit for quota, limit in report.limits.items()})
 
 
 def _render_form(
-    session: Session,
-    tenant: Tenant,
-    report: QuotaReport,
-    status: int = 200,
-    errors: Mapping[str, str] | None = None,
-    texts: Mapping[str, str] | None = None,
-    hashes: Mapping[str, str] | None = None,
+    session: Session, tenant: Tenant, report: QuotaReport, form: QuotasForm
 ) -> Response:
-    """Render the form. Its fields and fingerprints default to the current limits."""
-    return render_page(
-        "tenant/platform_quotas.html",
-        session,
-        tenant_name=tenant.name,
-        tenant_id=encode_id(Prefix.TENANT, tenant.id),
-        rows=_build_rows(report),
-        fields={**_format_limits(report), **(texts or {})},
-        fingerprints=fingerprints(_get_limits(report)) if hashes is None else hashes,
-        error=FormError(errors=errors, status=status),
-        saved="set" in request.args,
-        max_length=MAX_VALUE_LENGTH,
-    )
-
-
-def _get_limits(report: QuotaReport) -> dict[str, int | None]:
-    return {str(quota): limit for quota, limit in report.limits.items()}
-
-
-def _format_limits(report: QuotaReport) -> dict[str, str]:
-    return {str(quota): format_limit(quota, limit) for quota, limit in report.limits.items()}
+    template, rows = "tenant/platform_quotas.html", _build_rows(report)
+    return render_page(template, session, tenant=tenant, rows=rows, form=form, error=form.error)
 
 
 def _build_rows(report: QuotaReport) -> list[QuotaRow]:
