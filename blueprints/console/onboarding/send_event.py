@@ -5,11 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import partial
+from typing import Any
 
 from flask import Response, request, url_for
+from wtforms import ValidationError
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
+from blueprints.console.edit_form import EditField, EditForm, TextField
 from blueprints.console.forms import FormError, create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -20,40 +23,90 @@ from blueprints.console.user import current_user
 from restante.accounts.clients import Client, list_clients, read_client
 from restante.accounts.grants import list_granted_projects
 from restante.accounts.names import MAX_NAME_LENGTH, resolve_agent_id
-from restante.errors import InboxFull, NotFound, QuotaExceeded, RecipientRefused, ValidationFailed
+from restante.errors import (
+    InboxFull,
+    NotFound,
+    QuotaExceeded,
+    RecipientRefused,
+    RestanteError,
+    ValidationFailed,
+)
 from restante.inbox.publishing.operators import publish_as_operator
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import app_state
+from restante_server.extensions import app_state, db
 
 blueprint = SectionBlueprint("test_event", __name__, section="events")
 
 MAX_SUGGESTIONS = 100
-DEFAULTS = {
-    "recipient": "",
-    "project": "",
-    "type": "test.hello",
-    "payload": '{\n  "text": "Hello from the console"\n}',
-    "correlation_id": "",
-    "ordering_key": "",
-    "delay_seconds": "",
-}
-"""The fields of the form, with their initial values."""
+DEFAULT_TYPE = "test.hello"
+DEFAULT_PAYLOAD = '{\n  "text": "Hello from the console"\n}'
+REFUSED = "The agent cannot receive events in this project. Choose another project."
+INBOX_FULL = (
+    "The inbox or the tenant has reached its limit of pending events. Cancel some events, "
+    "or raise the limit."
+)
 _DELAY = re.compile(r"[0-9]{1,12}(\.[0-9]{1,6})?")
+
+
+class DelayField(EditField):
+    """A number of seconds, which may have a fraction. Zero means no delay."""
+
+    def parse(self, text: str) -> float | None:
+        if not _DELAY.fullmatch(text.strip()):
+            raise ValueError("Enter a number of seconds, such as 60, or leave this empty.")
+        return float(text) or None
+
+
+class EventForm(EditForm):
+    """A test event. The form checks what the engine cannot describe in terms of its fields."""
+
+    recipient = TextField()
+    project = TextField()
+    type = TextField()
+    payload = TextField()
+    correlation_id = TextField(optional=True)
+    ordering_key = TextField(optional=True)
+    delay_seconds = DelayField(optional=True)
+
+    def validate_recipient(self, field: TextField) -> None:
+        field.data = _find_recipient(db.session(), field.data)
+        if field.data is None:
+            raise ValidationError("No agent has this name or ID. Choose an agent from the list.")
+
+    def validate_project(self, field: TextField) -> None:
+        if self.recipient.data and not field.data:
+            raise ValidationError("Choose a project.")
+
+    def validate_payload(self, field: TextField) -> None:
+        if problem := validate_json(field.text, max_bytes=app_state().settings.payload_limit_bytes):
+            raise ValidationError(problem)
+
+    def describe_error(self, error: RestanteError) -> FormError:
+        match error:
+            case ValidationFailed():
+                return FormError(errors=dict(map(_describe_problem, error.members["errors"])))
+            case RecipientRefused():
+                return FormError(errors={"project": REFUSED})
+            case InboxFull():
+                return FormError(errors={"recipient": INBOX_FULL}, status=429)
+            case QuotaExceeded():
+                return FormError(errors={"recipient": error.detail}, status=429)
+        raise error
 
 
 @blueprint.get("/events/new")
 @permission_required(Permission.EVENTS_SEND)
 def new(session: Session) -> Response:
     """Show the form. `agent_id` or `recipient` (a name), and `project`, preselect its fields."""
-    values = DEFAULTS | {name: request.args.get(name, "") for name in ("recipient", "project")}
+    values = {name: request.args.get(name, "") for name in ("recipient", "project")}
     if agent_id := request.args.get("agent_id"):
         agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)
         values["recipient"] = agent.name
-    return _render_form(session, values)
+    return _render_form(session, EventForm(type=DEFAULT_TYPE, payload=DEFAULT_PAYLOAD, **values))
 
 
 @blueprint.post("/events/new")
@@ -62,29 +115,9 @@ def new(session: Session) -> Response:
 )
 def create(session: Session) -> Response:
     """Publish the event once, and open its page."""
-    values = {name: request.form.get(name, "").strip() for name in DEFAULTS}
-    values["payload"] = request.form.get("payload", "").replace("\r\n", "\n")
-    agent = _find_recipient(session, values["recipient"])
-    errors = _validate(values, agent)
-    if errors or agent is None:
-        return _render_form(session, values, FormError(errors=errors))
-    try:
-        event_id = create_once(session, lambda: _publish(session, agent, values))
-    except ValidationFailed as error:
-        return _render_form(session, values, FormError(errors=_describe_errors(error)))
-    except RecipientRefused:
-        problem = "The agent cannot receive events in this project. Choose another project."
-        return _render_form(session, values, FormError(errors={"project": problem}))
-    except InboxFull:
-        problem = (
-            "The inbox or the tenant has reached its limit of pending events. Cancel some events, "
-            "or raise the limit."
-        )
-        return _render_form(session, values, FormError(errors={"recipient": problem}, status=429))
-    except QuotaExceeded as error:
-        return _render_form(
-            session, values, FormError(errors={"recipient": error.detail}, status=429)
-        )
+    form = EventForm()
+    if (event_id := form.create(partial(_publish, session))) is None:
+        return _render_form(session, form)
     return redirect(url_for("console.events.show", event_id=encode_id(Prefix.EVENT, event_id)))
 
 
@@ -100,53 +133,24 @@ def _find_recipient(session: Session, address: str) -> Client | None:
         return None
 
 
-def _validate(values: Mapping[str, str], agent: Client | None) -> dict[str, str]:
-    """Return the errors, by field, that the engine cannot describe in terms of the form."""
-    errors = {}
-    if agent is None:
-        errors["recipient"] = "No agent has this name or ID. Choose an agent from the list."
-    elif not values["project"]:
-        errors["project"] = "Choose a project."
-    max_bytes = app_state().settings.payload_limit_bytes
-    if problem := validate_json(values["payload"], max_bytes=max_bytes):
-        errors["payload"] = problem
-    if values["delay_seconds"] and not _DELAY.fullmatch(values["delay_seconds"]):
-        errors["delay_seconds"] = "Enter a number of seconds, such as 60, or leave this empty."
-    return errors
+def _publish(session: Session, recipient: Client, payload: str, **fields: Any) -> bytes:
+    publish = partial(publish_as_operator, session, current_user.admin, recipient.id)
+    return create_once(session, lambda: publish(payload=payload.encode(), **fields).event_id)
 
 
-def _publish(session: Session, agent: Client, values: Mapping[str, str]) -> bytes:
-    return publish_as_operator(
-        session,
-        current_user.admin,
-        agent.id,
-        project=values["project"],
-        type=values["type"],
-        payload=values["payload"].strip().encode(),
-        correlation_id=values["correlation_id"] or None,
-        ordering_key=values["ordering_key"] or None,
-        delay_seconds=float(values["delay_seconds"] or 0) or None,
-    ).event_id
+def _describe_problem(problem: Mapping[str, str]) -> tuple[str, str]:
+    """Map a pointer such as `/events/0/type` or `/events/0/payload/type` to a field and a sentence."""
+    field, *inner = problem["pointer"].removeprefix("/events/0").strip("/").split("/")
+    subject = f'The field "{inner[0]}"' if inner else "This value"
+    return field, f"{subject} {problem['detail']}"
 
 
-def _describe_errors(error: ValidationFailed) -> dict[str, str]:
-    """Map pointers such as `/events/0/type` or `/events/0/payload/type` to sentences by field."""
-    errors = {}
-    for item in error.members["errors"]:
-        field, *inner = item["pointer"].removeprefix("/events/0").strip("/").split("/")
-        subject = f'The field "{inner[0]}"' if inner else "This value"
-        errors[field] = f"{subject} {item['detail']}"
-    return errors
-
-
-def _render_form(
-    session: Session, values: Mapping[str, str], error: FormError | None = None
-) -> Response:
+def _render_form(session: Session, form: EventForm) -> Response:
     admin = current_user.admin
     agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_SUGGESTIONS).items
-    if len(agents) == 1 and not values["recipient"]:
-        values = {**values, "recipient": agents[0].name}
-    agent = _find_recipient(session, values["recipient"])
+    if len(agents) == 1 and not form.recipient.text:
+        form.recipient.text = agents[0].name
+    agent = _find_recipient(session, form.recipient.text.strip())
     if agent is None:
         claimable = projects = load_slugs(session)
     else:
@@ -156,8 +160,8 @@ def _render_form(
     return render_page(
         "onboarding/send_event.html",
         session,
-        error=error,
-        values=values,
+        form=form,
+        error=form.error,
         agents=agents,
         agent=agent,
         can_claim=bool(claimable),
