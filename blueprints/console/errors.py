@@ -82,18 +82,17 @@ _BY_EXCEPTION: dict[type[Exception], _ErrorPage] = {
 _METHOD_NOT_ALLOWED = _ErrorPage(
     405, "Method not allowed", "This URL does not support the request method. Nothing was changed."
 )
-_BAD_REQUEST = _ErrorPage(
-    400, "Bad request", "The server could not read the form. Nothing was changed."
-)
-_TOO_LARGE = _ErrorPage(
-    413, "Form too large", "The form exceeds the size limit. Nothing was changed."
-)
 _SERVER_ERROR = _ErrorPage(
     500,
     "Server error",
     "An unexpected error occurred. Search the server log for the request ID below.",
 )
-_BY_STATUS = {400: _BAD_REQUEST, 404: _NOT_FOUND, 405: _METHOD_NOT_ALLOWED, 413: _TOO_LARGE}
+_BY_STATUS = {
+    400: _ErrorPage(400, "Bad request", "The server could not read the form. Nothing was changed."),
+    404: _NOT_FOUND,
+    405: _METHOD_NOT_ALLOWED,
+    413: _ErrorPage(413, "Form too large", "The form exceeds the size limit. Nothing was changed."),
+}
 
 
 def register_error_pages(blueprint: Blueprint) -> None:

@@ -7,7 +7,7 @@ import shlex
 import unicodedata
 from collections.abc import Iterable
 from datetime import datetime, timedelta
-from itertools import groupby
+from itertools import groupby, pairwise
 
 from markupsafe import Markup, escape
 
@@ -133,18 +133,12 @@ def age(span: timedelta) -> str:
 
 def duration(span: timedelta) -> str:
     """Format a setting, countdown or measured duration with up to two units: `8 min 41 s`."""
-    left = max(0, int(span.total_seconds()))
-    for index, (seconds, unit) in enumerate(_UNITS):
-        if left < seconds and unit != "s":
-            continue
-        text = f"{left // seconds}{_NBSP}{unit}"
-        if index + 1 < len(_UNITS):
-            smaller, name = _UNITS[index + 1]
-            rest = left % seconds // smaller
-            if rest:
-                text += f"{_NBSP}{rest}{_NBSP}{name}"
-        return text
-    raise AssertionError
+    total = max(0, int(span.total_seconds()))
+    for (seconds, _), (smaller, unit) in pairwise(_UNITS):
+        if total >= seconds:
+            rest = total % seconds // smaller
+            return f"{age(span)}{_NBSP}{rest}{_NBSP}{unit}" if rest else age(span)
+    return age(span)
 
 
 def elapsed(span: timedelta) -> str:

@@ -14,7 +14,7 @@ from restante.auth.login import members
 from restante.auth.login.links import OperatorDisabled
 from restante.auth.login.sessions import LoginMethod, accepts_method
 from restante.errors import ValidationFailed
-from restante.permissions.roles import RULES, Permission, PermissionRule, Role, role_allows
+from restante.permissions.roles import RULES, Permission, Role, role_allows
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
@@ -173,9 +173,10 @@ def end_session(session: Session, operator_id: str, session_id: str) -> Response
     return _redirect_to_member(operator_id)
 
 
-def _describe_permission(rule: PermissionRule) -> str:
-    """Return a permission's description without the part that applies only to services."""
-    return rule.description.partition(" (a service ")[0]
+def _describe_permissions(role: Role) -> list[str]:
+    """Return what a role may do, without the parts that apply only to services."""
+    descriptions = (rule.description for rule in RULES.values() if role in rule.roles)
+    return [description.partition(" (a service ")[0] for description in descriptions]
 
 
 def _redirect_to_member(operator_id: str) -> Response:
@@ -215,6 +216,7 @@ def _render_link(
 def _render_member(session: Session, operator_id: str, error: FormError | None = None) -> Response:
     admin = current_user.admin
     member = members.read_member(session, admin, operator_id)
+    allowed = _describe_permissions(member.operator.role)
     logins = members.logins_approved_by(session, admin, member, limit=MAX_LOGINS_SHOWN + 1)
     return render_page(
         "access/member.html",
@@ -229,15 +231,7 @@ def _render_member(session: Session, operator_id: str, error: FormError | None =
         may_approve=role_allows(member.operator.role, Permission.DEVICES_APPROVE),
         role_descriptions=ROLE_DESCRIPTIONS,
         roles_from_groups=_roles_come_from_groups(),
-        permissions=[
-            _describe_permission(rule)
-            for rule in RULES.values()
-            if member.operator.role in rule.roles
-        ],
-        denied=[
-            _describe_permission(rule)
-            for rule in RULES.values()
-            if Role.TENANT_ADMIN in rule.roles and member.operator.role not in rule.roles
-        ],
+        permissions=allowed,
+        denied=[text for text in _describe_permissions(Role.TENANT_ADMIN) if text not in allowed],
         last_admin=members.is_last_administrator(session, admin, member.operator),
     )

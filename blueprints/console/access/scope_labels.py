@@ -44,14 +44,8 @@ class MatrixCell:
     @property
     def slots(self) -> list[tuple[str, str]]:
         """Pairs of a label and a state (`on`, `through` or empty) for each action."""
-        return [
-            (BADGE_LABELS[verb], "on")
-            if verb in self.granted
-            else (BADGE_LABELS[verb], "through")
-            if verb in self.inherited
-            else ("", "")
-            for verb in ScopeAction
-        ]
+        states = dict.fromkeys(self.inherited, "through") | dict.fromkeys(self.granted, "on")
+        return [(BADGE_LABELS[v], states[v]) if v in states else ("", "") for v in ScopeAction]
 
     @property
     def label(self) -> str:

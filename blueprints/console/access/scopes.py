@@ -34,7 +34,6 @@ from restante.accounts.grants import (
     list_agent_grants,
     parse_grant_change,
 )
-from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries
@@ -180,7 +179,7 @@ def _common_context() -> dict[str, Any]:
 )
 def preview(session: Session) -> Response:
     """Show what the changes would do, as a page or as an htmx fragment for the matrix."""
-    changes = _parse_changes(session, current_user.admin)
+    changes = _parse_changes(session)
     return render_preview(session, changes)
 
 
@@ -195,7 +194,7 @@ def preview(session: Session) -> Response:
 def apply(session: Session) -> Response | SudoRequired:
     """Apply all the changes, or none of them. Only adding a scope requires sudo mode."""
     admin, reason = current_user.admin, read_reason()
-    changes = _parse_changes(session, admin)
+    changes = _parse_changes(session)
     if not changes:
         return render_preview(session, changes, FormError())
     if len(changes) > MAX_CHANGES:
@@ -242,20 +241,20 @@ def render_preview(
     )
 
 
-def _parse_changes(session: Session, admin: Administrator) -> list[ScopeChange]:
+def _parse_changes(session: Session) -> list[ScopeChange]:
     """Return the changes that the matrix lists, or that were made in one agent's form."""
     form = request.form
     listed = [change for text in form.getlist("change") if (change := parse_grant_change(text))]
     agent = form.get("agent", "")
     if agent:
-        listed += _parse_agent_form(session, admin, agent)
+        listed += _parse_agent_form(session, agent)
     changes = sorted(set(listed))
-    known = {ALL_PROJECTS, *load_projects(session, admin.tenant_id)}
+    known = {ALL_PROJECTS, *load_projects(session, current_user.admin.tenant_id)}
     return [change for change in changes if change.project in known]
 
 
-def _parse_agent_form(session: Session, admin: Administrator, agent: str) -> list[ScopeChange]:
-    client = find_client(session, admin.tenant_id, PrincipalKind.AGENT, agent)
+def _parse_agent_form(session: Session, agent: str) -> list[ScopeChange]:
+    client = find_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, agent)
     current = get_grants(session, client.id)
     selected = {parse_scope(text) for text in request.form.getlist("grant")}
     displayed = {parse_scope(text) for text in request.form.getlist("had")}
@@ -285,17 +284,11 @@ class GrantChange:
     @property
     def lines(self) -> list[tuple[str, str, str]]:
         """Triples of the kind of change, the project and the actions, removed before added."""
-        items = [("removed", *_split_scope(scope)) for scope in self.withdrawn]
-        items += [("added", *_split_scope(scope)) for scope in self.given]
-        groups = dict.fromkeys((change, project) for change, project, _ in items)
-        return [
-            (
-                change,
-                project,
-                ", ".join(verb for *group, verb in items if group == [change, project]),
-            )
-            for change, project in groups
-        ]
+        verbs: dict[tuple[str, str], list[str]] = {}
+        for change, scopes in (("removed", self.withdrawn), ("added", self.given)):
+            for project, verb in map(_split_scope, scopes):
+                verbs.setdefault((change, project), []).append(verb)
+        return [(change, project, ", ".join(names)) for (change, project), names in verbs.items()]
 
 
 def group_grant_changes(entries: Iterable[StoredEntry]) -> list[GrantChange]:

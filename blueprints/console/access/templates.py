@@ -42,8 +42,7 @@ MAX_FORM_BYTES = 64 * 1024
 @permission_required(Permission.AGENTS_READ)
 def index(session: Session) -> Response:
     """List the tenant's templates, then the built-in ones."""
-    admin = current_user.admin
-    stored = list_templates(session, admin)
+    stored = list_templates(session, current_user.admin)
     return render_page(
         "access/scope_templates.html",
         session,
@@ -139,8 +138,7 @@ def remove(session: Session, template_id: str) -> Response:
 def _render_template(
     session: Session, template_id: str, error: FormError | None = None
 ) -> Response:
-    admin = current_user.admin
-    template = read_template(session, admin, template_id)
+    template = read_template(session, current_user.admin, template_id)
     slugs = load_slugs(session)
     return render_page(
         "access/scope_template.html",

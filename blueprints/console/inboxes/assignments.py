@@ -203,7 +203,6 @@ def _render_reassign_form(
                 session, admin, raw_id, agent_id=extra_id or UNKNOWN_ID
             )
             others = [c for c in extra_move.candidates if c not in move.candidates]
-
     except EventFinal:
         error = replace(error or FormError(ALREADY_ENDED), status=409)
     except ValidationFailed as exc:

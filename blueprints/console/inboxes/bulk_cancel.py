@@ -5,8 +5,7 @@ A parameter that the job cannot apply is an error. Ignoring it would cancel more
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
 from flask import Response, request, url_for
@@ -23,7 +22,7 @@ from blueprints.console.forms import (
     check_reason,
     field_errors,
     join_errors,
-    parse_datetime,
+    parse_times,
     read_reason,
 )
 from blueprints.console.guard import CSRF_FIELD, permission_required
@@ -121,8 +120,11 @@ def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -
         raise ValidationFailed.at(
             "/state", "Only pending and scheduled events can be cancelled in bulk"
         )
-    counted_at = _parse_time(fields, COUNTED_AT_FIELD) or now
-    since = _parse_time(filters, "since")
+    given = {**filters, COUNTED_AT_FIELD: fields.get(COUNTED_AT_FIELD, "")}
+    times, invalid = parse_times(given, COUNTED_AT_FIELD, *TIME_FILTERS)
+    if invalid:
+        raise ValidationFailed.at(f"/{min(invalid)}", INVALID_DATETIME)
+    counted_at, since = times.get(COUNTED_AT_FIELD, now), times.get("since")
     if "hours" in filters and filters["hours"] not in TIME_RANGES:
         raise ValidationFailed.at("/hours", INVALID_CHOICE)
     if "hours" in filters and not filters.keys() & TIME_FILTERS.keys():
@@ -135,21 +137,12 @@ def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -
         **texts,
         status=state,
         since=since,
-        until=_parse_time(filters, "until", timedelta(days=1)),
+        until=times.get("until"),
         event_ids=_read_event_ids(fields),
         published_by=counted_at,
     )
     check_names(session, current_user.admin.tenant_id, chosen)
     return TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=reason)
-
-
-def _parse_time(
-    fields: Mapping[str, str], name: str, date_offset: timedelta = timedelta(0)
-) -> datetime | None:
-    at = parse_datetime(fields.get(name, ""), date_offset)
-    if at is None and fields.get(name):
-        raise ValidationFailed.at(f"/{name}", INVALID_DATETIME)
-    return at
 
 
 def _describe(error: NotFound | ValidationFailed) -> dict[str, str]:

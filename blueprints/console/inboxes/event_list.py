@@ -55,10 +55,10 @@ _PREVIEW_BYTES = 16 * PREVIEW_LENGTH
 _BEFORE_MATCH = 60
 
 
-def render_event_list(session: Session) -> Response:
-    """Render the page of events that the query string selects, without payloads."""
+def render_event_list(session: Session, **context: Any) -> Response:
+    """Render the page of events that the query string selects, without payload previews."""
     parsed = _parse_filter(session)
-    return _render(session, parsed, _list_events(session, parsed))
+    return _render(session, parsed, _list_events(session, parsed), **context)
 
 
 @blueprint.post("/events/payloads")
@@ -120,8 +120,7 @@ def show_selected_payload(session: Session) -> Response:
     """List events, and show the payload of the selected event in the side panel."""
     if _read_view(session) is None:
         return _render_without_view(session)
-    parsed = _parse_filter(session)
-    return _render(session, parsed, _list_events(session, parsed), reads_selected=True)
+    return render_event_list(session, reads_selected=True)
 
 
 def _read_view(session: Session) -> str | None:
@@ -131,8 +130,7 @@ def _read_view(session: Session) -> str | None:
 def _render_without_view(session: Session) -> Response:
     if "view" not in request.args:
         return redirect(_build_list_url())
-    parsed = _parse_filter(session)
-    return _render(session, parsed, _list_events(session, parsed), is_view_expired=True)
+    return render_event_list(session, is_view_expired=True)
 
 
 def _read_parameters() -> dict[str, str]:

@@ -6,7 +6,7 @@ from flask import Response, request, url_for
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.forms import FormError, create_once
+from blueprints.console.forms import FormError, create_once, parse_count
 from blueprints.console.guard import permission_required
 from blueprints.console.json_viewer import choose_message_bytes
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -63,7 +63,7 @@ def show_posts(session: Session, room_id: str) -> Response:
     view = open_room(
         session, admin, read_room(session, admin, decode_id(Prefix.ROOM, room_id)).room
     )
-    before = _parse_post_number(request.form.get("before", ""))
+    before = parse_count(request.form.get("before", ""), max_digits=15)
     return redirect(url_for(".show", room_id=room_id, before=before, view=view))
 
 
@@ -93,9 +93,8 @@ def post_message(session: Session, room_id: str) -> Response:
         error = "The inbox of a member is full. Cancel some of its events, or raise its limit."
         return _render_room(session, room_id, FormError(errors={"message": error}, status=429))
     except QuotaExceeded as exceeded:
-        return _render_room(
-            session, room_id, FormError(errors={"message": exceeded.detail}, status=429)
-        )
+        error = exceeded.detail
+        return _render_room(session, room_id, FormError(errors={"message": error}, status=429))
     view = request.form.get("view", "")[:_MAX_TOKEN_LENGTH] or None
     return redirect(url_for(".show", room_id=room_id, view=view, _anchor="message"))
 
@@ -103,7 +102,7 @@ def post_message(session: Session, room_id: str) -> Response:
 def _render_room(session: Session, room_id: str, error: FormError | None = None) -> Response:
     admin = current_user.admin
     summary = read_room(session, admin, decode_id(Prefix.ROOM, room_id))
-    before = _parse_post_number(request.args.get("before", ""))
+    before = parse_count(request.args.get("before", ""), max_digits=15)
     view = request.values.get("view")
     listed = list_room_posts(
         session, admin, summary.room, before=before, limit=POSTS_PER_PAGE + 1, access_token=view
@@ -137,7 +136,3 @@ def _render_room(session: Session, room_id: str, error: FormError | None = None)
         draft=request.form.get("message", ""),
         max_length=MAX_MESSAGE_LENGTH,
     )
-
-
-def _parse_post_number(text: str) -> int | None:
-    return int(text) if text.isascii() and text.isdigit() and len(text) < 16 else None

@@ -99,8 +99,7 @@ def create(session: Session) -> Response:
 
 
 def _load_choices(session: Session) -> Choices:
-    admin = current_user.admin
-    return Choices(load_slugs(session), list_templates(session, admin))
+    return Choices(load_slugs(session), list_templates(session, current_user.admin))
 
 
 def _create_agent(

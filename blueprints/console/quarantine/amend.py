@@ -26,7 +26,7 @@ from blueprints.console.guard import deny, permission_required
 from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json, with_redaction_labels
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
-from blueprints.console.quarantine.filter import ALL_FIELD, parse_selection
+from blueprints.console.quarantine.filter import parse_selection
 from blueprints.console.quarantine.jobs import redirect_to_job, start_job_once
 from blueprints.console.quarantine.line_diff import diff_lines
 from blueprints.console.quarantine.redrive import (
@@ -51,7 +51,7 @@ from restante.permissions.roles import Permission, PermissionDenied
 from restante.quarantine import jobs
 from restante.quarantine.amend import NotPatched, check_may_write, find_duplicate_key
 from restante.quarantine.jobs import SelectionChanged, TriageAction, TriageJob, TriageRequest
-from restante.reporting.event_detail import EventDetail, inspect_event, read_patched, read_payload
+from restante.reporting.event_detail import inspect_event, read_patched, read_payload
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
@@ -77,8 +77,9 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
     reason = read_reason()
     if step == "go" and (job_id := previous_result(session)) is not None:
         return redirect_to_job(job_id)
-    if (error_page := _render_if_not_amendable(session, event)) is not None:
-        return error_page
+    quarantined = event.status is Status.QUARANTINED and event.superseded_by is None
+    if event.assigned or not quarantined:
+        return render_page("quarantine/no_matches.html", session, status=409, assigned=quarantined)
     try:
         original = format_json(read_payload(session, admin, raw_id) or b"{}", max_bytes=None)
     except PermissionDenied as denied:
@@ -121,15 +122,6 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
     )
 
 
-def _render_if_not_amendable(session: Session, event: EventDetail) -> Response | None:
-    """Return an error page if the event cannot be amended, and None otherwise."""
-    quarantined = event.status is Status.QUARANTINED and event.superseded_by is None
-    if quarantined and not event.assigned:
-        return None
-    template = "quarantine/no_matches.html"
-    return render_page(template, session, status=409, assigned=quarantined)
-
-
 def _needs_force(session: Session, admin: Administrator, order: TriageRequest) -> bool:
     try:
         return not jobs.preview_job(session, admin, replace(order, force=False)).total
@@ -162,15 +154,16 @@ def validate_json(text: str, *, max_bytes: int, noun: str = "payload") -> str | 
 @permission_required(Permission.EVENTS_REDRIVE)
 def confirm_bulk(session: Session) -> Response:
     """Show the merge patch form, and a dry run once the patch has been checked."""
-    admin, draft, denied_status = current_user.admin, load_triage_form(session), None
+    admin, draft = current_user.admin, load_triage_form(session)
     checked = "checked" in draft
     text, force = _patch_text(draft), _is_forced(draft)
-    error = _validate_patch(text) if checked else None
+    problem = _validate_patch(text) if checked else None
+    error = FormError(problem, "patch") if problem else None
     if checked and error is None:
         try:
             check_may_write(session, admin, text.encode())
         except PermissionDenied as denied:
-            error, denied_status = deny(session, denied).detail, 403
+            error = FormError(deny(session, denied).detail, "patch", status=403)
     checked = checked and error is None
     patch = text.encode() if checked else None
     selection = load_selection(session, draft)
@@ -180,16 +173,17 @@ def confirm_bulk(session: Session) -> Response:
         reason="",
         merge_patch=patch,
         force=force,
+        canary=True,
     )
     try:
-        dry_run = jobs.preview_job(session, admin, replace(order, canary=True))
+        dry_run = jobs.preview_job(session, admin, order)
     except ValidationFailed:
         return render_no_matches(session, "amend", status=404)
     if not dry_run.matched:
-        status = denied_status or (404 if "cause" in selection.fields else 200)
-        return render_no_matches(
-            session, "amend", status=status, everything=ALL_FIELD in selection.fields
-        )
+        status = 404 if "cause" in selection.fields else 200
+        if error is not None and error.status == 403:
+            status = 403
+        return render_no_matches(session, "amend", status=status, selected=selection.fields)
     return render_page(
         "quarantine/amend_bulk.html",
         session,
@@ -203,11 +197,9 @@ def confirm_bulk(session: Session) -> Response:
         - (dry_run.removed or 0)
         - dry_run.total,
         checked=checked,
-        error=FormError(error, "patch", status=denied_status or 422)
-        if error
-        else read_saved_error(draft),
+        error=error or read_saved_error(draft),
         fit=dry_run.fit,
-        **(_preview_patch(session, admin, dry_run, patch) if patch is not None else {}),
+        **(_preview_patch(session, dry_run, patch) if patch is not None else {}),
     )
 
 
@@ -225,7 +217,7 @@ def bulk(session: Session) -> Response:
 
 
 def _start_patch_job(session: Session) -> Response:
-    form, admin = request.form, current_user.admin
+    form = request.form
     if (job_id := previous_result(session)) is not None:
         return redirect_to_job(job_id)
     reason, pace = read_reason(), form.get("way", "")
@@ -241,7 +233,7 @@ def _start_patch_job(session: Session) -> Response:
     expected = parse_count(form.get("total", ""))
     order = TriageRequest(
         action=TriageAction.PATCH,
-        chosen=parse_selection(session, admin, form).target,
+        chosen=parse_selection(session, form).target,
         merge_patch=_patch_text(form).encode(),
         reason=reason,
         force=_is_forced(form),
@@ -264,15 +256,13 @@ def _redirect_to_preview(session: Session) -> Response:
     return redirect_to_form(session, "amend", {"checked": "yes"})
 
 
-def _preview_patch(
-    session: Session, admin: Administrator, dry_run: TriageJob, patch: bytes
-) -> dict[str, Any]:
+def _preview_patch(session: Session, dry_run: TriageJob, patch: bytes) -> dict[str, Any]:
     """Return the template variables for a diff of the first event that the patch fits."""
     first = None if dry_run.fit is None else dry_run.fit.first
     if first is None:
         return {}
     try:
-        patched = read_patched(session, admin, first, patch)
+        patched = read_patched(session, current_user.admin, first, patch)
     except (NotFound, NotPatched):  # The event left the quarantine after the dry run.
         return {}
     before, after = (

@@ -16,8 +16,8 @@ from flask import url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.forms import INVALID_CHOICE, InvalidInput, join_errors, parse_times
+from blueprints.console.user import current_user
 from restante.accounts.names import find_agent_id_by_name
-from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.quarantine.selection import FailureFilter
 from restante.storage.clock import database_now
@@ -124,11 +124,9 @@ def check_query(args: MultiDict[str, str]) -> None:
     )
 
 
-def parse_selection(
-    session: Session, admin: Administrator, args: MultiDict[str, str]
-) -> QuarantineFilter:
+def parse_selection(session: Session, args: MultiDict[str, str]) -> QuarantineFilter:
     """Parse the target of a bulk action. Raise InvalidInput if it is invalid or empty."""
-    selection = parse_filter(session, admin, args)
+    selection = parse_filter(session, args)
     if "ticked" in args:
         if not selection.events:
             detail = "Go back and select at least one event. Nothing was changed."
@@ -157,23 +155,20 @@ def _raise_if_invalid(errors: Mapping[str, str]) -> None:
         )
 
 
-def parse_filter(
-    session: Session, admin: Administrator, args: MultiDict[str, str]
-) -> QuarantineFilter:
+def parse_filter(session: Session, args: MultiDict[str, str]) -> QuarantineFilter:
     """Parse a filter for a page. An unknown or invalid value matches no event."""
     fields = {
         name: text
         for name in (*_FILTER_LABELS, ALL_FIELD, COUNTED_AT_FIELD)
         if (text := args.get(name, "").strip()[:190])
     }
+    tenant_id = current_user.admin.tenant_id
     project_id = recipient_id = None
     if "project" in fields:
-        project = load_projects(session, admin.tenant_id).get(fields["project"])
+        project = load_projects(session, tenant_id).get(fields["project"])
         project_id = UNKNOWN_ID if project is None else project.id
     if "inbox" in fields:
-        recipient_id = (
-            find_agent_id_by_name(session, admin.tenant_id, fields["inbox"]) or UNKNOWN_ID
-        )
+        recipient_id = find_agent_id_by_name(session, tenant_id, fields["inbox"]) or UNKNOWN_ID
     cause = fields.get("cause")
     if cause is not None and not _CAUSE.fullmatch(cause):
         cause = "none"

@@ -51,7 +51,7 @@ CAUSE_COUNT_CAP = 2_000
 def index(session: Session) -> Response:
     """List the causes of failure, most frequent first, with the jobs that are running."""
     admin = current_user.admin
-    selection = parse_filter(session, admin, request.args)
+    selection = parse_filter(session, request.args)
     jobs, _ = list_jobs(session, admin, limit=1)
     jobs = [job for job in jobs if job.action in QUARANTINE_ACTIONS]
     running = list_job_progress(session, admin, selection.filter)
@@ -122,7 +122,7 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
     group, running = None, []
     if cause is not None:
         args["cause"] = cause
-    selection = parse_filter(session, admin, args)
+    selection = parse_filter(session, args)
     if cause is not None:
         if selection.errors:
             raise InvalidInput(
@@ -130,8 +130,8 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
                 back_url=url_for("console.quarantine.show_cause", signature=cause),
             )
         groups = list_groups(session, admin, selection.filter)
-        if not groups:
-            return _render_not_found(session)
+        if not groups:  # A resolved cause looks the same as an unknown one.
+            return render_page("quarantine/no_matches.html", session, status=404)
         (group,) = mark_variants(session, admin, selection.filter, groups[:1])
         running = [
             progress
@@ -161,11 +161,6 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
         names=load_names(session, [*(row["recipient_id"] for row in rows), *actor_ids]),
         **_filter_choices(session),
     )
-
-
-def _render_not_found(session: Session) -> Response:
-    """Show that no event has this cause. A resolved cause looks the same as an unknown one."""
-    return render_page("quarantine/no_matches.html", session, status=404)
 
 
 def _filter_choices(session: Session) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from flask import Response, request, url_for
@@ -104,11 +104,10 @@ def _render_dry_run(session: Session, action: TriageAction) -> Response:
         dry_run = jobs.preview_job(session, admin, order)
     except ValidationFailed:
         return render_no_matches(session, action, status=404)
-    if not dry_run.matched:  # A cause without events is treated as unknown.
+    if not dry_run.matched:
+        # A cause without events is treated as unknown.
         status = 404 if "cause" in selection.fields else 200
-        return render_no_matches(
-            session, action, status=status, everything=ALL_FIELD in selection.fields
-        )
+        return render_no_matches(session, action, status=status, selected=selection.fields)
     return render_page(
         "quarantine/redrive_or_discard.html",
         session,
@@ -121,9 +120,10 @@ def _render_dry_run(session: Session, action: TriageAction) -> Response:
 
 
 def render_no_matches(
-    session: Session, action: str, *, status: int, everything: bool = False
+    session: Session, action: str, *, status: int, selected: Collection[str] = ()
 ) -> Response:
-    """Show that no selected event is in quarantine. `everything` means that all were selected."""
+    """Show that no selected event is in quarantine. `selected` names the selection's fields."""
+    everything = ALL_FIELD in selected
     return render_page(
         "quarantine/no_matches.html", session, status=status, action=action, everything=everything
     )
@@ -138,9 +138,8 @@ def load_selection(session: Session, draft: MultiDict[str, str]) -> QuarantineFi
     """
     args = request.args
     check_query(args)
-    admin = current_user.admin
     selection = parse_selection(
-        session, admin, args if any(name != DRAFT_FIELD for name in args) else draft
+        session, args if any(name != DRAFT_FIELD for name in args) else draft
     )
     return selection if selection.counted_at else selection.as_of(database_now(session))
 
@@ -152,7 +151,7 @@ def redirect_to_form(
 
     With `recount`, the form also selects the events that were quarantined after the dry run.
     """
-    selection = parse_selection(session, current_user.admin, request.form)
+    selection = parse_selection(session, request.form)
     overrides = {DRAFT_FIELD: save_triage_form(session, **extra)}
     if recount:
         overrides[COUNTED_AT_FIELD] = ""
@@ -219,7 +218,7 @@ def switch_action(session: Session, **extra: str) -> Response | None:
 
 
 def _start_job(session: Session, action: TriageAction) -> Response:
-    admin, form = current_user.admin, request.form
+    form = request.form
     if (response := switch_action(session)) is not None:
         return response
     if check_reason():
@@ -240,7 +239,7 @@ def _start_job(session: Session, action: TriageAction) -> Response:
         return redirect_with_error(session, action, INVALID_PACE, "way")
     order = TriageRequest(
         action=action,
-        chosen=parse_selection(session, admin, form).target,
+        chosen=parse_selection(session, form).target,
         reason=read_reason(),
         force=force,
         stagger_seconds=PACE_SECONDS[pace],

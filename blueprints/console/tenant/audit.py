@@ -20,7 +20,6 @@ from blueprints.console.lookups import load_names
 from blueprints.console.responses import attachment, no_content
 from blueprints.console.user import current_user
 from restante.accounts.names import find_id_by_name
-from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
 from restante.audit.listing import StoredEntry, list_entries, read_entry
@@ -79,7 +78,7 @@ def index(session: Session) -> Response:
     """List one page of entries, newest first."""
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
-    audit_filter = parse_audit_filter(session, admin, request.args)
+    audit_filter = parse_audit_filter(session, request.args)
     page: Page[StoredEntry] = Page([])
     if not audit_filter.errors:
         token = request.args.get("page")
@@ -168,9 +167,7 @@ class AuditFilter:
         return with_query("", self.fields, overrides)
 
 
-def parse_audit_filter(
-    session: Session, admin: Administrator, args: MultiDict[str, str]
-) -> AuditFilter:
+def parse_audit_filter(session: Session, args: MultiDict[str, str]) -> AuditFilter:
     """Parse a filter. The actor and target may be an id, an email address or a name. Times are UTC."""
     fields = {
         name: text
@@ -187,7 +184,7 @@ def parse_audit_filter(
     for name in ("actor", "target"):
         if name in fields:
             text = fields[name]
-            filters[name] = find_id_by_name(session, admin.tenant_id, text) or text
+            filters[name] = find_id_by_name(session, current_user.admin.tenant_id, text) or text
     times, time_errors = parse_times(fields, "since", "until")
     return AuditFilter(fields, filters | times, errors | time_errors)
 
@@ -211,7 +208,7 @@ def export(session: Session) -> Response:
         raise InvalidInput(join_errors({"format": f"Use {' or '.join(_FORMATS)}"}))
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
-    audit_filter = parse_audit_filter(session, admin, request.form)
+    audit_filter = parse_audit_filter(session, request.form)
     if audit_filter.errors:
         raise InvalidInput(
             join_errors(
