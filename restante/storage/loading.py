@@ -13,7 +13,7 @@ from types import NoneType, UnionType
 from typing import Any, Generic, TypeVar, get_args, get_origin, get_type_hints
 
 import orjson
-from sqlalchemy import ColumnElement, Row, Select, Table, func, select, type_coerce
+from sqlalchemy import ColumnElement, Row, Select, SelectBase, Table, func, select, type_coerce
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
@@ -31,7 +31,7 @@ def fetch_one(session: Session, query: Select[Any]) -> Row[Any]:
     return row
 
 
-def count_rows(session: Session, query: Select[Any]) -> int:
+def count_rows(session: Session, query: SelectBase) -> int:
     """Count the rows of a query. Give the query a limit to bound the cost."""
     count = select(func.count()).select_from(query.subquery())
     return session.connection().execute(count).scalar_one()
