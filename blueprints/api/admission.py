@@ -10,7 +10,6 @@ waits in its tenant's lane if the same credential was accepted before.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, TypeVar
@@ -19,6 +18,7 @@ from flask import Flask, Request, Response, request
 
 from restante.cooperation import cooperative
 from restante.errors import Overloaded
+from restante.tokens import hash_secret
 from restante_server.extensions import app_state
 from restante_server.fairness.lanes import LaneKind
 from restante_server.fairness.scheduler import LARGE_BYTES, Scheduler, Ticket, current_ticket
@@ -87,7 +87,7 @@ def admit_caller(
 
 def admit_remembered(credential: str) -> None:
     """Queue the request for the tenant that `remember_client` named, or else as anonymous."""
-    key = hashlib.sha256(credential.encode("utf-8", "surrogatepass")).digest()
+    key = hash_secret(credential)
     request.environ[_CREDENTIAL_KEY] = key
     _admit(request, app_state().known_clients.get(key))
 

@@ -6,13 +6,13 @@ or a cookie: only this session can use it, for one purpose and for a limited tim
 
 from __future__ import annotations
 
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from datetime import datetime, timedelta
 
 from blueprints.console.user import current_user
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
+from restante.tokens import decode_base64url, encode_base64url
 from restante_server.extensions import app_state
 
 VIEW_LIFETIME = timedelta(minutes=30)
@@ -23,13 +23,13 @@ def seal(session: Session, text: str, *, purpose: str, lifetime: timedelta = VIE
     """Return a URL-safe token from which `unseal` recovers `text`."""
     plaintext = f"{(database_now(session) + lifetime).isoformat()} {text}".encode(errors="replace")
     ciphertext = _build_encryptor().encrypt(plaintext, _build_context(purpose))
-    return urlsafe_b64encode(ciphertext).decode().rstrip("=")
+    return encode_base64url(ciphertext)
 
 
 def unseal(session: Session, token: str, *, purpose: str) -> str | None:
     """Return the text, or None if the token is invalid, expired, or for another session or purpose."""
     try:
-        ciphertext = urlsafe_b64decode(f"{token}==")
+        ciphertext = decode_base64url(token)
         plaintext = _build_encryptor().decrypt(ciphertext, _build_context(purpose))
     except (ValueError, DecryptionFailed):
         return None

@@ -6,9 +6,7 @@ SHA-256 hash, without key stretching.
 
 from __future__ import annotations
 
-import hashlib
 import hmac
-import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC
@@ -31,9 +29,10 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.transaction import RetryTransaction
+from restante.tokens import hash_secret, new_secret
 
 CLIENT_SECRET = "client_secret"
-_SECRET_PREFIX = "rst_"  # The prefix lets secret scanners recognise a leaked secret.
+_SECRET_PREFIX = "rst_"
 _DUMMY_HASH = bytes(32)
 FRESH_TOKEN_SECONDS = 60
 
@@ -70,13 +69,13 @@ def add_client_secret(
     session: Session, principal_id: bytes, *, credential_id: bytes | None = None
 ) -> str:
     """Create and return a client secret. Only its hash is stored, so it cannot be read again."""
-    secret = _SECRET_PREFIX + secrets.token_urlsafe(32)
+    secret = new_secret(_SECRET_PREFIX)
     session.connection().execute(
         insert(credential).values(
             credential_id=credential_id or new_id(),
             principal_id=principal_id,
             kind=CLIENT_SECRET,
-            secret_hash=_hash_secret(secret),
+            secret_hash=hash_secret(secret),
             created_at=database_now(session),
         )
     )
@@ -114,7 +113,7 @@ def authenticate_client(
     """
     kind, principal_id = parse_client_id(client_id)
     rows = load_live_credentials(session, kind, principal_id, credential_kind=CLIENT_SECRET)
-    hashed = _hash_secret(secret)
+    hashed = hash_secret(secret)
     hmac.compare_digest(hashed, _DUMMY_HASH)
     client = None
     for row in rows:
@@ -133,10 +132,6 @@ def parse_client_id(client_id: str) -> tuple[PrincipalKind, bytes]:
         if principal_id is not None:
             return kind, principal_id
     return PrincipalKind.AGENT, bytes(16)
-
-
-def _hash_secret(secret: str) -> bytes:
-    return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).digest()
 
 
 _SELECT_LIVE_CREDENTIALS = (

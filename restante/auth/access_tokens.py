@@ -8,9 +8,7 @@ are parsed with the same strict helpers.
 
 from __future__ import annotations
 
-import binascii
 import json
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -25,17 +23,7 @@ from restante.errors import Unauthenticated
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope, parse_scope
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-
-
-def decode_base64url(part: str) -> bytes:
-    """Decode one part of a JWT. Raises ValueError unless it is canonical, unpadded base64url."""
-    try:
-        content = urlsafe_b64decode(part + "=" * (-len(part) % 4))
-    except binascii.Error:
-        raise ValueError("invalid base64url") from None
-    if urlsafe_b64encode(content).rstrip(b"=").decode() != part:
-        raise ValueError("invalid base64url")
-    return content
+from restante.tokens import decode_base64url
 
 
 def parse_json_object(content: bytes) -> dict[str, Any]:

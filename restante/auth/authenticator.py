@@ -10,7 +10,6 @@ Requests use `Authenticator`. Open streams are checked in bulk by `reauthorize_s
 
 from __future__ import annotations
 
-import hashlib
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -65,6 +64,7 @@ from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import project
 from restante.storage.transaction import Database
 from restante.storage.types import not_null
+from restante.tokens import hash_secret
 
 MAX_CACHED = 20_000
 """The maximum number of tokens, of signing keys and of tenants that a process remembers."""
@@ -173,7 +173,7 @@ class Authenticator:
         Raises:
             Unauthenticated: The token is invalid, or is for another audience.
         """
-        digest = hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()
+        digest = hash_secret(token)
         known = self._tokens.get(digest)
         if known is None:
             known = _KnownToken(TokenLookup(self._read_claims(token)))

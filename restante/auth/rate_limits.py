@@ -9,7 +9,6 @@ meets the limit. Only user codes are short enough to need `check_failure_limit` 
 
 from __future__ import annotations
 
-import hashlib
 import math
 import threading
 import time
@@ -28,6 +27,7 @@ from restante.storage.clock import clock_offset, database_now, utc_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import failed_attempt
 from restante.storage.transaction import RetryTransaction
+from restante.tokens import hash_secret
 
 MAX_BUCKETS = 20_000
 BURST_SECONDS = 2.0
@@ -110,7 +110,7 @@ def check_failure_limit(
 ) -> None:
     """Raise RateLimited if any subject, such as `address:…`, has reached `limit` failures."""
     newest = _OVER_LIMIT.first(
-        session, {"subjects": list(map(_hash_subject, subjects)), "limit": limit}
+        session, {"subjects": list(map(hash_secret, subjects)), "limit": limit}
     )
     if newest is None:
         return
@@ -125,7 +125,7 @@ def check_failure_limit(
 def count_failure(session: Session, subjects: Iterable[str]) -> None:
     """Count one failed authentication for each of the subjects."""
     now = database_now(session)
-    for subject_hash in sorted(_hash_subject(subject) for subject in subjects):
+    for subject_hash in sorted(hash_secret(subject) for subject in subjects):
         if not _increment_counter(session, subject_hash, now):
             _insert_counter(session, subject_hash, now)
 
@@ -160,10 +160,6 @@ def _insert_counter(session: Session, subject_hash: bytes, now: datetime) -> Non
         )
     except IntegrityError:
         raise RetryTransaction from None
-
-
-def _hash_subject(subject: str) -> bytes:
-    return hashlib.sha256(subject.encode("utf-8", "surrogatepass")).digest()
 
 
 _OVER_LIMIT = CompiledStatement(

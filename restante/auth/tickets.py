@@ -8,8 +8,6 @@ the stream.
 
 from __future__ import annotations
 
-import hashlib
-import secrets
 from datetime import timedelta
 
 from sqlalchemy import delete, insert, select
@@ -20,17 +18,18 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import parse_scope
 from restante.storage.clock import database_now
 from restante.storage.tables.notifications import subscribe_ticket
+from restante.tokens import hash_secret, new_secret
 
 TICKET_SECONDS = 30
-_TICKET_PREFIX = "rstt_"  # The prefix lets secret scanners recognise a ticket.
+_TICKET_PREFIX = "rstt_"
 
 
 def issue_ticket(session: Session, claims: Claims) -> str:
     """Create a ticket for one stream of the token's agent. Only its hash is stored."""
-    ticket = _TICKET_PREFIX + secrets.token_urlsafe(32)
+    ticket = new_secret(_TICKET_PREFIX)
     session.connection().execute(
         insert(subscribe_ticket).values(
-            ticket_hash=_hash_ticket(ticket),
+            ticket_hash=hash_secret(ticket),
             recipient_id=claims.principal_id,
             credential_id=claims.credential_id,
             token_id=claims.token_id,
@@ -53,7 +52,7 @@ def find_ticket(session: Session, recipient_id: bytes | None, ticket: str) -> Cl
         session.connection()
         .execute(
             select(subscribe_ticket).where(
-                subscribe_ticket.c.ticket_hash == _hash_ticket(ticket),
+                subscribe_ticket.c.ticket_hash == hash_secret(ticket),
                 subscribe_ticket.c.expires_at > database_now(session),
             )
         )
@@ -76,10 +75,6 @@ def find_ticket(session: Session, recipient_id: bytes | None, ticket: str) -> Cl
 
 def consume_ticket(session: Session, ticket: str) -> bool:
     """Delete a ticket and return whether it was unused. Only one concurrent caller succeeds."""
-    ticket_hash = _hash_ticket(ticket)
+    ticket_hash = hash_secret(ticket)
     statement = delete(subscribe_ticket).where(subscribe_ticket.c.ticket_hash == ticket_hash)
     return session.connection().execute(statement).rowcount == 1
-
-
-def _hash_ticket(ticket: str) -> bytes:
-    return hashlib.sha256(ticket.encode("utf-8", "surrogatepass")).digest()

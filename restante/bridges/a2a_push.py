@@ -7,8 +7,6 @@ so it reveals nothing, and no other endpoint accepts it. It refers to a `credent
 
 from __future__ import annotations
 
-import base64
-import binascii
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -19,6 +17,7 @@ from restante.auth.access_tokens import Claims
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import parse_scope
+from restante.tokens import decode_base64url, encode_base64url
 
 TOKEN_HEADER = "X-A2A-Notification-Token"
 KINDS = {
@@ -95,20 +94,16 @@ class PushTokenCodec:
             "recipient": content.recipient_id.hex(),
             "project": content.project,
         }
-        return _format_token(self._encryptor.encrypt(orjson.dumps(data), _CONTEXT))
+        return PREFIX + encode_base64url(self._encryptor.encrypt(orjson.dumps(data), _CONTEXT))
 
     def decode(self, token: str) -> PushToken | None:
         """Return a token's content, or None if it is invalid. The caller checks the expiry."""
-        text = token.removeprefix(PREFIX)
-        try:
-            ciphertext = base64.b64decode(
-                text + "=" * (-len(text) % 4), altchars=b"-_", validate=True
-            )
-            data = orjson.loads(self._encryptor.decrypt(ciphertext, _CONTEXT))
-        except (binascii.Error, ValueError, DecryptionFailed):
+        if not token.startswith(PREFIX):
             return None
-        # Accept only the exact encoding that was issued, without padding or altered spare bits.
-        if _format_token(ciphertext) != token:
+        try:
+            ciphertext = decode_base64url(token.removeprefix(PREFIX))
+            data = orjson.loads(self._encryptor.decrypt(ciphertext, _CONTEXT))
+        except (ValueError, DecryptionFailed):
             return None
         scopes = (parse_scope(text) for text in data["scopes"])
         return PushToken(
@@ -130,7 +125,3 @@ class PushTokenCodec:
         """Return the claims of a token's owner, or None if it is invalid or has expired."""
         content = self.decode(token)
         return None if content is None or content.expires_at <= now else content.claims
-
-
-def _format_token(ciphertext: bytes) -> str:
-    return PREFIX + base64.urlsafe_b64encode(ciphertext).rstrip(b"=").decode()

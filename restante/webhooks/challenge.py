@@ -8,7 +8,6 @@ from __future__ import annotations
 import hashlib
 import hmac
 import json
-import secrets
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -22,6 +21,7 @@ from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.mysql.statements import retry_on_duplicate
 from restante.storage.tables.webhooks import callback_challenge, callback_host
+from restante.tokens import new_secret
 from restante.webhooks.secrets import compute_challenge_response
 
 CHALLENGE_TIMEOUT_SECONDS = 5.0
@@ -70,7 +70,7 @@ def new_challenge(callback_id: bytes, *, url: str, secret: str, now: datetime) -
         url,
         now + CHALLENGE_LIFETIME,
         secret=secret,
-        token=secrets.token_urlsafe(32),
+        token=new_secret(),
     )
 
 

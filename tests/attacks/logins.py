@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from restante.auth.oauth.refresh_tokens import hash_oauth_secret
 from restante.storage.tables.auth import device_authorization as device
 from restante.storage.tables.auth import refresh_family
+from restante.tokens import hash_secret
 from tests.attacks.arena import Attacker
 from tests.attacks.operators import new_operator
 from tests.attacks.wire import Answer
@@ -49,7 +49,7 @@ def log_in(who: Attacker, client: str | None = None, **form: str) -> dict[str, A
 
 def change_device(who: Attacker, code: str, **values: Any) -> None:
     """Update the device authorization row, to simulate the passage of time."""
-    own = device.c.device_code_hash == hash_oauth_secret(code)
+    own = device.c.device_code_hash == hash_secret(code)
     who.arena.change(device.update().where(own).values(**values))
 
 

@@ -17,10 +17,10 @@ from restante.auth.oauth.device_approval import (
     USER_CODE_ALPHABET,
     USER_CODE_LENGTH,
 )
-from restante.auth.oauth.refresh_tokens import hash_oauth_secret
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import failed_attempt
 from restante.storage.tables.auth import device_authorization as device
+from restante.tokens import hash_secret
 from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.logins import DEVICE, begin, change_device, poll
 from tests.attacks.operators import Operator, new_operator
@@ -41,7 +41,7 @@ def boss(acme: Tenant) -> Operator:
 
 
 def row_of(bob: Attacker, code: str) -> object:
-    wanted = select(device).where(device.c.device_code_hash == hash_oauth_secret(code))
+    wanted = select(device).where(device.c.device_code_hash == hash_secret(code))
     return bob.arena.run(lambda s: s.connection().execute(wanted).one())
 
 

@@ -7,8 +7,6 @@ also removes the operator's passkeys and ends their sessions.
 
 from __future__ import annotations
 
-import hashlib
-import secrets
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -37,15 +35,14 @@ from restante.auth.login.sessions import (
     enter_sudo_mode,
     revoke_all_sessions,
 )
-from restante.auth.rate_limits import (
-    limit_sign_in_guesses,
-)
+from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import RestanteError
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, sign_in_link
+from restante.tokens import hash_secret, new_secret
 
-_LINK_PREFIX = "rstl_"  # The prefix lets secret scanners recognise a link's secret.
+_LINK_PREFIX = "rstl_"
 
 
 class LinkPurpose(StrEnum):
@@ -100,11 +97,11 @@ def create_link(
     """
     if user.status is OperatorStatus.DISABLED:
         raise OperatorDisabled
-    secret = _LINK_PREFIX + secrets.token_urlsafe(32)
+    secret = new_secret(_LINK_PREFIX)
     now = database_now(session)
     session.connection().execute(
         insert(sign_in_link).values(
-            link_hash=_hash_secret(secret),
+            link_hash=hash_secret(secret),
             purpose=purpose.value,
             operator_id=user.id,
             issuer_id=issuer_id,
@@ -130,12 +127,12 @@ def delete_unused_links(session: Session, user: Operator) -> None:
 
 def is_recovery_link(session: Session, secret: str) -> bool:
     """Return whether the secret belongs to a recovery link, in any state."""
-    query = select(sign_in_link.c.purpose).where(sign_in_link.c.link_hash == _hash_secret(secret))
+    query = select(sign_in_link.c.purpose).where(sign_in_link.c.link_hash == hash_secret(secret))
     return bool(session.connection().execute(query).scalar() == LinkPurpose.RECOVERY)
 
 
 def _load_method(session: Session, secret: str) -> LoginMethod:
-    query = select(sign_in_link.c.issuer_id).where(sign_in_link.c.link_hash == _hash_secret(secret))
+    query = select(sign_in_link.c.issuer_id).where(sign_in_link.c.link_hash == hash_secret(secret))
     has_issuer = session.connection().execute(query).scalar() is not None
     return LoginMethod.CONSOLE_LINK if has_issuer else LoginMethod.LINK
 
@@ -149,7 +146,7 @@ def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
                 sign_in_link.c.used_at, sign_in_link.c.expires_at, sign_in_link.c.issuer_id
             )
             .join(sign_in_link, sign_in_link.c.operator_id == operator.c.operator_id)
-            .where(sign_in_link.c.link_hash == _hash_secret(secret))
+            .where(sign_in_link.c.link_hash == hash_secret(secret))
         )
         .one_or_none()
     )
@@ -174,7 +171,7 @@ def consume_link(session: Session, secret: str) -> Operator | LinkRejected:
     lock_operator(session, result.id)
     consumed = session.connection().execute(
         update(sign_in_link)
-        .where(sign_in_link.c.link_hash == _hash_secret(secret), sign_in_link.c.used_at.is_(None))
+        .where(sign_in_link.c.link_hash == hash_secret(secret), sign_in_link.c.used_at.is_(None))
         .values(used_at=database_now(session))
     )
     if not consumed.rowcount:
@@ -192,10 +189,6 @@ def _find_rejection_reason(
     if expires_at <= now:
         return LinkRejectionReason.EXPIRED
     return LinkRejectionReason.DISABLED if user.is_locked_out else None
-
-
-def _hash_secret(secret: str) -> bytes:
-    return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).digest()
 
 
 _AUDIT_REASONS = {

@@ -6,7 +6,6 @@ there, and otherwise from the UserInfo response.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias
@@ -14,6 +13,7 @@ from typing import Any, TypeAlias
 from restante.accounts.operators import check_email
 from restante.auth.login.oidc_settings import OidcConfig
 from restante.errors import ValidationFailed
+from restante.tokens import hash_secret
 
 Claims: TypeAlias = Mapping[str, Any]
 
@@ -61,7 +61,7 @@ class OidcIdentity:
 
 def subject_key(issuer: str, subject: str) -> bytes:
     """Return the SHA-256 hash of the issuer and the subject, separated by a NUL byte."""
-    return hashlib.sha256(f"{issuer}\0{subject}".encode("utf-8", "surrogatepass")).digest()
+    return hash_secret(f"{issuer}\0{subject}")
 
 
 def needs_userinfo(config: OidcConfig, token: Claims) -> bool:

@@ -12,7 +12,6 @@ the secret.
 
 from __future__ import annotations
 
-import hashlib
 import hmac
 import logging
 import math
@@ -32,7 +31,7 @@ from joserfc import jws
 from joserfc.errors import ClaimError, JoseError
 from joserfc.jwk import JWKRegistry
 
-from restante.auth.access_tokens import decode_base64url, parse_json_object
+from restante.auth.access_tokens import parse_json_object
 from restante.auth.login.oidc_quirks import ENTRA_TENANT_REMEDY, is_multi_tenant, list_issuer_names
 from restante.auth.login.oidc_settings import WELL_KNOWN, OidcConfig
 from restante.egress.client import Egress, EgressResponse
@@ -40,6 +39,7 @@ from restante.egress.errors import CallFailed, EgressRefused, FailureCause
 from restante.egress.policy import Purpose
 from restante.egress.url import parse_url
 from restante.errors import RestanteError
+from restante.tokens import decode_base64url, hash_secret
 
 MAX_TOKEN_AGE_SECONDS = 600
 """The maximum age of an ID token when it is received. Entra ID backdates `iat` by 300 seconds."""
@@ -205,7 +205,8 @@ def _validate_claims(claims: Mapping[str, Any], expected: ExpectedClaims, algori
         "nonce": {
             "essential": True,
             "validate": lambda _, nonce: (
-                isinstance(nonce, str) and hmac.compare_digest(_sha256(nonce), expected.nonce_hash)
+                isinstance(nonce, str)
+                and hmac.compare_digest(hash_secret(nonce), expected.nonce_hash)
             ),
         },
         # Authlib treats an empty value of these two claims as absent.
@@ -230,10 +231,6 @@ def _validate_claims(claims: Mapping[str, Any], expected: ExpectedClaims, algori
         ) from None
     except _INVALID_INPUT_ERRORS:
         raise InvalidIdToken("a claim is malformed") from None
-
-
-def _sha256(text: str) -> bytes:
-    return hashlib.sha256(text.encode("utf-8", "surrogatepass")).digest()
 
 
 BASIC, POST = "client_secret_basic", "client_secret_post"

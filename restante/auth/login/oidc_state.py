@@ -6,9 +6,7 @@ code verifier and the nonce leave the server only as PKCE (RFC 7636) and OpenID 
 
 from __future__ import annotations
 
-import hashlib
 import hmac
-import secrets
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
@@ -19,6 +17,7 @@ from sqlalchemy.orm import Session
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import oidc_transaction
+from restante.tokens import hash_secret, new_secret
 
 LOGIN_STATE_LIFETIME = timedelta(minutes=10)
 LOGIN_ENCRYPTION_PURPOSE = "sign-ins through a provider"
@@ -70,13 +69,13 @@ def create_login_state(
     session_id: bytes | None = None,
 ) -> LoginSecrets:
     """Store a new login. `browser` is a cookie value that the callback must present again."""
-    login = LoginSecrets(*(secrets.token_urlsafe(32) for _ in range(3)))
-    now, state_hash = database_now(session), _sha256(login.state)
+    login = LoginSecrets(state=new_secret(), nonce=new_secret(), verifier=new_secret())
+    now, state_hash = database_now(session), hash_secret(login.state)
     session.connection().execute(
         insert(oidc_transaction).values(
             state_hash=state_hash,
-            browser_hash=_sha256(browser),
-            nonce_hash=_sha256(login.nonce),
+            browser_hash=hash_secret(browser),
+            nonce_hash=hash_secret(login.nonce),
             verifier_encrypted=encryptor.encrypt(login.verifier.encode(), state_hash.hex()),
             return_path=return_path,
             session_id=session_id,
@@ -96,14 +95,14 @@ def consume_login_state(
     """
     if len(state) > _MAX_STATE_LENGTH:
         return InvalidState.EXPIRED
-    state_hash, connection = _sha256(state), session.connection()
+    state_hash, connection = hash_secret(state), session.connection()
     row = connection.execute(
         select(oidc_transaction).where(oidc_transaction.c.state_hash == state_hash)
     ).one_or_none()
     now = database_now(session)
     if row is None or row.expires_at <= now:
         return InvalidState.EXPIRED
-    if browser is None or not hmac.compare_digest(_sha256(browser), row.browser_hash):
+    if browser is None or not hmac.compare_digest(hash_secret(browser), row.browser_hash):
         return InvalidState.OTHER_BROWSER
     deleted = connection.execute(
         delete(oidc_transaction).where(oidc_transaction.c.state_hash == state_hash)
@@ -122,7 +121,3 @@ def consume_login_state(
         began_at=row.created_at,
         ended_at=now,
     )
-
-
-def _sha256(text: str) -> bytes:
-    return hashlib.sha256(text.encode("utf-8", "surrogatepass")).digest()

@@ -9,8 +9,6 @@ Sessions expire by the database's clock, as `restante.context.SessionTimeouts` s
 
 from __future__ import annotations
 
-import hashlib
-import secrets
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -31,6 +29,7 @@ from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import operator, operator_session
 from restante.storage.tenant_status import not_suspended
+from restante.tokens import hash_secret, new_secret
 
 TOUCH_INTERVAL = timedelta(minutes=1)
 """The minimum time between updates of a session's `seen_at`."""
@@ -120,12 +119,12 @@ def begin_session(
         PermissionDenied: The server does not accept the method.
     """
     _require_method(session, method)
-    token = new_session_token()
+    token = new_secret(_SESSION_PREFIX)
     now, session_id = database_now(session), new_id()
     session.connection().execute(
         insert(operator_session).values(
             session_id=session_id,
-            token_hash=hash_session_token(token),
+            token_hash=hash_secret(token),
             operator_id=user.id,
             method=method.value,
             created_at=now,
@@ -297,7 +296,7 @@ def _may_use_session(session: Session, row: Any) -> bool:
 
 
 def _matches_token(token: str) -> Any:
-    return operator_session.c.token_hash == hash_session_token(token)
+    return operator_session.c.token_hash == hash_secret(token)
 
 
 def _compute_expiry(session: Session, *, created_at: datetime, seen_at: datetime) -> datetime:
@@ -318,16 +317,6 @@ def record_session_action(
     target = encode_id(Prefix.SESSION, session_id)
     operator_audit = replace(audit, actor=user.actor)
     record(session, AuditEntry(user.tenant_id, operator_audit, action, target, reason=reason))
-
-
-def new_session_token() -> str:
-    """Return a new value for the session cookie."""
-    return _SESSION_PREFIX + secrets.token_urlsafe(32)
-
-
-def hash_session_token(token: str) -> bytes:
-    """Return the hash under which a cookie value is stored."""
-    return hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()
 
 
 def enter_sudo_mode(
@@ -365,14 +354,14 @@ def switch_operator(
 
 
 def _update_with_new_token(session: Session, signed_in: SignedIn, **values: Any) -> str:
-    token = new_session_token()
+    token = new_secret(_SESSION_PREFIX)
     result = session.connection().execute(
         update(operator_session)
         .where(
             operator_session.c.session_id == signed_in.session_id,
             operator_session.c.operator_id == signed_in.operator.id,
         )
-        .values(token_hash=hash_session_token(token), **values)
+        .values(token_hash=hash_secret(token), **values)
     )
     if not result.rowcount:
         raise NotFound

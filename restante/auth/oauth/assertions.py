@@ -7,7 +7,6 @@ across all nodes.
 
 from __future__ import annotations
 
-import hashlib
 import json
 import math
 from collections.abc import Collection, Mapping, Sequence
@@ -25,11 +24,12 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
-from restante.auth.access_tokens import decode_base64url, parse_json_object
+from restante.auth.access_tokens import parse_json_object
 from restante.auth.signatures.jwk import Algorithm, PublicKey, parse_jwk, thumbprint
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.auth import used_assertion
+from restante.tokens import decode_base64url, hash_secret
 
 _P256_BYTES = 32
 _PSS = padding.PSS(padding.MGF1(SHA512()), SHA512().digest_size)
@@ -223,7 +223,7 @@ def _consume_jti(session: Session, principal_id: bytes, jti: str, *, expires_at:
         session.connection().execute(
             insert(used_assertion).values(
                 principal_id=principal_id,
-                jti_hash=hashlib.sha256(jti.encode("utf-8", "surrogatepass")).digest(),
+                jti_hash=hash_secret(jti),
                 expires_at=datetime.fromtimestamp(expires_at, UTC).replace(tzinfo=None)
                 + timedelta(seconds=SKEW_SECONDS),
             )

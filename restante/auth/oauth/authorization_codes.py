@@ -10,7 +10,6 @@ client that retries must not lose its login.
 
 from __future__ import annotations
 
-import secrets
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -25,19 +24,15 @@ from restante.auth.oauth.client_documents import get_document_host
 from restante.auth.oauth.consent import Approval
 from restante.auth.oauth.device_flow import find_remaining_scopes, sanitize_text
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
-from restante.auth.oauth.refresh_tokens import (
-    ApprovedDevice,
-    RefreshResult,
-    create_family,
-    hash_oauth_secret,
-)
+from restante.auth.oauth.refresh_tokens import ApprovedDevice, RefreshResult, create_family
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.auth import authorization_code
+from restante.tokens import hash_secret, new_secret
 
 LIFETIME = timedelta(minutes=5)
 """A code lasts long enough for a person to paste it into a terminal on another machine."""
-_PREFIX = "rstc_"  # The prefix lets secret scanners recognise an authorization code.
+_PREFIX = "rstc_"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +53,7 @@ class StoredCode:
 
 def generate_code() -> str:
     """Return a new authorization code."""
-    return _PREFIX + secrets.token_urlsafe(32)
+    return new_secret(_PREFIX)
 
 
 def save_code(session: Session, code: str, approval: Approval, *, code_challenge: str) -> None:
@@ -67,7 +62,7 @@ def save_code(session: Session, code: str, approval: Approval, *, code_challenge
     source = get_document_host(client.client_id) or client.client_id
     session.connection().execute(
         insert(authorization_code).values(
-            code_hash=hash_oauth_secret(code),
+            code_hash=hash_secret(code),
             client=client.client_id,
             # The name comes last, so that a long one cannot push the verified part out.
             description=sanitize_text(f"{audience.name} client {source}: {client.name}", 190),
@@ -87,9 +82,7 @@ def lock_code(
     session: Session, code: str, *, client: str, redirect_uri: str | None, audit: AuditContext
 ) -> StoredCode | None:
     """Lock a code that this client can redeem. For any other code, audit why and return None."""
-    query = select(authorization_code).where(
-        authorization_code.c.code_hash == hash_oauth_secret(code)
-    )
+    query = select(authorization_code).where(authorization_code.c.code_hash == hash_secret(code))
     row = session.connection().execute(query.with_for_update()).one_or_none()
     if row is None:
         record_code_denial(session, None, "unknown", audit=audit)

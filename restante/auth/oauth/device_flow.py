@@ -6,7 +6,6 @@ the login. The operator's side is in `device_approval`.
 
 from __future__ import annotations
 
-import secrets
 from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import StrEnum
@@ -21,7 +20,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.auth.denials import record_token_denial
 from restante.auth.oauth.device_approval import get_user_codes
-from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family, hash_oauth_secret
+from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope, parse_scope
 from restante.permissions.token_scopes import (
@@ -34,6 +33,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.auth import device_authorization as device
+from restante.tokens import hash_secret, new_secret
 
 ANY_AGENT = "restante-agent"
 """The client id of a device that does not name an agent. The approving operator picks one."""
@@ -41,7 +41,7 @@ LIFETIME = timedelta(seconds=600)
 INTERVAL_SECONDS = 5
 SLOW_DOWN_SECONDS = 5
 _MAX_INTERVAL_SECONDS = 300
-_PREFIX = "rstd_"  # The prefix lets secret scanners recognise a device code.
+_PREFIX = "rstd_"
 
 
 class ApprovedDeviceRow(Protocol):
@@ -112,11 +112,11 @@ def start_device_login(
         return None
     scope = validate_login_scopes(requested_scope)
     codes = get_user_codes(session)
-    device_code, user_code = _PREFIX + secrets.token_urlsafe(32), codes.make()
+    device_code, user_code = new_secret(_PREFIX), codes.make()
     now = database_now(session)
     session.connection().execute(
         insert(device).values(
-            device_code_hash=hash_oauth_secret(device_code),
+            device_code_hash=hash_secret(device_code),
             user_code_hash=codes.hashed(user_code),
             client=client,
             tenant_id=agent and agent.tenant_id,
@@ -143,7 +143,7 @@ def poll_device_login(
     The caller must commit in either case, because the time of the poll is recorded.
     """
     connection = session.connection()
-    is_this_device = device.c.device_code_hash == hash_oauth_secret(device_code)
+    is_this_device = device.c.device_code_hash == hash_secret(device_code)
     row = connection.execute(select(device).where(is_this_device).with_for_update()).one_or_none()
     now = database_now(session)
     if row is None or row.client != client or row.status == "spent":

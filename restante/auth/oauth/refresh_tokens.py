@@ -10,10 +10,7 @@ seconds, a used token returns the same successor again, provided that the succes
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import hmac
-import secrets
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -42,12 +39,13 @@ from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.prune import BATCH_SIZE
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import refresh_family, refresh_token
+from restante.tokens import encode_base64url, hash_secret, new_secret
 
 FAMILY_LIFETIME = timedelta(days=90)
 """The lifetime of a device login. Refreshing does not extend it."""
 IDLE_LIFETIME = timedelta(days=30)
 """The lifetime of an unused refresh token."""
-_PREFIX = "rstr_"  # The prefix lets secret scanners recognise a refresh token.
+_PREFIX = "rstr_"
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +78,7 @@ class RefreshTokens:
         """Derive an issued successor again. Return None if its secret key has been removed."""
         for key in self._keys:
             candidate = _derive_child(key, parent)
-            if hmac.compare_digest(hash_oauth_secret(candidate), child_hash):
+            if hmac.compare_digest(hash_secret(candidate), child_hash):
                 return candidate
         return None
 
@@ -115,10 +113,10 @@ def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> 
             expires_at=now + FAMILY_LIFETIME,
         )
     )
-    first_token = _PREFIX + secrets.token_urlsafe(32)
+    first_token = new_secret(_PREFIX)
     connection.execute(
         insert(refresh_token).values(
-            token_hash=hash_oauth_secret(first_token),
+            token_hash=hash_secret(first_token),
             family_id=family_id,
             created_at=now,
             expires_at=now + IDLE_LIFETIME,
@@ -127,14 +125,9 @@ def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> 
     return family_id, first_token
 
 
-def hash_oauth_secret(secret: str) -> bytes:
-    """Hash a refresh token or device code for storage. Its 256 random bits need no stretching."""
-    return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).digest()
-
-
 def _derive_child(key: bytes, parent: str) -> str:
     digest = hmac.digest(key, parent.encode("utf-8", "surrogatepass"), "sha256")
-    return _PREFIX + base64.urlsafe_b64encode(digest).rstrip(b"=").decode()
+    return _PREFIX + encode_base64url(digest)
 
 
 REUSE_GRACE = timedelta(seconds=10)
@@ -174,7 +167,7 @@ def rotate_refresh_token(
         InvalidTarget: The login was approved for another audience. The token stays unused.
     """
     connection = session.connection()
-    presented_hash = hash_oauth_secret(presented)
+    presented_hash = hash_secret(presented)
     family = _lock_family(session, presented_hash)
     if family is None:
         record_token_denial(session, client, "unknown refresh token", audit=audit)
@@ -330,13 +323,13 @@ def _replace_token(
     result = connection.execute(
         update(refresh_token)
         .where(refresh_token.c.token_hash == token.token_hash, refresh_token.c.used_at.is_(None))
-        .values(used_at=now, child_hash=hash_oauth_secret(child))
+        .values(used_at=now, child_hash=hash_secret(child))
     )
     if not result.rowcount:
         return None
     connection.execute(
         insert(refresh_token).values(
-            token_hash=hash_oauth_secret(child),
+            token_hash=hash_secret(child),
             family_id=family.family_id,
             parent_hash=token.token_hash,
             created_at=now,

@@ -26,7 +26,7 @@ from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.auth.access_tokens import Claims, verify
 from restante.auth.audiences import Audience
 from restante.auth.authenticator import Authenticator
-from restante.auth.oauth.refresh_tokens import hash_oauth_secret, revoke_family
+from restante.auth.oauth.refresh_tokens import revoke_family
 from restante.auth.server_keys import TokenKeys
 from restante.errors import Unauthenticated
 from restante.permissions.scopes import Scope, parse_scope
@@ -36,6 +36,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import refresh_family, refresh_token, revoked_token
 from restante.storage.transaction import RetryTransaction
+from restante.tokens import hash_secret
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +97,7 @@ def _find_refresh_token(session: Session, token: str) -> StoredRefreshToken | No
                 refresh_token.c.created_at,
                 refresh_token.c.expires_at,
                 refresh_token.c.used_at,
-            ).where(refresh_token.c.token_hash == hash_oauth_secret(token))
+            ).where(refresh_token.c.token_hash == hash_secret(token))
         )
         .one_or_none()
     )

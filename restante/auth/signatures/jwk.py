@@ -7,7 +7,6 @@ algorithm, whatever algorithm a signature names.
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import json
 from collections.abc import Mapping
@@ -19,6 +18,8 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from http_message_signatures import HTTPSignatureAlgorithm, algorithms
+
+from restante.tokens import encode_base64url
 
 
 class Algorithm(StrEnum):
@@ -203,9 +204,8 @@ def parse_jwk(jwk: Mapping[str, Any]) -> tuple[Algorithm, PublicKey]:
 
 def thumbprint(jwk: Mapping[str, Any]) -> str:
     """Return the SHA-256 thumbprint of a JWK (RFC 7638)."""
-    fields = {name: jwk[name] for name in _REQUIRED_FIELDS[jwk["kty"]]}
-    digest = hashlib.sha256(json.dumps(fields, separators=(",", ":"), sort_keys=True).encode())
-    return base64.urlsafe_b64encode(digest.digest()).rstrip(b"=").decode()
+    text = json.dumps(canonical_jwk(jwk), separators=(",", ":"), sort_keys=True)
+    return encode_base64url(hashlib.sha256(text.encode()).digest())
 
 
 def canonical_jwk(jwk: Mapping[str, Any]) -> dict[str, str]:
@@ -273,11 +273,9 @@ def _decode_field(jwk: Mapping[str, Any], name: str, length: int | None = None) 
         raise InvalidPublicKey(f"must have a string in the `{name}` field")
     try:
         raw = base64.urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
-    except (ValueError, binascii.Error):
+    except ValueError:
         raise InvalidPublicKey(f"has invalid base64url in the `{name}` field") from None
-    if base64.urlsafe_b64encode(raw).rstrip(b"=").decode() != text or len(raw) != (
-        length or len(raw)
-    ):
+    if encode_base64url(raw) != text or len(raw) != (length or len(raw)):
         raise InvalidPublicKey(
             f"has the wrong length or non-canonical base64url in the `{name}` field"
         )

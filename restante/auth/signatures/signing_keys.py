@@ -8,7 +8,6 @@ keys.
 from __future__ import annotations
 
 import json
-import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -36,11 +35,12 @@ from restante.storage.lookups import lock_principal
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import signing_key
 from restante.storage.tables.stats import incarnation
+from restante.tokens import new_secret
 
 MAX_LIVE_KEYS = 4
 LIFETIME = timedelta(days=1)
 SIGNING_KEY_ENCRYPTION_PURPOSE = "signing-keys"
-_SECRET_PREFIX = "rstk_"  # The prefix lets secret scanners recognise a signing secret.
+_SECRET_PREFIX = "rstk_"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class SigningKeys:
         audit: AuditContext = IN_PROCESS,
     ) -> SigningKey:
         """Create a shared secret that is valid for one day. Raises TooManyKeys."""
-        secret, raw_id = _SECRET_PREFIX + secrets.token_urlsafe(32), new_id()
+        secret, raw_id = new_secret(_SECRET_PREFIX), new_id()
         key = _insert_key(
             session,
             raw_id,

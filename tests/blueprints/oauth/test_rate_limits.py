@@ -144,7 +144,7 @@ def test_unknown_and_known_clients_cause_the_same_work(
     alice = world.agent("acme", "alice", verbs("main"))
     work: list[str] = []
     for module, name in (
-        (enrollment, "_hash_secret"),
+        (enrollment, "hash_secret"),
         (enrollment.hmac, "compare_digest"),
         (assertions, "verify_signature"),
     ):
@@ -161,7 +161,7 @@ def test_unknown_and_known_clients_cause_the_same_work(
                 world, lambda c=client_id, n=number: request_with_bad_credentials(world, way, c, n)
             )
         reported.append(
-            (len(asked), response.status_code, response.get_data(), "_hash_secret" in work)
+            (len(asked), response.status_code, response.get_data(), "hash_secret" in work)
         )
         assert ("compare_digest" if way == "secret" else "verify_signature") in work, client_id
     assert reported == [reported[0]] * 3
