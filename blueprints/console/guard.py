@@ -33,7 +33,9 @@ from blueprints.console.responses import (
 )
 from blueprints.console.user import current_user, forget_user, reload_user
 from restante.accounts.operators import Operator
-from restante.auth.login.sessions import find_timed_out_operator, record_denied_request
+from restante.audit.chain import record_refusal
+from restante.audit.entries import Action
+from restante.auth.login.sessions import find_timed_out_operator
 from restante.errors import NotFound, RestanteError
 from restante.notifications.console_feed import Topic
 from restante.permissions.roles import RULES, Permission, SudoRequired, permission_error
@@ -165,9 +167,8 @@ def deny(session: Session, error: RestanteError) -> RestanteError:
     target, reason = (
         (public_id[1], f"{error.detail} ({path})") if public_id else (path, error.detail)
     )
-    record_denied_request(
-        session, current_user, target=target, reason=reason, audit=current_user.origin
-    )
+    tenant_id, audit = current_user.operator.tenant_id, current_user.origin
+    record_refusal(session, tenant_id, audit, Action.REQUEST_REFUSE, target, reason=reason)
     return error
 
 

@@ -23,8 +23,7 @@ from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import MAX_PENDING, check_server_limit
 from restante.accounts.throttle import NO_CLAIMS, notify_agent
-from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
+from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.errors import ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -199,10 +198,7 @@ def change_agent(
         f"{name} changed" if name in ("description", "capabilities") else f"{name} {text}"
         for name, text in encoded.items()
     )
-    entry = AuditEntry(
-        admin.tenant_id, admin.audit, Action.AGENT_UPDATE, before.public_id, reason=reason
-    )
-    record(session, entry)
+    admin.record(session, Action.AGENT_UPDATE, before.public_id, reason=reason)
     return find_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
 
 
@@ -222,10 +218,7 @@ def pause_agent(
     if not paused:
         notify_agent(session, admin.tenant_id, before.id)
     action = Action.AGENT_PAUSE if paused else Action.AGENT_RESUME
-    record(
-        session,
-        AuditEntry(admin.tenant_id, admin.audit, action, before.public_id, reason=before.name),
-    )
+    admin.record(session, action, before.public_id, reason=before.name)
     return replace(before, paused=paused)
 
 

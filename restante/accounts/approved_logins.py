@@ -14,7 +14,7 @@ from sqlalchemy import ColumnElement, delete, update
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import RowLoader, as_public_id
@@ -115,10 +115,9 @@ def revoke_logins(
     ]
     for login in revoked:
         reason = f"{DEVICE} {login.credential_id}, {cause}"
-        entry = AuditEntry(
-            login.tenant_id, audit, Action.CREDENTIAL_REVOKE, login.agent_id, reason=reason
+        record(
+            session, login.tenant_id, audit, Action.CREDENTIAL_REVOKE, login.agent_id, reason=reason
         )
-        record(session, entry)
     return revoked
 
 

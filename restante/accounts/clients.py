@@ -18,8 +18,7 @@ from restante.accounts.names import find_client_id
 from restante.accounts.offboarding import close_inbox, pause_schedules, release_rooms
 from restante.accounts.operators import Administrator
 from restante.accounts.throttle import Throttle
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -247,8 +246,5 @@ def set_status(
         connection.execute(delete(granted_scope).where(granted_scope.c.principal_id == client.id))
     action = _ACTIONS[kind, status]
     audit_reason = client.name if reason is None else f"{client.name}: {reason}"
-    record(
-        session,
-        AuditEntry(admin.tenant_id, admin.audit, action, client.public_id, reason=audit_reason),
-    )
+    admin.record(session, action, client.public_id, reason=audit_reason)
     return replace(client, status=status)

@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.grants import add_grants
 from restante.accounts.names import check_name
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.errors import TokenTooOld, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
@@ -226,9 +226,6 @@ def enroll_client(
     target = client.public_id
     action = Action.AGENT_CREATE if kind is PrincipalKind.AGENT else Action.SERVICE_CREATE
     granted = ", ".join(map(str, grants)) or "no scopes"
-    record(
-        session,
-        AuditEntry(tenant_id, audit, action, target, reason=name),
-        AuditEntry(tenant_id, audit, Action.GRANT_ASSIGN, target, reason=granted),
-    )
+    record(session, tenant_id, audit, action, target, reason=name)
+    record(session, tenant_id, audit, Action.GRANT_ASSIGN, target, reason=granted)
     return client

@@ -17,9 +17,8 @@ from sqlalchemy.orm import Session
 from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus, find_client, lock_live_client
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
-from restante.audit.chain import record
 from restante.audit.entries import MAX_REASON_CHARACTERS as AUDIT_REASON_CHARACTERS
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.errors import ValidationFailed
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
@@ -170,15 +169,8 @@ def replace_grants(
     ]
     if reasons and reason is not None:
         reasons.append(f"reason: {reason}")
-    record(
-        session,
-        *(
-            AuditEntry(
-                admin.tenant_id, admin.audit, Action.GRANT_ASSIGN, agent.public_id, reason=text
-            )
-            for text in reasons
-        ),
-    )
+    for text in reasons:
+        admin.record(session, Action.GRANT_ASSIGN, agent.public_id, reason=text)
     return sorted(map(str, wanted))
 
 

@@ -6,8 +6,7 @@ from sqlalchemy import delete, exists, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.lifecycle import RECIPIENT_REMOVED
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -36,11 +35,8 @@ def pause_schedules(session: Session, admin: Administrator, creator: str) -> Non
         .values(next_at=None, due_at=None, paused_reason=CREATOR_INACTIVE, delayed_reason=None)
     )
     for schedule_id in ids:
-        action, target = Action.SCHEDULE_PAUSE, encode_id(Prefix.SCHEDULE, schedule_id)
-        record(
-            session,
-            AuditEntry(admin.tenant_id, admin.audit, action, target, reason=CREATOR_INACTIVE),
-        )
+        target = encode_id(Prefix.SCHEDULE, schedule_id)
+        admin.record(session, Action.SCHEDULE_PAUSE, target, reason=CREATOR_INACTIVE)
 
 
 def close_inbox(session: Session, admin: Administrator, agent_id: bytes) -> None:

@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import cancel_unused_approvals
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, Actor, ActorKind, AuditContext, AuditEntry
+from restante.audit.entries import IN_PROCESS, Action, Actor, ActorKind, AuditContext
 from restante.errors import InsufficientScope, NotFound, ValidationFailed
 from restante.permissions.principal import NoSingleScope, Principal
 from restante.permissions.roles import (
@@ -136,10 +136,8 @@ def invite_operator(
     except IntegrityError:
         raise RetryTransaction from None
     invited = get_operator(session, operator_id)
-    entry = AuditEntry(
-        tenant_id, audit, Action.OPERATOR_INVITE, invited.public_id, reason=f"{email}, {role}"
-    )
-    record(session, entry)
+    reason = f"{email}, {role}"
+    record(session, tenant_id, audit, Action.OPERATOR_INVITE, invited.public_id, reason=reason)
     return invited
 
 
@@ -222,7 +220,7 @@ def disable_operator(
         connection.execute(delete(table).where(table.c.operator_id == operator_id))
     cancel_unused_approvals(session, operator_id)
     target = encode_id(Prefix.OPERATOR, operator_id)
-    record(session, AuditEntry(tenant_id, audit, Action.OPERATOR_DISABLE, target))
+    record(session, tenant_id, audit, Action.OPERATOR_DISABLE, target)
 
 
 def enable_operator(
@@ -239,7 +237,7 @@ def enable_operator(
     connection.execute(
         update(operator).where(operator.c.operator_id == account.id).values(status=status.value)
     )
-    record(session, AuditEntry(account.tenant_id, audit, Action.OPERATOR_ENABLE, account.public_id))
+    record(session, account.tenant_id, audit, Action.OPERATOR_ENABLE, account.public_id)
     return replace(account, status=status)
 
 
@@ -257,14 +255,10 @@ def unbind_operator(
         .values(oidc_issuer=None, oidc_subject=None, oidc_hash=None)
     )
     connection.execute(delete(operator_session).where(operator_session.c.operator_id == account.id))
-    entry = AuditEntry(
-        account.tenant_id,
-        audit,
-        Action.OPERATOR_UPDATE,
-        account.public_id,
-        reason="unlinked from the identity provider",
+    reason = "unlinked from the identity provider"
+    record(
+        session, account.tenant_id, audit, Action.OPERATOR_UPDATE, account.public_id, reason=reason
     )
-    record(session, entry)
 
 
 def change_role(
@@ -280,10 +274,7 @@ def change_role(
         cancel_unused_approvals(session, account.id)
     reason = f"role changed from {account.role} to {role}"
     record(
-        session,
-        AuditEntry(
-            account.tenant_id, audit, Action.OPERATOR_UPDATE, account.public_id, reason=reason
-        ),
+        session, account.tenant_id, audit, Action.OPERATOR_UPDATE, account.public_id, reason=reason
     )
     return replace(account, role=role)
 
@@ -374,3 +365,14 @@ class Administrator:
         every scope that it does not have itself.
         """
         self.require_can_grant(frozenset(scopes) - self.scopes)
+
+    def record(
+        self,
+        session: Session,
+        action: Action,
+        target: str | None = None,
+        *,
+        reason: str | None = None,
+    ) -> None:
+        """Add an action of this caller to the tenant's audit log, in the session's transaction."""
+        record(session, self.tenant_id, self.audit, action, target, reason=reason)

@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.names import check_slug, resolve_agent_id
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
+from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
 from restante.permissions.principal import Project
 from restante.permissions.roles import Permission
@@ -72,7 +72,7 @@ def create_project(
         raise RetryTransaction from None  # The retry will find the concurrent insert.
     mark_projects_changed(session, tenant_id)
     target = encode_id(Prefix.PROJECT, created.id)
-    record(session, AuditEntry(tenant_id, audit, Action.PROJECT_CREATE, target, reason=slug))
+    record(session, tenant_id, audit, Action.PROJECT_CREATE, target, reason=slug)
     return created
 
 
@@ -286,12 +286,7 @@ def change_project(
         f"{name} {'null' if value is None else value}" for name, value in changed.items()
     )
     reason = f"{slug}: {', '.join(descriptions)}"
-    record(
-        session,
-        AuditEntry(
-            admin.tenant_id, admin.audit, Action.PROJECT_UPDATE, settings.public_id, reason=reason
-        ),
-    )
+    admin.record(session, Action.PROJECT_UPDATE, settings.public_id, reason=reason)
     return replace(settings, **changed)
 
 

@@ -10,9 +10,9 @@ from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator, Operator
+from restante.accounts.suspension import record_tenant_action
 from restante.accounts.tenants import Tenant, find_tenant
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.permissions.roles import Permission, require
 from restante.quotas.counts import COUNT_QUOTAS, count_objects, lock_tenant
 from restante.quotas.limits import (
@@ -102,8 +102,6 @@ def set_limits(
     session.connection().execute(
         update(tenant).where(tenant.c.tenant_id == tenant_id).values(quota_limits=stored)
     )
-    target = encode_id(Prefix.TENANT, tenant_id)
     reason = ", ".join(f"{q} {UNLIMITED if n is None else n}" for q, n in changed.items())
-    for chain in (None, tenant_id):
-        record(session, AuditEntry(chain, audit, Action.TENANT_QUOTA, target, reason=reason))
+    record_tenant_action(session, tenant_id, Action.TENANT_QUOTA, audit, reason)
     return True

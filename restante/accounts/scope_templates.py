@@ -21,8 +21,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.grants import ALL_PROJECTS, ScopeChange
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.errors import NotFound, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
@@ -152,7 +151,7 @@ def add_template(
         new_id(),
         name,
         sorted(rules),
-        admin.audit.actor.id or admin.audit.actor.kind.value,
+        admin.audit.actor.label,
         database_now(session),
     )
     row = {
@@ -205,9 +204,7 @@ def _record_audit(
     session: Session, admin: Administrator, action: Action, template: ScopeTemplate
 ) -> None:
     reason = f"{template.name}: {'; '.join(map(str, template.rules))}"
-    record(
-        session, AuditEntry(admin.tenant_id, admin.audit, action, template.public_id, reason=reason)
-    )
+    admin.record(session, action, template.public_id, reason=reason)
 
 
 def _select_templates(admin: Administrator) -> Any:

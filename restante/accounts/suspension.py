@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Operator
 from restante.accounts.tenants import Tenant, find_tenant
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.permissions.roles import Permission, require
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -83,7 +83,5 @@ def record_tenant_action(
 ) -> None:
     """Audit an action of the platform on a tenant, in the logs of both."""
     target = encode_id(Prefix.TENANT, tenant_id)
-    record(
-        session,
-        *(AuditEntry(chain, audit, action, target, reason=reason) for chain in (None, tenant_id)),
-    )
+    for chain in (None, tenant_id):
+        record(session, chain, audit, action, target, reason=reason)

@@ -21,7 +21,7 @@ from restante.accounts.operators import Administrator, Operator
 from restante.accounts.origins import check_origins
 from restante.accounts.redaction import check_rules
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
+from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
 from restante.errors import NotFound, TenantSuspended, ValidationFailed
 from restante.permissions.protocols import AgentProtocol, parse_protocols, select_protocols
@@ -69,7 +69,7 @@ def create_tenant(
     # The platform's log outlives the tenant, so it has only the id and never the name.
     target = encode_id(Prefix.TENANT, created.id)
     reason = None if require_signatures else "signatures optional"
-    record(session, AuditEntry(None, audit, Action.TENANT_CREATE, target, reason=reason))
+    record(session, None, audit, Action.TENANT_CREATE, target, reason=reason)
     return created
 
 
@@ -145,10 +145,7 @@ def dismiss_checklist(session: Session, admin: Administrator) -> None:
     )
     if result.rowcount:
         target, reason = encode_id(Prefix.TENANT, admin.tenant_id), "checklist dismissed"
-        record(
-            session,
-            AuditEntry(admin.tenant_id, admin.audit, Action.TENANT_UPDATE, target, reason=reason),
-        )
+        admin.record(session, Action.TENANT_UPDATE, target, reason=reason)
 
 
 COUNT_CAP = 10_000
@@ -329,10 +326,7 @@ def change_settings(
     )
     serialized = after.to_dict()
     reason = ", ".join(f"{name} {orjson.dumps(serialized[name]).decode()}" for name in changed)
-    entry = AuditEntry(
-        admin.tenant_id, admin.audit, Action.TENANT_UPDATE, serialized["tenant_id"], reason=reason
-    )
-    record(session, entry)
+    admin.record(session, Action.TENANT_UPDATE, serialized["tenant_id"], reason=reason)
     return after
 
 

@@ -19,7 +19,7 @@ from sqlalchemy import RowMapping, bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
 from restante.context import context
 from restante.storage.application import join_transaction
 from restante.storage.clock import database_now
@@ -41,15 +41,42 @@ GENESIS_HASH = bytes(32)
 _PENDING_ENTRIES: TransactionLocal[list[AuditEntry]] = TransactionLocal()
 
 
-def record(session: Session, *entries: AuditEntry) -> None:
-    """Add entries that commit or roll back together with the session's transaction.
+def record(
+    session: Session,
+    tenant_id: bytes | None,
+    audit: AuditContext,
+    action: Action,
+    target: str | None = None,
+    *,
+    reason: str | None = None,
+    outcome: AuditOutcome = AuditOutcome.DONE,
+) -> None:
+    """Audit an action in the session's transaction. `AuditEntry` describes the arguments."""
+    record_entry(session, AuditEntry(tenant_id, audit, action, target, outcome, reason))
 
-    They are written by its very last statements. Every audited change in a tenant needs the chain's
+
+def record_refusal(
+    session: Session,
+    tenant_id: bytes | None,
+    audit: AuditContext,
+    action: Action,
+    target: str | None = None,
+    *,
+    reason: str,
+) -> None:
+    """Audit an action that was refused. The caller must still commit the transaction."""
+    record(session, tenant_id, audit, action, target, reason=reason, outcome=AuditOutcome.REFUSED)
+
+
+def record_entry(session: Session, entry: AuditEntry) -> None:
+    """Add an entry that commits or rolls back together with the session's transaction.
+
+    It is written by its very last statements. Every audited change in a tenant needs the chain's
     row, so its lock is held only for the duration of the commit. A web process holds back repeated
     entries, and `restante.audit.repeats` summarizes them.
     """
     session = join_transaction(session)
-    _PENDING_ENTRIES.setdefault(session, []).extend(entries)
+    _PENDING_ENTRIES.setdefault(session, []).append(entry)
     before_commit_last(session, _write_pending)
 
 

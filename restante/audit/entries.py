@@ -169,6 +169,11 @@ class Actor:
     def __post_init__(self) -> None:
         object.__setattr__(self, "id", _sanitize(self.id, MAX_NAME_CHARACTERS))
 
+    @property
+    def label(self) -> str:
+        """The text that names the actor in timelines: its id, or its kind if it has none."""
+        return self.id or self.kind.value
+
 
 @dataclass(frozen=True, slots=True)
 class AuditContext:

@@ -20,8 +20,7 @@ from restante.accounts.clients import Client, find_client, lock_live_client
 from restante.accounts.enrollment import CLIENT_SECRET, IS_UNREVOKED, add_client_secret
 from restante.accounts.grants import get_grants
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.auth.oauth.assertions import PUBLIC_JWK
 from restante.auth.signatures.jwk import (
     InvalidPublicKey,
@@ -247,7 +246,8 @@ def revoke_credential(
         return revoked_at
     now = database_now(session)
     session.connection().execute(update(credential).where(*conditions).values(revoked_at=now))
-    _record_change(session, admin, Action.CREDENTIAL_REVOKE, client, f"{row.kind} {credential_id}")
+    reason = f"{row.kind} {credential_id}"
+    admin.record(session, Action.CREDENTIAL_REVOKE, client.public_id, reason=reason)
     return now
 
 
@@ -285,16 +285,8 @@ def _audit_and_load(
     secret: str | None = None,
 ) -> Credential:
     name = encode_id(Prefix.KEY, raw_id)
-    _record_change(session, admin, Action.CREDENTIAL_CREATE, client, f"{kind} {name}")
+    admin.record(session, Action.CREDENTIAL_CREATE, client.public_id, reason=f"{kind} {name}")
     return _CREDENTIALS.build(fetch_one(session, _select_by_id(client, raw_id)), secret=secret)
-
-
-def _record_change(
-    session: Session, admin: Administrator, action: Action, client: Client, reason: str
-) -> None:
-    record(
-        session, AuditEntry(admin.tenant_id, admin.audit, action, client.public_id, reason=reason)
-    )
 
 
 _EXPIRES_AT = func.coalesce(credential.c.expires_at, refresh_family.c.expires_at)

@@ -17,13 +17,10 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import parse_client_id
-from restante.audit.chain import record
+from restante.audit.chain import record_entry, record_refusal
 from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
 from restante.audit.repeats import RepeatSummarizer
-from restante.auth.rate_limits import (
-    get_network,
-    limit_attempts,
-)
+from restante.auth.rate_limits import get_network, limit_attempts
 from restante.cache import LRUCache
 from restante.errors import RestanteError
 from restante.storage.tables.accounts import principal
@@ -86,7 +83,7 @@ class DenialRecorder:
         if self._repeats.is_repeat(entry):
             self._repeats.count(entry, written=False)
         else:
-            self._database.run(lambda session: record(session, entry))
+            self._database.run(lambda session: record_entry(session, entry))
 
     def _load_tenant_id(self, caller_id: str) -> bytes | None:
         tenant_id = self._tenant_ids.get(caller_id)
@@ -139,10 +136,7 @@ def record_token_denial(
     """Audit a rejected token request, under the named client's tenant if that client exists."""
     tenant_id = _find_tenant_id(session, client)
     target = client if tenant_id is not None else None
-    record(
-        session,
-        AuditEntry(tenant_id, audit, Action.TOKEN_REFUSE, target, AuditOutcome.REFUSED, reason),
-    )
+    record_refusal(session, tenant_id, audit, Action.TOKEN_REFUSE, target, reason=reason)
 
 
 def _find_tenant_id(session: Session, client: str | None) -> bytes | None:

@@ -23,7 +23,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.audit.chain import record
-from restante.audit.entries import SERVER, Action, AuditContext, AuditEntry
+from restante.audit.entries import SERVER, Action, AuditContext
 from restante.auth.access_tokens import ALGORITHM, LIFETIME_SECONDS, Claims, new_token_id, sign
 from restante.auth.audiences import Audience
 from restante.context import KeySchedule
@@ -251,9 +251,7 @@ def remove_server_key(
             f"{', '.join(k.kid for k in keys) or 'none'}."
         )
     session.connection().execute(delete(server_key).where(server_key.c.kid == kid))
-    record(
-        session, AuditEntry(None, audit, Action.KEYS_REMOVE, kid, reason=f"{removed.purpose} key")
-    )
+    record(session, None, audit, Action.KEYS_REMOVE, kid, reason=f"{removed.purpose} key")
     remaining = [
         k for k in keys if k.purpose is removed.purpose and k.kid != kid and k.may_sign(now)
     ]
@@ -282,7 +280,7 @@ def _create_successor(
         )  # Fails unless our secret keys match those of the servers.
     keys.retire(session, old, now)
     kid, _ = keys.create(session, now)
-    record(session, AuditEntry(None, audit, Action.KEYS_ROTATE, kid, reason=f"{purpose} key"))
+    record(session, None, audit, Action.KEYS_ROTATE, kid, reason=f"{purpose} key")
     return kid
 
 

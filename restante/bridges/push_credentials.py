@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import IS_UNREVOKED, require_fresh_token
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.auth.access_tokens import Claims, new_token_id
 from restante.bridges.a2a_push import PushToken
 from restante.errors import TooManyKeys
@@ -81,10 +81,7 @@ def create_push_credential(
     )
     reason = f"{A2A_PUSH} {encode_id(Prefix.KEY, credential_id)}: {description}"
     record(
-        session,
-        AuditEntry(
-            owner.tenant_id, audit, Action.CREDENTIAL_CREATE, owner.public_id, reason=reason
-        ),
+        session, owner.tenant_id, audit, Action.CREDENTIAL_CREATE, owner.public_id, reason=reason
     )
     scope: Scope = TenantScope.EVENTS_PUBLISH
     if scope not in owner.scopes:

@@ -14,8 +14,7 @@ from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.coordination.rooms import Room, find_room, member_ids
 from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
 from restante.inbox.json_text import check_depth
@@ -124,10 +123,7 @@ def add_operator_post(
     author = build_operator_principal(session, admin)
     number = add_post(session, author, room_id, orjson.dumps(text), max_bytes=max_bytes)
     target = encode_id(Prefix.ROOM, room_id or b"")
-    entry = AuditEntry(
-        admin.tenant_id, admin.audit, Action.ROOM_POST, target, reason=f"message {number}"
-    )
-    record(session, entry)
+    admin.record(session, Action.ROOM_POST, target, reason=f"message {number}")
     return number
 
 

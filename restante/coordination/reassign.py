@@ -15,8 +15,7 @@ from dataclasses import dataclass
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.coordination.assignments import (
     Assignment,
     AssignmentState,
@@ -127,9 +126,7 @@ def reassign(
         raise _force_required_error()
     payload = _load_payload(session, row)
     actor = administrator.audit.actor
-    is_quarantined = _withdraw_event(
-        session, row, by=actor.id or actor.kind, reason=reason, force=force
-    )
+    is_quarantined = _withdraw_event(session, row, by=actor.label, reason=reason, force=force)
     locked = lock_assignment(session, row.assignment_id)
     if locked is None or (locked.event_id, locked.state) != (row.event_id, row.state):
         raise RetryTransaction  # The assignment changed concurrently.
@@ -149,15 +146,11 @@ def reassign(
     )
     if is_quarantined:
         failures.mark_superseded(session, row.event_id, event_id)  # type: ignore[arg-type]  # it has an event
-    record(
+    administrator.record(
         session,
-        AuditEntry(
-            administrator.tenant_id,
-            administrator.audit,
-            Action.ASSIGNMENT_REASSIGN,
-            target=encode_id(Prefix.ASSIGNMENT, row.assignment_id),
-            reason=f"to {encode_id(Prefix.AGENT, plan.to.agent_id)}: {reason}",
-        ),
+        Action.ASSIGNMENT_REASSIGN,
+        encode_id(Prefix.ASSIGNMENT, row.assignment_id),
+        reason=f"to {encode_id(Prefix.AGENT, plan.to.agent_id)}: {reason}",
     )
     return event_id
 
@@ -178,12 +171,9 @@ def cancel_assignment(
     administrator.require(Permission.EVENTS_CANCEL)
     row = get_assignment(session, administrator.tenant_id, assignment_id)
     actor = administrator.audit.actor
-    has_ended = cancel_unchecked(session, row, by=actor.id or actor.kind, reason=reason)
+    has_ended = cancel_unchecked(session, row, by=actor.label, reason=reason)
     target = encode_id(Prefix.ASSIGNMENT, row.assignment_id)
-    entry = AuditEntry(
-        administrator.tenant_id, administrator.audit, Action.EVENT_CANCEL, target, reason=reason
-    )
-    record(session, entry)
+    administrator.record(session, Action.EVENT_CANCEL, target, reason=reason)
     return has_ended
 
 

@@ -18,8 +18,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.erasure.copies import find_orphaned_notices
 from restante.erasure.events import erase
 from restante.errors import ValidationFailed
@@ -102,8 +101,7 @@ def start_agent_erasure(
             total=total,
         )
     reason = f"{encode_id(Prefix.JOB, job_id)}: {reason}"
-    by = administrator.audit
-    record(session, AuditEntry(tenant_id, by, Action.AGENT_ERASE, agent.public_id, reason=reason))
+    administrator.record(session, Action.AGENT_ERASE, agent.public_id, reason=reason)
     return job_id
 
 

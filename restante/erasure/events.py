@@ -19,8 +19,7 @@ from restante.a2a.errors import TaskNotFound
 from restante.a2a.models import TaskState
 from restante.a2a.tasks import EntryKind, lock_task
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.coordination.assignments import AssignmentState
 from restante.coordination.reassign import OPEN_STATES
 from restante.coordination.rerouting import end_assignment, lock_assignment
@@ -92,11 +91,11 @@ def erase_event(
         NotFound: The tenant has no such event.
     """
     administrator.require(Permission.DATA_ERASE)
-    tenant_id, by = administrator.tenant_id, administrator.audit
+    tenant_id = administrator.tenant_id
     event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
-    erased = erase(session, tenant_id, by.actor.id or by.actor.kind, event_ids=[event.event_id])
+    erased = erase(session, tenant_id, administrator.audit.actor.label, event_ids=[event.event_id])
     public_id = encode_id(Prefix.EVENT, event.event_id)
-    record(session, AuditEntry(tenant_id, by, Action.EVENT_ERASE, public_id, reason=reason))
+    administrator.record(session, Action.EVENT_ERASE, public_id, reason=reason)
     row = rows.find_event(session, event.event_id, without=CONTENT_COLUMNS).row
     state = effective_state(row, database_now(session))
     copies = [encode_id(Prefix.EVENT, other) for other in erased if other != event.event_id]

@@ -19,8 +19,7 @@ from sqlalchemy.orm import Session
 
 from restante import lifecycle
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.inbox import indexes, locks, rows, timeline, transitions
 from restante.inbox.page_size import CONTENT_COLUMNS
@@ -65,12 +64,9 @@ def cancel_as_administrator(
     administrator.require(Permission.EVENTS_CANCEL)
     event = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     actor = administrator.audit.actor
-    status = withdraw(session, event.event_id, actor=actor.id or actor.kind, reason=reason)
+    status = withdraw(session, event.event_id, actor=actor.label, reason=reason)
     target = encode_id(Prefix.EVENT, event.event_id)
-    by = administrator.audit
-    record(
-        session, AuditEntry(administrator.tenant_id, by, Action.EVENT_CANCEL, target, reason=reason)
-    )
+    administrator.record(session, Action.EVENT_CANCEL, target, reason=reason)
     return status
 
 

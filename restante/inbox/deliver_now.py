@@ -6,8 +6,7 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.inbox import locks, rows, timeline, timers, transitions
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
@@ -40,7 +39,7 @@ def deliver_now(
         NotFound: The tenant has no such event.
     """
     administrator.require(Permission.EVENTS_REDRIVE)
-    tenant_id, by = administrator.tenant_id, administrator.audit
+    tenant_id = administrator.tenant_id
     event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
     if event.state is State.SCHEDULED:
         was_waiting = _append_scheduled(session, event)
@@ -48,11 +47,11 @@ def deliver_now(
         was_waiting = event.state is State.DELAYED and _end_delay(session, event, generation)
     if was_waiting:
         generation = 0 if event.state is State.SCHEDULED else generation
-        kind, actor = TimelineKind.DELIVERED_EARLY, by.actor.id or by.actor.kind
+        kind, actor = TimelineKind.DELIVERED_EARLY, administrator.audit.actor.label
         entry = TimelineEntry(event.event_id, kind, generation, actor=actor)
         timeline.add_entries(session, [entry], database_now(session))
         target = encode_id(Prefix.EVENT, event.event_id)
-        record(session, AuditEntry(tenant_id, by, Action.EVENT_DELIVER, target))
+        administrator.record(session, Action.EVENT_DELIVER, target)
     return was_waiting
 
 

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.suspension import lock_tenant, save_status
 from restante.accounts.tenants import Tenant
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.errors import RestanteError
 from restante.operations.tenant_rows import Link, list_paths, run_batch, scan, walk
 from restante.storage.ids import Prefix, encode_id
@@ -118,7 +118,7 @@ def _delete_tenant_row(session: Session, tenant_id: bytes, audit: AuditContext) 
 
 def _record_deletion(session: Session, tenant_id: bytes, audit: AuditContext, step: str) -> None:
     target = encode_id(Prefix.TENANT, tenant_id)
-    record(session, AuditEntry(None, audit, Action.TENANT_DELETE, target, reason=step))
+    record(session, None, audit, Action.TENANT_DELETE, target, reason=step)
 
 
 @cache

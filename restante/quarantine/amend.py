@@ -99,7 +99,7 @@ def amend(
         ordering.save_keys(session, [key])
         position = row.ordering_sequence
     note = f"corrected by {encode_id(Prefix.EVENT, copy_id)}: {reason}"
-    transitions.apply_trigger(session, locked, Trigger.DISCARD, note=note, actor=by.id or by.kind)
+    transitions.apply_trigger(session, locked, Trigger.DISCARD, note=note, actor=by.label)
     publish_correction(
         session,
         tenant_id,

@@ -18,8 +18,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry, AuditOutcome
+from restante.audit.entries import Action, AuditOutcome
 from restante.errors import ValidationFailed
 from restante.inbox.publishing.reachability import get_presences
 from restante.permissions.roles import Permission
@@ -268,15 +267,11 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
     ]
     for offset in range(0, len(items), CHUNK_SIZE):
         connection.execute(insert(triage_item), items[offset : offset + CHUNK_SIZE])
-    record(
+    administrator.record(
         session,
-        AuditEntry(
-            administrator.tenant_id,
-            administrator.audit,
-            _AUDIT_ACTIONS[_public_action(request.action)],
-            target=encode_id(Prefix.JOB, job_id),
-            reason=f"{_format_total(summary.total, canary=canary)}: {request.reason}",
-        ),
+        _AUDIT_ACTIONS[_public_action(request.action)],
+        encode_id(Prefix.JOB, job_id),
+        reason=f"{_format_total(summary.total, canary=canary)}: {request.reason}",
     )
     return job_id
 
@@ -341,8 +336,7 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
         .values(build_end_values(JobState.CANCELLED, database_now(session)) | CLEARED_PAYLOADS)
     )
     if ended.rowcount:
-        by, target = administrator.audit, found.public_id
-        record(session, AuditEntry(administrator.tenant_id, by, Action.JOB_CANCEL, target=target))
+        administrator.record(session, Action.JOB_CANCEL, found.public_id)
     return _get_job(session, administrator.tenant_id, job_id)
 
 

@@ -13,8 +13,7 @@ from sqlalchemy import delete, func, insert, literal, select, true, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import CLEARED_PAYLOADS, check_may_write
 from restante.quarantine.jobs import (
@@ -188,4 +187,4 @@ def _audit(
     session: Session, admin: Administrator, action: Action, job: Any, reason: str | None = None
 ) -> None:
     target = encode_id(Prefix.JOB, job.job_id)
-    record(session, AuditEntry(admin.tenant_id, admin.audit, action, target, reason=reason))
+    admin.record(session, action, target, reason=reason)

@@ -13,8 +13,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import can_receive
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.errors import RepublishRefused
 from restante.inbox import retention, rows, timeline
 from restante.inbox.provenance import WORK_ASSIGNMENT
@@ -90,16 +89,11 @@ def republish(
     )
     kind, generation = timeline.TimelineKind.REPUBLISHED, found.row.claim_generation
     entry = timeline.TimelineEntry(
-        found.event_id, kind, generation, reason=reason, actor=actor.id or actor.kind
+        found.event_id, kind, generation, reason=reason, actor=actor.label
     )
     timeline.add_entries(session, [entry], now)
     action = Action.EVENT_REPUBLISH
-    record(
-        session,
-        AuditEntry(
-            tenant_id, administrator.audit, action, old_id, reason=f"as {new_public_id}: {reason}"
-        ),
-    )
+    administrator.record(session, action, old_id, reason=f"as {new_public_id}: {reason}")
     return Republished(new_public_id, encode_id(Prefix.AGENT, recipient_id), old_id)
 
 

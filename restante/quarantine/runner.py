@@ -310,7 +310,7 @@ def _apply_to_all(
 def _apply_action(session: Session, job: Any, event_id: bytes) -> bytes:
     """Apply the job's action, and return the id of the event or of its corrected copy."""
     by = Actor(ActorKind(job.actor_kind), job.actor_id)
-    actor = by.id or by.kind
+    actor = by.label
     match TriageAction(job.action):
         case TriageAction.REDRIVE:
             redrive.redrive(

@@ -27,8 +27,7 @@ from restante.accounts.operators import (
 )
 from restante.accounts.projects import load_projects
 from restante.accounts.throttle import notify_agent
-from restante.audit.chain import record
-from restante.audit.entries import MAX_REASON_CHARACTERS, Action, AuditEntry
+from restante.audit.entries import MAX_REASON_CHARACTERS, Action
 from restante.errors import ValidationFailed
 from restante.inbox import indexes
 from restante.inbox.leasing.settle import Release, settle_many
@@ -116,10 +115,7 @@ def set_answerers(
         subsequent_indent=prefix,
         break_on_hyphens=False,
     ):
-        record(
-            session,
-            AuditEntry(admin.tenant_id, admin.audit, Action.AGENT_UPDATE, public_id, reason=reason),
-        )
+        admin.record(session, Action.AGENT_UPDATE, public_id, reason=reason)
     return replace(agent, answered_by_people=bool(after))
 
 

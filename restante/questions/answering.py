@@ -22,7 +22,7 @@ from restante.accounts.clients import Client, ClientStatus, find_client
 from restante.accounts.operators import Operator
 from restante.accounts.redaction import TOKEN
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
 from restante.inbox import locks, rows, timers, transitions
@@ -34,14 +34,7 @@ from restante.inbox.leasing.settle import Ack, settle_one
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.follow_ups import find_conversation_id
-from restante.lifecycle import (
-    LockedEvent,
-    State,
-    Trigger,
-    effective_state,
-    has_passed,
-    next_state,
-)
+from restante.lifecycle import LockedEvent, State, Trigger, effective_state, has_passed, next_state
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import PermissionDenied
 from restante.questions.answerers import build_consumer, is_answerer
@@ -248,9 +241,7 @@ def answer_question(
         )
     )
     target = encode_id(Prefix.EVENT, row.event_id)
-    record(
-        session, AuditEntry(tenant_id, audit, Action.QUESTION_ANSWER, target, reason=reply.decision)
-    )
+    record(session, tenant_id, audit, Action.QUESTION_ANSWER, target, reason=reply.decision)
 
 
 def _find_question(

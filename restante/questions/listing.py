@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.clients import CLIENTS, Client, ClientStatus, select_clients
 from restante.accounts.operators import Operator
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.inbox import indexes, rows
 from restante.inbox.summary import SummaryQuery, refresh_summaries
 from restante.lifecycle import State
@@ -184,7 +184,7 @@ def audit_reads(
             )
         )
     for target in sorted(targets):
-        record(session, AuditEntry(tenant_id, audit, Action.PAYLOAD_READ, target, reason=reason))
+        record(session, tenant_id, audit, Action.PAYLOAD_READ, target, reason=reason)
 
 
 _TARGET_INDEX_HINT = "FORCE INDEX (ix_restante_audit_entry_chain_id_target_number)"

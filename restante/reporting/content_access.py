@@ -12,8 +12,7 @@ from datetime import datetime, timedelta
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.errors import PageTokenInvalid
 from restante.permissions.roles import Permission
 from restante.storage import pagination
@@ -34,10 +33,7 @@ def grant_access(
     """
     administrator.require(Permission.EVENTS_READ)
     reason = f"{description}, for up to {ACCESS_MINUTES} minutes"
-    entry = AuditEntry(
-        administrator.tenant_id, administrator.audit, Action.PAYLOAD_READ, target, reason=reason
-    )
-    record(session, entry)
+    administrator.record(session, Action.PAYLOAD_READ, target, reason=reason)
     expires_at = database_now(session) + timedelta(minutes=ACCESS_MINUTES)
     return pagination.encode(session, _scope(administrator, subject), expires_at.isoformat())
 

@@ -16,8 +16,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.context import context
 from restante.inbox import failures, reports, retention, rows, timeline
 from restante.inbox.answers import AnsweredBy, load_answered_by
@@ -230,10 +229,7 @@ def _audit_read(
 ) -> None:
     if content is not None:
         target = encode_id(Prefix.EVENT, found.event_id)
-        entry = AuditEntry(
-            administrator.tenant_id, administrator.audit, Action.PAYLOAD_READ, target=target
-        )
-        record(session, entry)
+        administrator.record(session, Action.PAYLOAD_READ, target)
 
 
 def summarize_event(found: rows.LocatedEvent, now: datetime) -> EventSummary:

@@ -13,8 +13,7 @@ from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_project_slugs, load_projects
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.inbox.publishing.publication import hash_key
 from restante.permissions.roles import Permission
@@ -105,12 +104,5 @@ def read_value(
         raise NotFound
     # A key can hold personal data, and the audit log cannot be erased.
     reason = f"memory of {project}: key with SHA-256 {hash_key(key).hex()[:16]}"
-    entry = AuditEntry(
-        administrator.tenant_id,
-        administrator.audit,
-        Action.PAYLOAD_READ,
-        agent.public_id,
-        reason=reason,
-    )
-    record(session, entry)
+    administrator.record(session, Action.PAYLOAD_READ, agent.public_id, reason=reason)
     return RedactedJson(value, load_redacted_paths(session, administrator))

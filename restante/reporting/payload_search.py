@@ -17,8 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.inbox.page_size import fit_page
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import Status
@@ -123,10 +122,7 @@ def search_payloads(
     def audit_and_list(session: Session) -> PayloadResults:
         target = filters.recipient_id and encode_id(Prefix.AGENT, filters.recipient_id)
         reason = f"Events searched: {searched:,}. Matches: {len(keys)}."
-        tenant_id, by = administrator.tenant_id, administrator.audit
-        record(
-            session, AuditEntry(tenant_id, by, Action.PAYLOAD_SEARCH, target or None, reason=reason)
-        )
+        administrator.record(session, Action.PAYLOAD_SEARCH, target or None, reason=reason)
         _audit_reads(session, administrator, payloads)
         page = EventPage(
             load_events(session, filters, keys),
@@ -186,7 +182,6 @@ def _load_batch(
 def _audit_reads(
     session: Session, administrator: Administrator, payloads: dict[bytes, bytes]
 ) -> None:
-    tenant_id, by = administrator.tenant_id, administrator.audit
     for event_id in payloads:
         target = encode_id(Prefix.EVENT, event_id)
-        record(session, AuditEntry(tenant_id, by, Action.PAYLOAD_READ, target))
+        administrator.record(session, Action.PAYLOAD_READ, target)

@@ -7,8 +7,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.permissions.roles import Permission
 from restante.schedules.manage import get_schedule, load_publication
 
@@ -21,10 +20,5 @@ def read_schedule_payload(
     found = get_schedule(session, administrator, schedule_id)
     rules = load_redacted_paths(session, administrator)
     payload = RedactedJson(load_publication(session, found).payload, rules)
-    record(
-        session,
-        AuditEntry(
-            administrator.tenant_id, administrator.audit, Action.PAYLOAD_READ, found.public_id
-        ),
-    )
+    administrator.record(session, Action.PAYLOAD_READ, found.public_id)
     return payload

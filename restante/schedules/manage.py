@@ -21,7 +21,7 @@ from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.grants import list_publishable_projects
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, Unauthenticated
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch
@@ -232,7 +232,7 @@ def record_change(
 ) -> None:
     """Add a change of a schedule to the tenant's audit log."""
     target = encode_id(Prefix.SCHEDULE, schedule_id)
-    record(session, AuditEntry(tenant_id, audit, action, target, reason=reason))
+    record(session, tenant_id, audit, action, target, reason=reason)
 
 
 def _lock_active_creator(session: Session, creator: Principal) -> None:

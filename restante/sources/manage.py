@@ -18,8 +18,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.errors import (
     InsufficientScope,
     NotFound,
@@ -181,7 +180,8 @@ def create_source(
         secrets.add(session, source_id, secret, now=now)
     counts.create_counts(session, source_id)
     created = get_source(session, admin, encode_id(Prefix.SOURCE, source_id))
-    _audit(session, admin, Action.SOURCE_CREATE, created, f"{name}, {scheme}, project {project}")
+    reason = f"{name}, {scheme}, project {project}"
+    admin.record(session, Action.SOURCE_CREATE, created.public_id, reason=reason)
     return created
 
 
@@ -230,7 +230,7 @@ def update_source(
         statement = update(source).where(source.c.source_id == current.id)
         with retry_on_duplicate():  # The next attempt finds that the name is taken.
             session.connection().execute(statement.values(updated_at=now, **values))
-        _audit(session, admin, Action.SOURCE_UPDATE, current, ", ".join(changed))
+        admin.record(session, Action.SOURCE_UPDATE, current.public_id, reason=", ".join(changed))
     return get_source(session, admin, public_id)
 
 
@@ -241,7 +241,7 @@ def delete_source(session: Session, admin: Administrator, public_id: str) -> Non
     session.connection().execute(delete(source).where(source.c.source_id == current.id))
     delete_secrets(session, current.id)
     counts.delete_counts(session, current.id)
-    _audit(session, admin, Action.SOURCE_DELETE, current, current.name)
+    admin.record(session, Action.SOURCE_DELETE, current.public_id, reason=current.name)
 
 
 def get_source(
@@ -374,11 +374,3 @@ def _load_details(session: Session, sources: Sequence[Source]) -> list[SourceDet
         )
         for found in sources
     ]
-
-
-def _audit(
-    session: Session, admin: Administrator, action: Action, target: Source, reason: str
-) -> None:
-    record(
-        session, AuditEntry(admin.tenant_id, admin.audit, action, target.public_id, reason=reason)
-    )

@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.entries import Action, AuditContext, AuditOutcome
 from restante.errors import CallbackConflict, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
@@ -98,17 +98,14 @@ def record_challenge(
     update_callback(session, before.id, challenge_ends_at=None, challenge_cause=cause, **row)
     outcome = AuditOutcome.DONE if reason is None else AuditOutcome.FAILED
     action, target = Action.CALLBACK_CHALLENGE, before.public_id
-    record(session, AuditEntry(tenant_id, audit, action, target, outcome=outcome, reason=reason))
+    record(session, tenant_id, audit, action, target, reason=reason, outcome=outcome)
     if result.note is not None:
         # These details would let a tenant scan the network, so only the platform's log has them.
-        record(
-            session, AuditEntry(None, audit, action, target, outcome=outcome, reason=result.note)
-        )
+        record(session, None, audit, action, target, reason=result.note, outcome=outcome)
     if "status_reason" in row:
-        suspension_entry = AuditEntry(
-            tenant_id, audit, Action.CALLBACK_SUSPEND, target, reason=row["status_reason"]
+        record(
+            session, tenant_id, audit, Action.CALLBACK_SUSPEND, target, reason=row["status_reason"]
         )
-        record(session, suspension_entry)
     return lock_callback(session, tenant_id, challenge.callback_id)
 
 
@@ -238,12 +235,7 @@ def apply_decision(
     if transition is CallbackTransition.APPROVE:
         row["approved_at"] = now
     update_callback(session, hook.id, lease_generation=callback.c.lease_generation + 1, **row)
-    record(
-        session,
-        AuditEntry(
-            admin.tenant_id, admin.audit, ACTIONS[transition], hook.public_id, reason=reason.strip()
-        ),
-    )
+    admin.record(session, ACTIONS[transition], hook.public_id, reason=reason.strip())
     return lock_callback(session, admin.tenant_id, hook.id)
 
 

@@ -21,7 +21,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import SERVER, Action, AuditEntry
+from restante.audit.entries import SERVER, Action
 from restante.errors import NotFound, StaleClaim
 from restante.inbox.failures import Failure
 from restante.inbox.failures import FailureOutcome as EventOutcome
@@ -251,10 +251,7 @@ def _suspend_and_audit(
     session: Session, lease: CallbackLease, reason: str, now: datetime
 ) -> dict[str, Any]:
     hook = lease.callback
-    entry = AuditEntry(
-        hook.tenant_id, SERVER, Action.CALLBACK_SUSPEND, hook.public_id, reason=reason
-    )
-    record(session, entry)
+    record(session, hook.tenant_id, SERVER, Action.CALLBACK_SUSPEND, hook.public_id, reason=reason)
     return prepare_suspension(session, hook, reason, now)
 
 

@@ -15,8 +15,7 @@ from sqlalchemy import Select, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
@@ -72,8 +71,7 @@ def read_attempt(
     stored = connection.scalar(_select_excerpt(session, raw_id)) if is_allowed else None
     if stored is not None and with_excerpt:
         target, reason = attempt.event_id or hook.public_id, f"response to {attempt.attempt_id}"
-        entry = AuditEntry(admin.tenant_id, admin.audit, Action.PAYLOAD_READ, target, reason=reason)
-        record(session, entry)
+        admin.record(session, Action.PAYLOAD_READ, target, reason=reason)
     return AttemptDetail(
         hook,
         attempt,

@@ -15,8 +15,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, RateLimited
@@ -99,7 +98,7 @@ def prepare_test(
     test = PreparedTest(
         hook, new_id(), WebhookKeys(kid, key, secrets.load_live(session, hook.id, now)), now
     )
-    record(session, AuditEntry(admin.tenant_id, admin.audit, Action.CALLBACK_TEST, hook.public_id))
+    admin.record(session, Action.CALLBACK_TEST, hook.public_id)
     return test
 
 
@@ -159,7 +158,7 @@ def retry_now(session: Session, admin: Administrator, public_id: str) -> bool:
         # An early retry must not be the last failure, which would cut short the tolerated outage.
         counted = min(hook.failures, MAX_DELIVERY_FAILURES - 2)
         update_callback(session, hook.id, due_at=now, failures=counted)
-    record(session, AuditEntry(admin.tenant_id, admin.audit, Action.CALLBACK_RETRY, hook.public_id))
+    admin.record(session, Action.CALLBACK_RETRY, hook.public_id)
     return True
 
 

@@ -18,7 +18,7 @@ from sqlalchemy import insert, select
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.egress.errors import EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target, parse_url
@@ -274,7 +274,7 @@ def _record_audit(
     reason: str | None = None,
 ) -> None:
     target = encode_id(Prefix.CALLBACK, callback_id)
-    record(session, AuditEntry(agent.tenant_id, audit, action, target, reason=reason))
+    record(session, agent.tenant_id, audit, action, target, reason=reason)
 
 
 SUSPENDED_EVENT_TYPE = "callback_suspended"

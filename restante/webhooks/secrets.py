@@ -17,8 +17,7 @@ from sqlalchemy import delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.crypto import Encryptor
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
@@ -157,7 +156,5 @@ def rotate_secret(
     secret = PREFIX + b64encode(randomness.token_bytes(KEY_BYTES)).decode()
     now = database_now(session)
     secrets.add(session, hook.id, secret, now=now)
-    record(
-        session, AuditEntry(admin.tenant_id, admin.audit, Action.CALLBACK_SECRET, hook.public_id)
-    )
+    admin.record(session, Action.CALLBACK_SECRET, hook.public_id)
     return secret, now + ROTATION_OVERLAP

@@ -13,7 +13,7 @@ import click
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.audit.verify import VerificationProgress, verify_batch
 from restante.notifications.registry import count_live_nodes
 from restante.operations import copy, incarnation, sqlite_files
@@ -205,9 +205,7 @@ def db_copy(url: str, *, as_json: bool) -> None:
             )
         chains = _verify_audit_log(target, progress)
         target.run(lambda session: copy.finish(session, source_state[0]))
-        target.run(
-            lambda s: record(s, AuditEntry(None, command_audit_context(), Action.DATABASE_COPIED))
-        )
+        target.run(lambda s: record(s, None, command_audit_context(), Action.DATABASE_COPIED))
     result = {
         "incarnation_id": source_state[0]["incarnation_id"],
         "rows": sum(content.rows for content in contents.values()),
@@ -353,9 +351,7 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
         database.run(delete_stream_records)
         new_incarnation = database.run(incarnation.begin)
         restore_log.record(new_incarnation.id)
-        database.run(
-            lambda s: record(s, AuditEntry(None, command_audit_context(), Action.DATABASE_RESTORED))
-        )
+        database.run(lambda s: record(s, None, command_audit_context(), Action.DATABASE_RESTORED))
     result = {
         "incarnation_id": new_incarnation.id,
         "inboxes": inboxes,

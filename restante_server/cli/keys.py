@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.auth.server_keys import RotationResult, ServerKey, remove_server_key, rotate_keys
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, EncryptedColumn, reencrypt_batch
 from restante.storage.transaction import Database
@@ -132,8 +132,8 @@ def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
             for row in counts["undecryptable"]
         ]
         reason = f"re-encrypted {reencrypted}, could not decrypt {len(undecryptable)}"
-        entry = AuditEntry(None, command_audit_context(), Action.SECRETS_ROTATE, reason=reason)
-        database.run(lambda s: record(s, entry))
+        audit = command_audit_context()
+        database.run(lambda s: record(s, None, audit, Action.SECRETS_ROTATE, reason=reason))
     result = {
         "ok": not undecryptable,
         "reencrypted": reencrypted,

@@ -14,8 +14,7 @@ from blueprints.console.inboxes.listing import INBOXES_PER_PAGE, InboxQuery, par
 from blueprints.console.responses import attachment, redirect
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agents
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, load_granted_projects
@@ -68,7 +67,7 @@ def export(session: Session) -> Response:
         raise InvalidInput(join_errors(query.errors), back_url=query.url())
     rows = list(_iter_rows(session, query))
     reason = f"Agents exported: {len(rows)}"
-    record(session, AuditEntry(admin.tenant_id, admin.audit, Action.AGENT_EXPORT, reason=reason))
+    admin.record(session, Action.AGENT_EXPORT, reason=reason)
     return attachment([format_csv_row(EXPORT_COLUMNS), *rows], CSV_MEDIA_TYPE, "agents.csv")
 
 

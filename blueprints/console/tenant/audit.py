@@ -20,8 +20,7 @@ from blueprints.console.lookups import load_names
 from blueprints.console.responses import attachment, no_content
 from blueprints.console.user import current_user
 from restante.accounts.names import find_id_by_name
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries, read_entry
 from restante.audit.verify import VerificationProgress, begin_chain, verify_batch
 from restante.auth.login.sessions import resume_session
@@ -220,7 +219,7 @@ def export(session: Session) -> Response:
     )
     summary = ", ".join(f"{name} {text}" for name, text in audit_filter.fields.items())
     reason = f"as {format_}: {summary or 'all'}"
-    record(session, AuditEntry(admin.tenant_id, admin.audit, Action.AUDIT_EXPORT, reason=reason))
+    admin.record(session, Action.AUDIT_EXPORT, reason=reason)
     serialize, media_type = _FORMATS[format_]
     entries = _stream_entries(first_page, admin.tenant_id, audit_filter.filters)
     return attachment(serialize(entries), media_type, f"audit.{format_}")

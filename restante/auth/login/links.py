@@ -24,7 +24,7 @@ from restante.accounts.operators import (
     select_operators,
 )
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.auth.login.passkeys import remove_all_passkeys
 from restante.auth.login.sessions import (
     LoginMethod,
@@ -33,6 +33,7 @@ from restante.auth.login.sessions import (
     begin_session,
     end_session,
     enter_sudo_mode,
+    record_operator_refusal,
     revoke_all_sessions,
 )
 from restante.auth.rate_limits import limit_sign_in_guesses
@@ -109,10 +110,7 @@ def create_link(
             expires_at=now + LINK_LIFETIMES[purpose],
         )
     )
-    entry = AuditEntry(
-        user.tenant_id, audit, Action.LINK_CREATE, user.public_id, reason=purpose.value
-    )
-    record(session, entry)
+    record(session, user.tenant_id, audit, Action.LINK_CREATE, user.public_id, reason=purpose.value)
     return secret
 
 
@@ -252,14 +250,6 @@ def _record_rejection(session: Session, rejection: LinkRejected, audit: AuditCon
     user = rejection.operator
     if user is None:
         limit_sign_in_guesses(session, audit.address)
-    record(
-        session,
-        AuditEntry(
-            user.tenant_id if user else None,
-            audit,
-            Action.SIGNIN_REFUSE,
-            user.public_id if user else None,
-            outcome=AuditOutcome.REFUSED,
-            reason=_AUDIT_REASONS[rejection.reason],
-        ),
+    record_operator_refusal(
+        session, user, audit, Action.SIGNIN_REFUSE, _AUDIT_REASONS[rejection.reason]
     )

@@ -33,8 +33,8 @@ from restante.accounts.operators import (
     invite_operator,
     select_operators,
 )
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry, AuditOutcome
+from restante.audit.chain import record_refusal
+from restante.audit.entries import Action
 from restante.auth.login.links import LinkPurpose, create_link, delete_unused_links
 from restante.auth.login.passkeys import Passkey, list_passkeys, remove_all_passkeys
 from restante.auth.login.sessions import (
@@ -294,10 +294,9 @@ def _require_another_admin(
     if set(rows.scalars()) - {leaving.id}:
         return
     error = LastAdministrator()
-    entry = AuditEntry(
-        admin.tenant_id, admin.audit, action, leaving.public_id, AuditOutcome.REFUSED, error.detail
+    record_refusal(
+        session, admin.tenant_id, admin.audit, action, leaving.public_id, reason=error.detail
     )
-    record(session, entry)
     raise error
 
 

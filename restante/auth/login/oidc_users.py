@@ -35,7 +35,7 @@ from restante.accounts.operators import (
 )
 from restante.accounts.tenants import find_tenant
 from restante.audit.chain import record
-from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.login.oidc_claims import OidcIdentity
 from restante.auth.login.oidc_settings import GroupMapping
 from restante.auth.login.oidc_state import InvalidState, LoginState
@@ -45,6 +45,7 @@ from restante.auth.login.sessions import (
     begin_session,
     end_session,
     enter_sudo_mode,
+    record_operator_refusal,
     resume_session,
     switch_operator,
 )
@@ -126,10 +127,7 @@ def bind_identity(
         )
     )
     reason = f"linked {user.email} to the subject {identity.subject} at {identity.issuer}"
-    record(
-        session,
-        AuditEntry(user.tenant_id, audit, Action.OPERATOR_BIND, user.public_id, reason=reason),
-    )
+    record(session, user.tenant_id, audit, Action.OPERATOR_BIND, user.public_id, reason=reason)
 
 
 def missing_email_reason(identity: OidcIdentity) -> UnknownUserReason:
@@ -182,10 +180,7 @@ def _remove_access(session: Session, user: Operator, audit: AuditContext) -> Non
     )
     if ended.rowcount:
         reason = "the user is no longer in a group that has a role in this tenant"
-        entry = AuditEntry(
-            user.tenant_id, audit, Action.SESSION_REVOKE, user.public_id, reason=reason
-        )
-        record(session, entry)
+        record(session, user.tenant_id, audit, Action.SESSION_REVOKE, user.public_id, reason=reason)
     connection.execute(
         update(operator).where(operator.c.operator_id == user.id).values(signed_in_at=None)
     )
@@ -472,17 +467,9 @@ def reject_login(
     if identity is None and failure not in _NOT_COUNTED:
         limit_sign_in_guesses(session, audit.address)
     description = _AUDIT_REASONS[failure] if note is None else f"{_AUDIT_REASONS[failure]}: {note}"
-    record(
-        session,
-        AuditEntry(
-            None if user is None else user.tenant_id,
-            audit if identity is None else _with_claimed_actor(audit, identity),
-            Action.SIGNIN_REFUSE,
-            None if user is None else user.public_id,
-            outcome=AuditOutcome.REFUSED,
-            reason=description,
-        ),
-    )
+    if identity is not None:
+        audit = _with_claimed_actor(audit, identity)
+    record_operator_refusal(session, user, audit, Action.SIGNIN_REFUSE, description)
     return LoginFailed(failure, None if identity is None else identity.email, description)
 
 

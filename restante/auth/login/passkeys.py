@@ -18,7 +18,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ValidationFailed
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
@@ -183,7 +183,7 @@ def _record_change(
     audit: AuditContext,
 ) -> None:
     reason = f"{name} ({encode_id(Prefix.PASSKEY, passkey_id)})"
-    record(session, AuditEntry(owner.tenant_id, audit, action, owner.public_id, reason=reason))
+    record(session, owner.tenant_id, audit, action, owner.public_id, reason=reason)
 
 
 def _hash(credential_id: bytes) -> bytes:

@@ -21,8 +21,7 @@ from webauthn import helpers
 from webauthn.helpers import structs
 
 from restante.accounts.operators import Operator, get_operator, lock_operator, mark_signed_in
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.entries import Action, AuditContext
 from restante.auth.login import passkeys
 from restante.auth.login.passkey_challenges import (
     CHALLENGE_LIFETIME,
@@ -37,11 +36,10 @@ from restante.auth.login.sessions import (
     begin_session,
     end_session,
     enter_sudo_mode,
+    record_operator_refusal,
     resume_session,
 )
-from restante.auth.rate_limits import (
-    limit_sign_in_guesses,
-)
+from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
 from restante.permissions.roles import SudoRequired
 
@@ -324,8 +322,5 @@ def _record_rejection(
 ) -> PasskeyFailure:
     if failure not in (PasskeyFailure.COUNTER, PasskeyFailure.LOCKED_OUT):
         limit_sign_in_guesses(session, audit.address)
-    tenant_id, target = (None, None) if owner is None else (owner.tenant_id, owner.public_id)
-    record(
-        session, AuditEntry(tenant_id, audit, action, target, AuditOutcome.REFUSED, failure.value)
-    )
+    record_operator_refusal(session, owner, audit, action, failure.value)
     return failure

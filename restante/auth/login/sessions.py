@@ -19,8 +19,8 @@ from sqlalchemy import bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import OPERATORS, Operator, OperatorStatus, select_operators
-from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.chain import record, record_refusal
+from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
 from restante.errors import NotFound
 from restante.permissions.roles import PermissionDenied
@@ -212,10 +212,7 @@ def revoke_session(
     )
     if session_id is None or not result.rowcount:
         raise NotFound
-    record(
-        session,
-        AuditEntry(user.tenant_id, audit, Action.SESSION_REVOKE, public_id, reason=user.email),
-    )
+    record(session, user.tenant_id, audit, Action.SESSION_REVOKE, public_id, reason=user.email)
 
 
 def revoke_sessions_except_current(
@@ -252,35 +249,18 @@ def revoke_all_sessions(
             operator_session.c.operator_id == user.id,
         )
     )
-    public_ids = [encode_id(Prefix.SESSION, session_id) for session_id in ended]
-    entries = (
-        AuditEntry(user.tenant_id, audit, Action.SESSION_REVOKE, public_id, reason=user.email)
-        for public_id in public_ids
-    )
-    record(session, *entries)
+    for session_id in ended:
+        target = encode_id(Prefix.SESSION, session_id)
+        record(session, user.tenant_id, audit, Action.SESSION_REVOKE, target, reason=user.email)
     return len(ended)
 
 
-def record_denied_request(
-    session: Session,
-    signed_in: SignedIn,
-    *,
-    target: str,
-    reason: str,
-    audit: AuditContext = IN_PROCESS,
+def record_operator_refusal(
+    session: Session, user: Operator | None, audit: AuditContext, action: Action, reason: str
 ) -> None:
-    """Audit a request to `target` that was denied to a signed-in operator."""
-    record(
-        session,
-        AuditEntry(
-            signed_in.operator.tenant_id,
-            audit,
-            Action.REQUEST_REFUSE,
-            target,
-            AuditOutcome.REFUSED,
-            reason,
-        ),
-    )
+    """Audit a refused sign-in or passkey. Without a known operator, it goes to the platform's log."""
+    tenant_id, target = (None, None) if user is None else (user.tenant_id, user.public_id)
+    record_refusal(session, tenant_id, audit, action, target, reason=reason)
 
 
 def _select_sessions() -> Any:
@@ -316,7 +296,7 @@ def record_session_action(
     """Audit an action that an operator took on their own session."""
     target = encode_id(Prefix.SESSION, session_id)
     operator_audit = replace(audit, actor=user.actor)
-    record(session, AuditEntry(user.tenant_id, operator_audit, action, target, reason=reason))
+    record(session, user.tenant_id, operator_audit, action, target, reason=reason)
 
 
 def enter_sudo_mode(

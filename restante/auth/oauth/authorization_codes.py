@@ -17,7 +17,7 @@ from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.auth.audiences import Audience
 from restante.auth.denials import record_token_denial
 from restante.auth.oauth.client_documents import get_document_host
@@ -133,7 +133,7 @@ def redeem_code(
         .values(family_id=family_id)
     )
     target = encode_id(Prefix.AGENT, code.principal_id)
-    record(session, AuditEntry(code.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="browser"))
+    record(session, code.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="browser")
     return RefreshResult(
         code.principal_id, code.tenant_id, family_id, scopes, refresh_token, code.audience
     )

@@ -13,8 +13,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.grants import get_grants
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry, abbreviate
+from restante.audit.entries import Action, abbreviate
 from restante.auth.audiences import Audience
 from restante.auth.oauth.device_approval import require_agent
 from restante.auth.oauth.public_clients import PublicClient
@@ -123,13 +122,11 @@ def approve_login(
     if not set(map(str, offer.scopes)).issuperset(chosen):
         raise InvalidScope("A selected scope is not available. Select from the scopes below.")
     reason = f"{request.describe()}: {' '.join(chosen)}"
-    action = Action.CLIENT_APPROVE
-    record(session, AuditEntry(admin.tenant_id, admin.audit, action, offer.agent_id, reason=reason))
+    admin.record(session, Action.CLIENT_APPROVE, offer.agent_id, reason=reason)
     return Approval(request, admin.tenant_id, principal_id, chosen, operator_id)
 
 
 def deny_login(session: Session, admin: Administrator, request: LoginRequest) -> None:
     """Audit that the operator denied a login."""
     admin.require(Permission.DEVICES_APPROVE)
-    entry = AuditEntry(admin.tenant_id, admin.audit, Action.CLIENT_DENY, reason=request.describe())
-    record(session, entry)
+    admin.record(session, Action.CLIENT_DENY, reason=request.describe())

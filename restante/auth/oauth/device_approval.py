@@ -21,15 +21,8 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
-from restante.audit.chain import record
-from restante.audit.entries import (
-    IN_PROCESS,
-    Action,
-    AuditContext,
-    AuditEntry,
-    AuditOutcome,
-    abbreviate,
-)
+from restante.audit.chain import record, record_refusal
+from restante.audit.entries import IN_PROCESS, Action, AuditContext, abbreviate
 from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
 from restante.context import UserCodeHasher, context
 from restante.crypto import derive_key
@@ -183,16 +176,8 @@ def find_device_request(
     now = database_now(session)
     if row is None or not _is_visible(row, operator, now):
         count_failure(session, [*subjects, tenant_subject])
-        record(
-            session,
-            AuditEntry(
-                operator.tenant_id,
-                audit,
-                Action.DEVICE_REFUSE,
-                outcome=AuditOutcome.REFUSED,
-                reason="no pending device login has this code",
-            ),
-        )
+        reason = "no pending device login has this code"
+        record_refusal(session, operator.tenant_id, audit, Action.DEVICE_REFUSE, reason=reason)
         return None
     agent_name = _find_agent_name(session, row.principal_id)
     return _REQUESTS.build(row, agent_name=agent_name, decided=_DECISIONS.get(row.status))
@@ -259,9 +244,7 @@ def approve(
     )
     target = encode_id(Prefix.AGENT, agent_id)
     reason = f"{_describe_location(request)}: {granted}"
-    record(
-        session, AuditEntry(operator.tenant_id, audit, Action.DEVICE_APPROVE, target, reason=reason)
-    )
+    record(session, operator.tenant_id, audit, Action.DEVICE_APPROVE, target, reason=reason)
     return replace(
         request,
         principal_id=agent_id,
@@ -285,18 +268,11 @@ def deny(
     _save_decision(
         session, request, operator, Decision.DENIED, agent_id=request.principal_id, granted=None
     )
-    target = request.principal_id and encode_id(Prefix.AGENT, request.principal_id)
-    record(
-        session,
-        AuditEntry(
-            operator.tenant_id,
-            audit,
-            Action.DEVICE_DENY,
-            target or request.client,
-            AuditOutcome.DONE,
-            _describe_location(request),
-        ),
+    target = (
+        encode_id(Prefix.AGENT, request.principal_id) if request.principal_id else request.client
     )
+    reason = _describe_location(request)
+    record(session, operator.tenant_id, audit, Action.DEVICE_DENY, target, reason=reason)
     return replace(request, decided=Decision.DENIED)
 
 

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.auth.denials import record_token_denial
 from restante.auth.oauth.device_approval import get_user_codes
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
@@ -198,7 +198,7 @@ def poll_device_login(
     )
     family_id, refresh_token = create_family(session, login, now=now)
     target = encode_id(Prefix.AGENT, row.principal_id)
-    record(session, AuditEntry(row.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="device"))
+    record(session, row.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="device")
     return DeviceTokenGrant(row.principal_id, row.tenant_id, family_id, scopes, refresh_token)
 
 

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.approved_logins import list_client_logins, revoke_logins
 from restante.accounts.names import check_name
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.auth.oauth.redirect_uris import matches_redirect_uri, parse_redirect_uri
 from restante.errors import NotFound, ValidationFailed
 from restante.storage.clock import database_now
@@ -76,7 +76,7 @@ def register_client(
     )
     client = PublicClient(encode_id(Prefix.CLIENT, raw_id), name, uris)
     reason = f"{name}: {' '.join(uris)}"
-    record(session, AuditEntry(None, audit, Action.CLIENT_CREATE, client.client_id, reason=reason))
+    record(session, None, audit, Action.CLIENT_CREATE, client.client_id, reason=reason)
     return client
 
 
@@ -118,6 +118,6 @@ def delete_registered_client(session: Session, client_id: str, *, audit: AuditCo
     raw_id = decode_id(Prefix.CLIENT, client_id)
     connection.execute(delete(oauth_client).where(oauth_client.c.client_id == raw_id))
     connection.execute(delete(authorization_code).where(authorization_code.c.client == client_id))
-    record(session, AuditEntry(None, audit, Action.CLIENT_REMOVE, client_id, reason=client.name))
+    record(session, None, audit, Action.CLIENT_REMOVE, client_id, reason=client.name)
     logins = list_client_logins(session, client_id)
     return len(revoke_logins(session, logins, f"of the deleted client {client_id}", audit=audit))

@@ -22,8 +22,8 @@ from sqlalchemy.orm import Session
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.chain import record_refusal
+from restante.audit.entries import Action, AuditContext
 from restante.auth.audiences import Audience, check_login_audience
 from restante.auth.denials import record_token_denial
 from restante.crypto import derive_key
@@ -191,11 +191,8 @@ def rotate_refresh_token(
             if family.client != client
             else "the refresh token was already used"
         )
-        record(
-            session,
-            AuditEntry(
-                family.tenant_id, audit, Action.REFRESH_REUSE, target, AuditOutcome.REFUSED, reason
-            ),
+        record_refusal(
+            session, family.tenant_id, audit, Action.REFRESH_REUSE, target, reason=reason
         )
         return None
     if token.expires_at <= now:

@@ -22,7 +22,7 @@ from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.audit.entries import Action, AuditContext
 from restante.auth.access_tokens import Claims, verify
 from restante.auth.audiences import Audience
 from restante.auth.authenticator import Authenticator
@@ -289,4 +289,4 @@ def _revoke_access_token(session: Session, claims: Claims) -> bool:
 def _audit_revocation(
     session: Session, tenant_id: bytes | None, target: str, reason: str, *, audit: AuditContext
 ) -> None:
-    record(session, AuditEntry(tenant_id, audit, Action.TOKEN_REVOKE, target, reason=reason))
+    record(session, tenant_id, audit, Action.TOKEN_REVOKE, target, reason=reason)

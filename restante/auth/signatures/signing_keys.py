@@ -17,7 +17,7 @@ from sqlalchemy import Select, insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
+from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.auth.signatures.jwk import (
     Algorithm,
     InvalidPublicKey,
@@ -218,7 +218,7 @@ def _record_change(
     tenant_id = session.connection().execute(
         select(principal.c.tenant_id).where(principal.c.principal_id == principal_id)
     )
-    record(session, AuditEntry(tenant_id.scalar_one(), audit, action, target=target))
+    record(session, tenant_id.scalar_one(), audit, action, target)
 
 
 def _select_live(principal_id: bytes, now: datetime) -> Select[Any]:

@@ -13,8 +13,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.inbox import locks, transitions
 from restante.lifecycle import Trigger, check_fence
 from restante.permissions.roles import Permission
@@ -49,13 +48,12 @@ def release_leases(
         The ids of the events whose lease was released, in sequence order.
     """
     administrator.require(Permission.EVENTS_REDRIVE)
-    tenant_id, by = administrator.tenant_id, administrator.audit
     found = locks.locate_events(session, generations)
     locked = locks.lock_events(session, [row for row in found if row.recipient_id == agent.id])
     live = locked.where(lambda row: not check_fence(row, generations[row.event_id], locked.now))
-    actor = by.actor.id or by.actor.kind
+    actor = administrator.audit.actor.label
     transitions.apply_trigger(session, live, Trigger.REVOKE, note=reason, actor=actor)
     for event_id in live.rows:
         target = encode_id(Prefix.EVENT, event_id)
-        record(session, AuditEntry(tenant_id, by, Action.EVENT_RELEASE, target, reason=reason))
+        administrator.record(session, Action.EVENT_RELEASE, target, reason=reason)
     return list(live.rows)

@@ -8,8 +8,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
-from restante.audit.chain import record
-from restante.audit.entries import Action, AuditEntry
+from restante.audit.entries import Action
 from restante.inbox.publishing.library import message
 from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish, write_events
@@ -61,10 +60,7 @@ def publish_as_operator(
     [event] = publish(session, producer, [publication])
     write_events(session)  # A full inbox must fail here and not at the commit.
     reason = f"to {recipient} in {project}"
-    record(
-        session,
-        AuditEntry(admin.tenant_id, admin.audit, Action.EVENT_SEND, event.public_id, reason=reason),
-    )
+    admin.record(session, Action.EVENT_SEND, event.public_id, reason=reason)
     return event
 
 

@@ -12,10 +12,11 @@ from sqlalchemy import event, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
+from restante.accounts.operators import Administrator
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
-from restante.audit.chain import PLATFORM_CHAIN_ID, record
+from restante.audit.chain import PLATFORM_CHAIN_ID, record, record_entry, record_refusal
 from restante.audit.entries import (
     SERVER,
     Action,
@@ -40,7 +41,7 @@ BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), "192.0.2.7", "req-1")
 def add(database: TestDatabase, *reasons: str, tenant_id: bytes | None = TENANT) -> None:
     for reason in reasons:
         entry = AuditEntry(tenant_id, BY, Action.AGENT_PAUSE, "agt_1", reason=reason)
-        database.run(lambda s, e=entry: record(s, e))
+        database.run(lambda s, e=entry: record_entry(s, e))
 
 
 def rows(database: TestDatabase, chain_id: bytes = TENANT) -> list[Any]:
@@ -52,7 +53,12 @@ def rows(database: TestDatabase, chain_id: bytes = TENANT) -> list[Any]:
 
 def test_entry_stores_its_fields(database: TestDatabase) -> None:
     refused = AuditEntry(TENANT, BY, Action.TOKEN_REFUSE, "agt_1", AuditOutcome.REFUSED, "revoked")
-    database.run(lambda s: record(s, refused, AuditEntry(None, SERVER, Action.KEYS_ROTATE)))
+
+    def record_in_two_chains(session: Session) -> None:
+        record_entry(session, refused)
+        record(session, None, SERVER, Action.KEYS_ROTATE)
+
+    database.run(record_in_two_chains)
     (recorded,) = database.run(lambda s: list_entries(s, TENANT, limit=5)).items
     assert (recorded.actor_kind, recorded.actor_id, recorded.action) == (
         "operator",
@@ -65,6 +71,17 @@ def test_entry_stores_its_fields(database: TestDatabase) -> None:
     (other,) = database.run(lambda s: list_entries(s, None, limit=5)).items
     assert (other.actor_kind, other.actor_id, other.target) == ("server", None, None)
     assert database.run(verify) is None
+
+
+def test_administrator_and_refusal_entries_name_their_actor(database: TestDatabase) -> None:
+    admin = Administrator(TENANT, BY)
+    database.run(lambda s: admin.record(s, Action.AGENT_PAUSE, "agt_1", reason="busy"))
+    database.run(lambda s: record_refusal(s, TENANT, SERVER, Action.TOKEN_REFUSE, reason="revoked"))
+    columns = ("actor_kind", "action", "target", "outcome", "reason")
+    assert [[row[name] for name in columns] for row in rows(database)] == [
+        ["operator", "agent.pause", "agt_1", "done", "busy"],
+        ["server", "token.refuse", None, "refused", "revoked"],
+    ]
 
 
 def test_rollback_discards_entries(database: TestDatabase) -> None:
@@ -83,9 +100,9 @@ def test_rollback_discards_entries(database: TestDatabase) -> None:
 def test_application_session_writes_entries(database: TestDatabase) -> None:
     add(database, "first")
     with Session(database.engine) as session:
-        record(session, AuditEntry(TENANT, BY, Action.AGENT_RESUME, "agt_1"))
+        record(session, TENANT, BY, Action.AGENT_RESUME, "agt_1")
         session.rollback()
-        record(session, AuditEntry(TENANT, BY, Action.AGENT_DISABLE, "agt_1"))
+        record(session, TENANT, BY, Action.AGENT_DISABLE, "agt_1")
         session.commit()
     assert [row["action"] for row in rows(database)] == ["agent.pause", "agent.disable"]
     assert database.run(verify) is None
@@ -111,7 +128,7 @@ def test_chain_is_locked_last(database: TestDatabase, tenant: Tenant) -> None:
         statements.append(statement.upper())
 
     def work(session: Session) -> None:
-        record(session, AuditEntry(tenant.id, BY, Action.EVENT_REDRIVE))
+        record(session, tenant.id, BY, Action.EVENT_REDRIVE)
         create_project(session, tenant.id, "later")
 
     event.listen(database.engine, "before_cursor_execute", note)
@@ -144,7 +161,7 @@ def test_list_is_newest_first_paged_and_tenant_scoped(database: TestDatabase) ->
 
 
 def test_list_filters_by_action_and_target(database: TestDatabase) -> None:
-    database.run(lambda s: record(s, AuditEntry(TENANT, BY, Action.AGENT_RESUME, "agt_2")))
+    database.run(lambda s: record(s, TENANT, BY, Action.AGENT_RESUME, "agt_2"))
     add(database, "a", "b")
     for members, number in (
         ({"action": Action.AGENT_PAUSE}, 2),
@@ -157,7 +174,7 @@ def test_list_filters_by_action_and_target(database: TestDatabase) -> None:
 
 def test_list_filters_by_actor_and_time(database: TestDatabase) -> None:
     other = AuditContext(Actor(ActorKind.OPERATOR, "opr_2"))
-    database.run(lambda s: record(s, AuditEntry(TENANT, other, Action.AGENT_PAUSE, "agt_2")))
+    database.run(lambda s: record(s, TENANT, other, Action.AGENT_PAUSE, "agt_2"))
     first = database.run(lambda s: list_entries(s, TENANT, limit=1)).items[0].at
     database.clock_offset += timedelta(hours=1)
     add(database, "b")

@@ -10,7 +10,7 @@ from typing import Any
 from sqlalchemy import Column, Table, insert, select, update
 
 from restante.accounts.suspension import set_suspended
-from restante.audit.chain import record
+from restante.audit.chain import record_entry
 from restante.audit.entries import IN_PROCESS, Action, AuditEntry
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -157,7 +157,7 @@ def start_full_tenant(database: Database, marker: str) -> FullTenant:
     rename = update(tenant).where(tenant.c.tenant_id == full.id).values(name=marker)
     database.run(lambda session: session.connection().execute(rename))
     created = AuditEntry(full.id, IN_PROCESS, Action.AGENT_CREATE, reason=marker)
-    database.run(lambda session: record(session, created))
+    database.run(lambda session: record_entry(session, created))
     _add_events(full)
     return full
 

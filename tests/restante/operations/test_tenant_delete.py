@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import Table, insert
 
 from restante.accounts.tenants import create_tenant
-from restante.audit.chain import PLATFORM_CHAIN_ID, record
+from restante.audit.chain import PLATFORM_CHAIN_ID, record_entry
 from restante.audit.entries import IN_PROCESS, Action, AuditEntry
 from restante.audit.verify import verify
 from restante.errors import NotFound
@@ -106,7 +106,7 @@ def test_rows_that_are_written_during_or_after_the_deletion_do_not_stay(
 
     def write_late(table: Table, _count: int) -> None:
         if table is not audit_entry:
-            sqlite_database.run(lambda session: record(session, refusal))
+            sqlite_database.run(lambda session: record_entry(session, refusal))
         if table is agent_inbox:
             row = {"event_id": full.quarantined_id, "entry_id": new_id(), "generation": 1}
             row |= {"kind": "released", "at": sqlite_database.run(database_now)}
@@ -121,7 +121,7 @@ def test_rows_that_are_written_during_or_after_the_deletion_do_not_stay(
     measure = sampler._load_depths
     monkeypatch.setattr(sampler, "_load_depths", delete_after_measuring)
     sampler.run_once()
-    sqlite_database.run(lambda session: record(session, refusal))
+    sqlite_database.run(lambda session: record_entry(session, refusal))
     left = {table.name for table, rows in dump_tenants(sqlite_database).items() if rows}
     assert left == {"restante_sample"}  # These are the totals of the installation.
     assert full.mail.id.hex() not in repr(dump(sqlite_database).values())

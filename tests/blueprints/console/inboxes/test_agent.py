@@ -9,7 +9,7 @@ import pytest
 from joserfc.jwk import OKPKey
 from sqlalchemy import insert
 
-from restante.audit.chain import record
+from restante.audit.chain import record_entry
 from restante.audit.entries import IN_PROCESS, Action, AuditEntry, AuditOutcome
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
@@ -233,7 +233,7 @@ def test_history_shows_refused_outcome_on_small_screens(
     refused = AuditEntry(
         world.tenants["acme"], IN_PROCESS, Action.AGENT_PAUSE, alice.id, AuditOutcome.REFUSED
     )
-    world.state.database.run(lambda s: record(s, refused))
+    world.state.database.run(lambda s: record_entry(s, refused))
     open_tab(admin, alice, "history")
     rows = [row.all("td") for row in admin.page.one("tbody").all("tr")]
     actual = [(row[2].text, "desktop" in row[2].attributes.get("class", "")) for row in rows]

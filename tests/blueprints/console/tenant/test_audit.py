@@ -15,7 +15,7 @@ from blueprints.console.csv_format import escape_csv_cell
 from blueprints.console.tenant import audit
 from blueprints.console.tenant.audit import EXPORT_COLUMNS
 from restante.accounts.names import display_names
-from restante.audit.chain import record
+from restante.audit.chain import record_entry
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry, AuditOutcome
 from restante.permissions.roles import Role
 from restante.storage.tables.audit import audit_entry
@@ -33,7 +33,7 @@ def add_entries(
         AuditEntry(world.tenants[tenant], by, Action.AGENT_PAUSE, "agt_1", reason=reason)
         for reason in reasons
     ]
-    world.state.database.run(lambda s: record(s, *entries))
+    world.state.database.run(lambda s: [record_entry(s, entry) for entry in entries])
 
 
 def reasons(browser: Browser) -> list[str]:
@@ -55,7 +55,7 @@ def test_entries_are_filtered_by_action_actor_and_time(world: World) -> None:
     refused = AuditEntry(
         world.tenants["acme"], CONTEXT, Action.KEYS_ROTATE, None, AuditOutcome.REFUSED, "no"
     )
-    world.state.database.run(lambda s: record(s, refused))
+    world.state.database.run(lambda s: record_entry(s, refused))
     at = {entry.reason: entry.at for entry in audit_entries(world)}
     day, before = at["late"].date().isoformat(), at["early"].date().isoformat()
     for query, expected in (

@@ -8,7 +8,7 @@ import pytest
 
 from restante.accounts.services import create_service
 from restante.audit.chain import record
-from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry
+from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.console.support.browser import Browser, make_operator
@@ -26,7 +26,7 @@ def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str
         created = [create_service(session, tenant_id, name=text, scopes=scopes) for text in texts]
         for text in texts:
             by = AuditContext(Actor(ActorKind.CLIENT, text), text, text)
-            record(session, AuditEntry(tenant_id, by, Action.TOKEN_REFUSE, text, reason=text))
+            record(session, tenant_id, by, Action.TOKEN_REFUSE, text, reason=text)
         return encode_id(Prefix.SERVICE, created[0].id)
 
     service_id = world.state.database.run(fill)
