@@ -152,10 +152,6 @@ class EngineContext:
     on_metrics: Callable[[Sequence[Any]], None] | None = None
     clock_offset: timedelta = timedelta(0)
 
-    def session_info(self) -> dict[Any, Any]:
-        """Return the `info` argument that attaches this context to a SQLAlchemy session."""
-        return {EngineContext: self}
-
 
 _DEFAULT = EngineContext()
 

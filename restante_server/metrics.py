@@ -38,7 +38,6 @@ from restante.stats.usage import QuotaUse
 from restante.storage.ids import Prefix, encode_id
 
 MULTIPROC_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
-MEDIA_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 TOP_TENANTS = 50
 """For each quota, the number of tenants closest to their limit that get their own series."""
 disable_created_metrics()

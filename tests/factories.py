@@ -110,7 +110,7 @@ class Tenant:
 def make_tenant(database: Database, *slugs: str, on_quarantine: str = "skip") -> Tenant:
     """Create a tenant with the given projects (default: `p` and `q`)."""
     tenant_id, slugs = new_id(), slugs or ("p", "q")
-    projects = {s: Project(new_id(), s, on_quarantine == "hold") for s in slugs}
+    projects = {s: Project(new_id(), s) for s in slugs}
 
     def work(session: Session) -> None:
         now, connection = database_now(session), session.connection()

@@ -42,7 +42,6 @@ class TenantProjectRow(NamedTuple):
 
     project_id: bytes
     slug: str
-    on_quarantine: str
     max_hops: int
     keep_payload_seconds: int
 
@@ -80,13 +79,7 @@ def load_projects(session: Session, tenant_id: bytes) -> dict[str, Project]:
     """Return all of the tenant's projects, by slug."""
     rows = _SELECT_TENANT_PROJECTS.rows(session, {"tenant": tenant_id})
     return {
-        row.slug: Project(
-            row.project_id,
-            row.slug,
-            row.on_quarantine == "hold",
-            row.max_hops,
-            row.keep_payload_seconds,
-        )
+        row.slug: Project(row.project_id, row.slug, row.max_hops, row.keep_payload_seconds)
         for row in rows
     }
 
@@ -106,11 +99,7 @@ def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
 
 _SELECT_TENANT_PROJECTS = CompiledStatement(
     select(
-        project.c.project_id,
-        project.c.slug,
-        project.c.on_quarantine,
-        project.c.max_hops,
-        project.c.keep_payload_seconds,
+        project.c.project_id, project.c.slug, project.c.max_hops, project.c.keep_payload_seconds
     ).where(project.c.tenant_id == bindparam("tenant")),
     TenantProjectRow,
 )

@@ -62,17 +62,6 @@ class VerificationProgress:
     finished: bool = False
 
 
-def verify(session: Session) -> ChainBreak | None:
-    """Verify all chains in one transaction, and return the first break or None.
-
-    Memory use is bounded, but the running time grows with the log.
-    """
-    progress = VerificationProgress()
-    while not progress.finished:
-        progress = verify_batch(session, progress)
-    return progress.broken
-
-
 def begin_chain(tenant_id: bytes | None) -> VerificationProgress:
     """Return the starting point for `verify_batch` in a tenant's chain, or the platform's for None.
 

@@ -183,20 +183,12 @@ class Hub:
 
     def request_recheck(self) -> None:
         """Make all subscribers check their inboxes, because notifications may have been lost."""
-        with self._lock:
-            subscriptions = [
-                subscription for group in self._subscriptions.values() for subscription in group
-            ]
-        for subscription in subscriptions:
+        for subscription in self._list_subscriptions():
             subscription.request_recheck()
 
     def get_subscriptions(self, recipient_id: bytes) -> tuple[Subscription, ...]:
         """Return the subscriptions to an inbox."""
         return self._subscriptions.get(recipient_id, ())
-
-    def has_subscribers(self, recipient_id: bytes) -> bool:
-        """Return whether an inbox has a subscriber in this process."""
-        return recipient_id in self._subscriptions
 
     @property
     def is_empty(self) -> bool:
@@ -206,12 +198,12 @@ class Hub:
     def drain(self) -> None:
         """End all current and future waits, because the process is shutting down."""
         self.draining = True
-        with self._lock:
-            subscriptions = [
-                subscription for group in self._subscriptions.values() for subscription in group
-            ]
-        for subscription in subscriptions:
+        for subscription in self._list_subscriptions():
             subscription.wake()
+
+    def _list_subscriptions(self) -> list[Subscription]:
+        with self._lock:
+            return [each for group in self._subscriptions.values() for each in group]
 
 
 DEDUPLICATION_SECONDS = 5.0

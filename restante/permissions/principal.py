@@ -82,14 +82,12 @@ _ID_PREFIXES = {
 class Project:
     """The parts of a project that operations need.
 
-    If `holds_ordering_key` is true, a quarantined event blocks later events with the same ordering
-    key. An event with more than `max_hops` hops starts in quarantine. Operators can read a completed
+    An event with more than `max_hops` hops starts in quarantine. Operators can read a completed
     event's payload for `keep_payload_seconds`.
     """
 
     id: bytes
     slug: str
-    holds_ordering_key: bool = False
     max_hops: int = DEFAULT_MAX_HOPS
     keep_payload_seconds: int = 0
 

@@ -255,25 +255,3 @@ def permission_error(permission: Permission) -> PermissionDenied:
     return PermissionDenied(
         f"You need the {roles} role to {rule.description}. {rule.remedy}".rstrip()
     )
-
-
-def render_roles_table() -> str:
-    """Render the Markdown table in docs/reference/scopes-and-roles.md."""
-    header = [
-        "Permission",
-        "Allows you to",
-        *(f"`{role}`" for role in Role),
-        "Requires recent sign-in",
-        "Service scope",
-    ]
-    rows = [
-        [
-            f"`{permission}`",
-            rule.description,
-            *("yes" if role in rule.roles else "" for role in Role),
-            "yes" if rule.requires_sudo else "",
-            f"`{rule.scope}`" if rule.scope else "",
-        ]
-        for permission, rule in RULES.items()
-    ]
-    return "\n".join(f"| {' | '.join(row)} |" for row in [header, ["---"] * len(header), *rows])

@@ -219,11 +219,6 @@ def describe_url_error(error: CallbackRefused) -> str:
     )
 
 
-def current_config(hook: Callback, target: Target) -> CallbackConfig:
-    """Return a callback's current configuration, as the basis for a partial update."""
-    return CallbackConfig(target, hook.mode, hook.projects, hook.max_in_flight)
-
-
 def _start_challenge(
     session: Session, callback_id: bytes, url: str, host: str, secret: str
 ) -> Challenge:

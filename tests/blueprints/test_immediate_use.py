@@ -150,10 +150,10 @@ def test_changed_project_setting_reaches_cached_callers(
     world: World, admin: Caller, worker: Caller
 ) -> None:
     authenticator = world.state.authenticator
-    assert not authenticator.identify(worker.token).principal.projects["main"].holds_ordering_key
-    admin.call("PATCH", "admin/projects/main", json={"on_quarantine": "hold"})
+    assert authenticator.identify(worker.token).principal.projects["main"].max_hops == 50
+    admin.call("PATCH", "admin/projects/main", json={"max_hops": 7})
     worker.claim()
-    assert authenticator.identify(worker.token).principal.projects["main"].holds_ordering_key
+    assert authenticator.identify(worker.token).principal.projects["main"].max_hops == 7
 
 
 def test_refusals_and_new_tokens_do_not_reload_the_projects(

@@ -2,8 +2,30 @@
 
 from __future__ import annotations
 
-from restante.permissions.roles import RULES, Permission, Role, render_roles_table, role_allows
+from restante.permissions.roles import RULES, Permission, Role, role_allows
 from tests.docs.pages import ROOT
+
+
+def render_roles_table() -> str:
+    """Render the Markdown table in docs/reference/scopes-and-roles.md."""
+    header = [
+        "Permission",
+        "Allows you to",
+        *(f"`{role}`" for role in Role),
+        "Requires recent sign-in",
+        "Service scope",
+    ]
+    rows = [
+        [
+            f"`{permission}`",
+            rule.description,
+            *("yes" if role in rule.roles else "" for role in Role),
+            "yes" if rule.requires_sudo else "",
+            f"`{rule.scope}`" if rule.scope else "",
+        ]
+        for permission, rule in RULES.items()
+    ]
+    return "\n".join(f"| {' | '.join(row)} |" for row in [header, ["---"] * len(header), *rows])
 
 
 def test_roles_page_shows_current_permission_table() -> None:

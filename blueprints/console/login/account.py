@@ -10,11 +10,7 @@ from blueprints.console.guard import login_required
 from blueprints.console.responses import redirect, render
 from blueprints.console.user import current_user
 from restante.auth.login.passkeys import MAX_NAME_LENGTH, list_passkeys
-from restante.auth.login.sessions import (
-    list_sessions,
-    revoke_session,
-    revoke_sessions_except_current,
-)
+from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session
 from restante.context import SessionTimeouts
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
@@ -42,7 +38,9 @@ def revoke(session: Session, session_id: str) -> Response:
 @login_required()
 def revoke_other_sessions(session: Session) -> Response:
     """End all of the operator's sessions except the current one."""
-    revoke_sessions_except_current(session, current_user, audit=current_user.origin)
+    revoke_all_sessions(
+        session, current_user.operator, except_id=current_user.session_id, audit=current_user.origin
+    )
     return redirect(url_for(".index"))
 
 

@@ -13,7 +13,6 @@ the secret.
 from __future__ import annotations
 
 import hmac
-import logging
 import math
 import threading
 import time
@@ -360,7 +359,6 @@ def _get_string_set(document: Mapping[str, Any], name: str) -> frozenset[str]:
     )
 
 
-log = logging.getLogger("restante.oidc")
 T = TypeVar("T")
 
 TIMEOUT_SECONDS = 5.0

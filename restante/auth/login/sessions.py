@@ -215,15 +215,6 @@ def revoke_session(
     record(session, user.tenant_id, audit, Action.SESSION_REVOKE, public_id, reason=user.email)
 
 
-def revoke_sessions_except_current(
-    session: Session, signed_in: SignedIn, *, audit: AuditContext = IN_PROCESS
-) -> int:
-    """End all of the operator's sessions except the current one, and return how many ended."""
-    return revoke_all_sessions(
-        session, signed_in.operator, except_id=signed_in.session_id, audit=audit
-    )
-
-
 def revoke_all_sessions(
     session: Session,
     user: Operator,

@@ -20,6 +20,7 @@ from sqlalchemy import func, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.grants import get_grants
+from restante.accounts.operators import Operator
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record, record_refusal
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, abbreviate
@@ -28,7 +29,7 @@ from restante.context import UserCodeHasher, context
 from restante.crypto import derive_key
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Permission, Role, require
+from restante.permissions.roles import Permission, require
 from restante.permissions.scopes import Scope
 from restante.permissions.token_scopes import InvalidScope, expand_grants, scopes_for_token
 from restante.storage.clock import database_now
@@ -102,17 +103,6 @@ MAX_WRONG_CODES = 10
 MAX_WRONG_CODES_PER_TENANT = 200
 
 
-class Approver(Protocol):
-    """The attributes of an operator that device approval needs."""
-
-    @property
-    def id(self) -> bytes: ...
-    @property
-    def tenant_id(self) -> bytes | None: ...
-    @property
-    def role(self) -> Role: ...
-
-
 class Decision(StrEnum):
     """An operator's decision on a device login."""
 
@@ -149,7 +139,7 @@ _REQUESTS = RowLoader(DeviceRequest, device, code_hash=device.c.device_code_hash
 
 
 def find_device_request(
-    session: Session, user_code: str, *, operator: Approver, audit: AuditContext = IN_PROCESS
+    session: Session, user_code: str, *, operator: Operator, audit: AuditContext = IN_PROCESS
 ) -> DeviceRequest | None:
     """Find and lock the pending device login with this user code in the operator's tenant.
 
@@ -190,7 +180,7 @@ _DECISIONS = {
 }
 
 
-def _is_visible(row: DeviceRequestRow, operator: Approver, now: datetime) -> bool:
+def _is_visible(row: DeviceRequestRow, operator: Operator, now: datetime) -> bool:
     if operator.tenant_id is None or row.tenant_id not in (None, operator.tenant_id):
         return False
     if row.status == "pending":
@@ -212,7 +202,7 @@ def resolve_login_scopes(
 
 def approve(
     session: Session,
-    operator: Approver,
+    operator: Operator,
     *,
     user_code: str,
     principal_id: bytes | None = None,
@@ -256,7 +246,7 @@ def approve(
 
 def deny(
     session: Session,
-    operator: Approver,
+    operator: Operator,
     *,
     user_code: str,
     audit: AuditContext = IN_PROCESS,
@@ -279,7 +269,7 @@ def deny(
 def _save_decision(
     session: Session,
     request: DeviceRequest,
-    operator: Approver,
+    operator: Operator,
     decision: Decision,
     *,
     agent_id: bytes | None,

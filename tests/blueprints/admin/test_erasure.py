@@ -10,7 +10,6 @@ import pytest
 from sqlalchemy import Engine, LargeBinary, String
 
 from blueprints.mcp.resources import PENDING_URI
-from restante.audit.verify import verify
 from restante.erasure import agents
 from restante.quarantine.runner import BatchConflict, run_batch
 from restante.storage.ids import Prefix, decode_id
@@ -28,6 +27,7 @@ from tests.blueprints.support.mcp import call_tool, send
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, LEAP_DAY
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
+from tests.support.audit import verify
 from tests.support.databases import empty_tables
 from tests.support.markers import dump_tables, find_marker
 

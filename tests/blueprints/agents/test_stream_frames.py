@@ -9,12 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from blueprints.agents.stream import (
-    FrameIterator,
-    final_frame,
-    notification_frame,
-    ready_frame,
-)
+from blueprints.agents.stream import FrameIterator, final_frame, notification_frame, ready_frame
 from blueprints.api.stream_socket import StreamSocket
 from restante.inbox.summary import InitialState
 from restante.notifications.hub import Hub
@@ -116,7 +111,7 @@ def test_discarded_iterator_closes_its_stream(
     assert len(streams) == 1
     del frames
     assert len(streams) == 0
-    assert not streams.hub.has_subscribers(AGENT_ID)
+    assert streams.hub.is_empty
 
 
 def test_socket_detects_a_closed_peer() -> None:

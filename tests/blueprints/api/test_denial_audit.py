@@ -11,12 +11,12 @@ from sqlalchemy import select
 from restante.audit.chain import PLATFORM_CHAIN_ID
 from restante.audit.entries import Action
 from restante.audit.repeats import MAX_ANONYMOUS_ENTRIES
-from restante.audit.verify import verify
 from restante.errors import Overloaded
 from restante.storage.tables.audit import audit_entry
 from restante_server.jobs.schedule import AUDIT_JOB
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.audit import verify
 
 
 def end_window(world: World) -> None:

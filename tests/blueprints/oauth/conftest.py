@@ -20,10 +20,10 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
-from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.ids import Prefix, encode_id
 from restante_server import extensions
 from restante_server.config import Settings
-from tests.blueprints.oauth.login_helpers import Login, Operator
+from tests.blueprints.oauth.login_helpers import Login, make_approver
 from tests.support.databases import TestDatabase, empty_tables, release_engine
 from tests.support.serving import SECRET_KEY
 
@@ -141,4 +141,4 @@ def login(server: Server) -> Login:
     tenant = server.tenant()
     tenant.project("p1")
     bob = tenant.agent("bob", "agent:p1:read", "agent:p1:claim", "agent:p1:publish")
-    return Login(server, tenant, bob, Operator(new_id(), tenant.id))
+    return Login(server, tenant, bob, make_approver(tenant.id))

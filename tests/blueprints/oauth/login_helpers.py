@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy import func, select
 
 from restante.accounts.enrollment import EnrolledClient
+from restante.accounts.operators import Operator, OperatorStatus
 from restante.audit.entries import IN_PROCESS
 from restante.auth.oauth.device_approval import approve
 from restante.auth.oauth.device_flow import (
@@ -20,7 +21,7 @@ from restante.auth.oauth.device_flow import (
 )
 from restante.auth.oauth.refresh_tokens import RefreshResult, RefreshTokens, rotate_refresh_token
 from restante.permissions.roles import Role
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_entry
 
 if TYPE_CHECKING:
@@ -29,11 +30,16 @@ if TYPE_CHECKING:
 TOKENS = RefreshTokens(["k" * 40])
 
 
-@dataclass(frozen=True)
-class Operator:
-    id: bytes
-    tenant_id: bytes | None
-    role: Role = Role.TENANT_ADMIN
+def make_approver(tenant_id: bytes) -> Operator:
+    """Return an admin of the tenant, without storing it."""
+    return Operator(
+        id=new_id(),
+        tenant_id=tenant_id,
+        tenant_name="acme",
+        email="admin@example.com",
+        role=Role.TENANT_ADMIN,
+        status=OperatorStatus.ACTIVE,
+    )
 
 
 @dataclass

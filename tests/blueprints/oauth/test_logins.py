@@ -21,10 +21,9 @@ from restante.errors import RateLimited
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.token_scopes import InvalidScope
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.auth import refresh_token, revoked_token
-from tests.blueprints.oauth.login_helpers import Login, Operator
+from tests.blueprints.oauth.login_helpers import Login, make_approver
 
 
 def test_approved_device_gets_its_tokens_once(login: Login) -> None:
@@ -69,7 +68,7 @@ def test_denied_and_expired_logins_give_no_tokens(login: Login) -> None:
 def test_user_code_is_tenant_scoped_and_guesses_are_limited(login: Login) -> None:
     """JO-080, JO-082."""
     started = login.start()
-    stranger = Operator(new_id(), login.server.tenant("other").id)
+    stranger = make_approver(login.server.tenant("other").id)
     assert login.approve(started.user_code, operator=stranger) is None
     for _ in range(9):
         assert login.run(lambda s: find_device_request(s, "BCDFG-HJKLM", operator=stranger)) is None

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from restante.audit.listing import list_entries
-from restante.audit.verify import verify
 from tests.blueprints.support.world import Caller, World
+from tests.support.audit import verify
 
 ALL = (
     "tenant:agents:read",

@@ -27,11 +27,11 @@ from restante.audit.entries import (
     AuditOutcome,
 )
 from restante.audit.listing import list_entries, read_entry
-from restante.audit.verify import verify
 from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_entry
 from tests.factories import Tenant
+from tests.support.audit import verify
 from tests.support.databases import TestDatabase
 
 TENANT = new_id()

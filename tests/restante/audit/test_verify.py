@@ -12,16 +12,11 @@ from sqlalchemy.orm import Session
 from restante.accounts.projects import create_project
 from restante.accounts.tenants import create_tenant
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
-from restante.audit.verify import (
-    ChainBreak,
-    VerificationProgress,
-    begin_chain,
-    verify,
-    verify_batch,
-)
+from restante.audit.verify import ChainBreak, VerificationProgress, begin_chain, verify_batch
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
 from tests.restante.audit.test_chain import TENANT, add, rows
+from tests.support.audit import verify
 from tests.support.databases import TestDatabase
 
 

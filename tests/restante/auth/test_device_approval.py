@@ -12,7 +12,7 @@ from restante.accounts.projects import create_project
 from restante.audit.entries import IN_PROCESS, Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
 from restante.auth.login.links import LinkPurpose, create_link, sign_in_by_link
-from restante.auth.login.sessions import resume_session, revoke_sessions_except_current
+from restante.auth.login.sessions import resume_session, revoke_all_sessions
 from restante.auth.oauth.device_approval import (
     Decision,
     UserCodes,
@@ -182,7 +182,14 @@ def test_ending_other_sessions_takes_effect_immediately(
     here = database.run(lambda s: resume_session(s, mine))
     assert here is not None
     for ended in (2, 0):
-        assert database.run(lambda s: revoke_sessions_except_current(s, here, audit=FROM)) == ended
+        assert (
+            database.run(
+                lambda s: revoke_all_sessions(
+                    s, here.operator, except_id=here.session_id, audit=FROM
+                )
+            )
+            == ended
+        )
     alive = [database.run(lambda s, t=t: resume_session(s, t)) for t in (mine, lost, stolen, other)]
     assert [found is not None for found in alive] == [True, False, False, True]
     entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).items

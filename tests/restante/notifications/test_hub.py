@@ -56,7 +56,7 @@ def test_unsubscribing_stops_notifications_and_frees_state() -> None:
         pass
     assert hub.deliver([Notification(ME, P)]) == 0
     assert not bell.notified
-    assert not hub.has_subscribers(ME)
+    assert hub.is_empty
     bell.close()  # again
 
 

@@ -12,7 +12,6 @@ from sqlalchemy import Table, insert
 from restante.accounts.tenants import create_tenant
 from restante.audit.chain import PLATFORM_CHAIN_ID, record_entry
 from restante.audit.entries import IN_PROCESS, Action, AuditEntry
-from restante.audit.verify import verify
 from restante.errors import NotFound
 from restante.operations import tenant_rows
 from restante.operations.tenant_delete import TenantNotSuspended, delete_tenant, start_deletion
@@ -25,6 +24,7 @@ from restante.storage.tables.quarantine import event_history
 from restante_server.jobs import stats
 from tests.factories import make_tenant
 from tests.restante.operations.full_tenant import Dump, FullTenant, dump, make_full_tenant
+from tests.support.audit import verify
 from tests.support.databases import TestDatabase
 
 

@@ -20,7 +20,7 @@ LIST = ("receipts", "c")
 
 
 def session(*keys: bytes) -> Session:
-    return Session(info=EngineContext(page_token_keys=keys).session_info())
+    return Session(info={EngineContext: EngineContext(page_token_keys=keys)})
 
 
 def test_page_token_survives_secret_key_rotation() -> None:

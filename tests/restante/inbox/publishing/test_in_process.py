@@ -53,7 +53,7 @@ def test_sequence_numbers_are_assigned_at_commit(mail: Mailbox, session: Session
 
 def test_rollback_discards_events_and_notifications(mail: Mailbox, session: Session) -> None:
     notifications: list[object] = []
-    session.info.update(EngineContext(on_notify=notifications.append).session_info())
+    session.info.update({EngineContext: EngineContext(on_notify=notifications.append)})
     with unchanged(mail.database):
         rename(session, "new")
         put(session, mail)

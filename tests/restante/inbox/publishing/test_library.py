@@ -235,7 +235,7 @@ def test_scheduling_beyond_the_limit_raises(
 
 def test_application_can_set_its_own_delay_limit(engine: Engine, mail: Mailbox) -> None:
     with Session(
-        engine, info=EngineContext(limits=Limits(max_delay_days=1)).session_info()
+        engine, info={EngineContext: EngineContext(limits=Limits(max_delay_days=1))}
     ) as session:
         put(session, mail, delay_seconds=86_400)
         with pytest.raises(ValidationFailed):
