@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import random
 import time
-from datetime import UTC
 from typing import Any, Generic, Self
 
 from flask import Request, Response, request
@@ -46,6 +45,7 @@ from restante.notifications.streams import EndReason, FinalFrame, OpenStreams, S
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.quotas.limits import Quota
+from restante.storage.clock import to_unix_time
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
@@ -246,9 +246,7 @@ def subscribe(agent_id: str) -> Response:
         # missed.
         initial = state.database.run(lambda session: _start_stream(session, principal, ticket))
         stream.head = max(stream.head, initial.head)
-        state.streams.limit_to_token(
-            stream, claims.expires_at - initial.now.replace(tzinfo=UTC).timestamp()
-        )
+        state.streams.limit_to_token(stream, claims.expires_at - to_unix_time(initial.now))
         if initial.should_notify(query.after_cursor):
             stream.deliver(Notification(principal.id, projects[0], initial.head))
         if (connection := request.environ.get("gunicorn.socket")) is not None:

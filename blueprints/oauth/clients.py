@@ -30,8 +30,6 @@ from restante.auth.oauth.client_documents import get_document_host
 from restante.auth.oauth.device_flow import is_public_client
 from restante.auth.oauth.public_clients import PublicClient, find_registered_client
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
-from restante.permissions.principal import PrincipalKind
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
 BASIC_CHALLENGE = f'Basic realm="{REALM}", charset="UTF-8"'
@@ -310,8 +308,7 @@ def verify_credentials(
         return OAuthClient(client_id, method, None)
     if authenticated is None:
         return None
-    prefix = Prefix.AGENT if authenticated.kind is PrincipalKind.AGENT else Prefix.SERVICE
-    return OAuthClient(encode_id(prefix, authenticated.principal_id), method, authenticated)
+    return OAuthClient(authenticated.public_id, method, authenticated)
 
 
 def _may_skip_authentication(session: Session, client_id: str) -> bool:

@@ -7,7 +7,6 @@ task updates to `/notifications`.
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, datetime
 from typing import Annotated
 
 import orjson
@@ -42,7 +41,7 @@ from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients, report_addresses_as_given
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.clock import format_timestamp
+from restante.storage.clock import format_timestamp, from_unix_time
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
@@ -139,9 +138,7 @@ def create_push_token(session: Session, req: ApiRequest) -> ApiResponse:
             "url": f"{app_state().settings.public_url}{blueprint.url_prefix}{NOTIFICATIONS_PATH}",
             "token": PushTokenCodec(app_state().settings.secret_keys).encode(receiver),
             "credential_id": encode_id(Prefix.KEY, receiver.claims.credential_id),
-            "expires_at": format_timestamp(
-                datetime.fromtimestamp(receiver.expires_at, UTC).replace(tzinfo=None)
-            ),
+            "expires_at": format_timestamp(from_unix_time(receiver.expires_at)),
         },
         201,
     )

@@ -23,15 +23,12 @@ from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import decode_id, encode_id
 from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import credential, granted_scope, principal
 from restante.storage.tables.inbox import presence
 from restante.storage.text import contains_text
-
-PREFIXES = {PrincipalKind.AGENT: Prefix.AGENT, PrincipalKind.SERVICE: Prefix.SERVICE}
-
 
 NAME_INDEX_HINT = "FORCE INDEX (uq_restante_principal_tenant_id_kind_name)"
 STATUS_INDEX_HINT = "FORCE INDEX (ix_restante_principal_tenant_id_kind_status_paused)"
@@ -79,7 +76,7 @@ class Client:
     @property
     def public_id(self) -> str:
         """Return the public id, `agt_…` or `svc_…`."""
-        return encode_id(PREFIXES[self.kind], self.id)
+        return encode_id(self.kind.prefix, self.id)
 
 
 CLIENTS = RowLoader(Client, principal, last_seen_at=presence.c.last_seen_at)
@@ -137,7 +134,7 @@ def find_client(
         locked: Lock the client, so that no other transaction can change it, its grants or its
             credentials.
     """
-    client_id = decode_id(PREFIXES[kind], public_id)
+    client_id = decode_id(kind.prefix, public_id)
     conditions = (
         principal.c.principal_id == client_id,
         principal.c.tenant_id == tenant_id,
@@ -154,12 +151,12 @@ def lookup_client(
     session: Session, tenant_id: bytes, kind: PrincipalKind, reference: str, *, locked: bool = False
 ) -> Client | None:
     """Return the client with this public id or name, even if it is removed, or None."""
-    client_id = decode_id(PREFIXES[kind], reference)
+    client_id = decode_id(kind.prefix, reference)
     if client_id is None and reference.isprintable():
         client_id = find_client_id(session, tenant_id, kind, reference)
     if client_id is None:
         return None
-    public_id = encode_id(PREFIXES[kind], client_id)
+    public_id = encode_id(kind.prefix, client_id)
     try:
         return find_client(session, tenant_id, kind, public_id, locked=locked)
     except NotFound:

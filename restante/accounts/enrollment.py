@@ -9,26 +9,24 @@ from __future__ import annotations
 import hmac
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from datetime import UTC
 from typing import Any
 
 from sqlalchemy import and_, bindparam, exists, insert, or_, select
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.grants import add_grants
-from restante.accounts.names import check_name
+from restante.accounts.names import check_name, find_client_id
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import TokenTooOld, ValidationFailed
-from restante.permissions.principal import PrincipalKind
+from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
 from restante.permissions.scopes import Scope
 from restante.quotas.counts import lock_tenant, reserve_object
 from restante.quotas.limits import Quota
-from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.clock import database_now, to_unix_time
+from restante.storage.ids import decode_id, encode_id, new_id
 from restante.storage.tables.accounts import credential, principal
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret, new_secret
 
 CLIENT_SECRET = "client_secret"
@@ -61,8 +59,7 @@ class AuthenticatedClient:
     @property
     def public_id(self) -> str:
         """Return the public id, `agt_…` or `svc_…`."""
-        agent = self.kind is PrincipalKind.AGENT
-        return encode_id(Prefix.AGENT if agent else Prefix.SERVICE, self.principal_id)
+        return encode_id(self.kind.prefix, self.principal_id)
 
 
 def add_client_secret(
@@ -87,7 +84,7 @@ def require_fresh_token(session: Session, issued_at: int) -> None:
 
     Creating anything that outlives the token needs this, which limits what a leaked token can do.
     """
-    age = int(database_now(session).replace(tzinfo=UTC).timestamp()) - issued_at
+    age = int(to_unix_time(database_now(session))) - issued_at
     if age > FRESH_TOKEN_SECONDS:
         raise TokenTooOld(
             f"The access token is {age} seconds old, but this request requires a token issued in "
@@ -124,11 +121,8 @@ def authenticate_client(
 
 def parse_client_id(client_id: str) -> tuple[PrincipalKind, bytes]:
     """Return the kind and id in a `client_id`. A malformed one yields an id that no client has."""
-    for kind, prefix in (
-        (PrincipalKind.AGENT, Prefix.AGENT),
-        (PrincipalKind.SERVICE, Prefix.SERVICE),
-    ):
-        principal_id = decode_id(prefix, client_id)
+    for kind in CLIENT_KINDS:
+        principal_id = decode_id(kind.prefix, client_id)
         if principal_id is not None:
             return kind, principal_id
     return PrincipalKind.AGENT, bytes(16)
@@ -164,8 +158,7 @@ class EnrolledClient:
     @property
     def public_id(self) -> str:
         """Return the public id, `agt_…` or `svc_…`."""
-        agent = self.kind is PrincipalKind.AGENT
-        return encode_id(Prefix.AGENT if agent else Prefix.SERVICE, self.id)
+        return encode_id(self.kind.prefix, self.id)
 
 
 def enroll_client(
@@ -191,14 +184,7 @@ def enroll_client(
     """
     check_name(name)
     lock_tenant(session, tenant_id)
-    existing = session.connection().execute(
-        select(principal.c.name).where(
-            principal.c.tenant_id == tenant_id,
-            principal.c.kind == kind.value,
-            principal.c.name == name,
-        )
-    )
-    if existing.first() is not None:
+    if find_client_id(session, tenant_id, kind, name) is not None:
         article = "an agent" if kind is PrincipalKind.AGENT else "a service"
         raise ValidationFailed.at(
             "/name", f"must be unique, but {article} named {name!r} already exists"
@@ -207,7 +193,7 @@ def enroll_client(
         session, tenant_id, Quota.AGENTS if kind is PrincipalKind.AGENT else Quota.SERVICES
     )
     principal_id = new_id()
-    try:
+    with retry_on_duplicate():
         session.connection().execute(
             insert(principal).values(
                 principal_id=principal_id,
@@ -218,8 +204,6 @@ def enroll_client(
                 **(columns or {}),
             )
         )
-    except IntegrityError:
-        raise RetryTransaction from None  # The retry will find the concurrent insert.
     add_grants(session, principal_id, grants)
     secret = add_client_secret(session, principal_id) if with_secret else ""
     client = EnrolledClient(principal_id, kind, secret)

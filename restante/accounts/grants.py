@@ -29,7 +29,9 @@ from restante.permissions.scopes import (
     TenantScope,
     covers,
     parse_scope,
+    parse_scopes,
 )
+from restante.permissions.token_scopes import effective_scopes
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import count_rows
 from restante.storage.pagination import Page, fetch_page
@@ -93,7 +95,15 @@ def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:
     texts = session.connection().execute(
         select(granted_scope.c.scope).where(granted_scope.c.principal_id == principal_id)
     )
-    return frozenset(scope for text in texts.scalars() if (scope := parse_scope(text)) is not None)
+    return parse_scopes(texts.scalars())
+
+
+def filter_granted(
+    session: Session, tenant_id: bytes, principal_id: bytes, scopes: Iterable[Scope]
+) -> frozenset[Scope]:
+    """Return those of the scopes that are still granted and whose project still exists."""
+    grants = get_grants(session, principal_id)
+    return effective_scopes(scopes, grants=grants, slugs=load_projects(session, tenant_id))
 
 
 def list_granted_projects(
@@ -340,7 +350,7 @@ def load_grants_by_principal(
     session: Session, ids: Collection[bytes]
 ) -> dict[bytes, frozenset[Scope]]:
     """Return the current grants of several principals, by id."""
-    grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
+    grants: defaultdict[bytes, set[str]] = defaultdict(set)
     if ids:
         rows = session.connection().execute(
             select(granted_scope)
@@ -353,9 +363,8 @@ def load_grants_by_principal(
             .with_hint(granted_scope, "FORCE INDEX (PRIMARY)", "mysql")
         )
         for row in rows:
-            if (scope := parse_scope(row.scope)) is not None:
-                grants[row.principal_id].add(scope)
-    return {id_: frozenset(grants[id_]) for id_ in ids}
+            grants[row.principal_id].add(row.scope)
+    return {id_: parse_scopes(grants[id_]) for id_ in ids}
 
 
 def count_reachable(

@@ -10,7 +10,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
-from restante.permissions.principal import PrincipalKind
+from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
 from restante.permissions.scopes import SLUG
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import operator, principal, project
@@ -147,12 +147,9 @@ def find_id_by_name(session: Session, tenant_id: bytes, name: str) -> str | None
     ).scalar()
     if row_id is not None:
         return encode_id(Prefix.OPERATOR, row_id)
-    for kind, prefix in (
-        (PrincipalKind.AGENT, Prefix.AGENT),
-        (PrincipalKind.SERVICE, Prefix.SERVICE),
-    ):
+    for kind in CLIENT_KINDS:
         if (row_id := find_client_id(session, tenant_id, kind, name)) is not None:
-            return encode_id(prefix, row_id)
+            return encode_id(kind.prefix, row_id)
     return None
 
 

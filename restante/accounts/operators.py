@@ -15,7 +15,6 @@ from enum import StrEnum
 from typing import Any
 
 from sqlalchemy import Select, and_, delete, insert, select, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import cancel_unused_approvals
@@ -39,7 +38,7 @@ from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import operator, operator_session, sign_in_link, tenant
 from restante.storage.tenant_status import TenantStatus
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 
 MAX_EMAIL_LENGTH = 254
 _EMAIL = re.compile(r"[^@\s]+@[^@\s]+")
@@ -122,7 +121,7 @@ def invite_operator(
     if _find_by_email(session, email, operator.c.tenant_id == tenant_id):
         raise ValidationFailed.at("/email", f"must be unique, but {email} is already an operator")
     operator_id = new_id()
-    try:
+    with retry_on_duplicate():
         session.connection().execute(
             insert(operator).values(
                 operator_id=operator_id,
@@ -133,8 +132,6 @@ def invite_operator(
                 created_at=database_now(session),
             )
         )
-    except IntegrityError:
-        raise RetryTransaction from None
     invited = get_operator(session, operator_id)
     reason = f"{email}, {role}"
     record(session, tenant_id, audit, Action.OPERATOR_INVITE, invited.public_id, reason=reason)

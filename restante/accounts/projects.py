@@ -14,7 +14,6 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, insert, select, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.names import check_slug, resolve_agent_id
@@ -34,7 +33,7 @@ from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal, project, tenant
 from restante.storage.tenant_status import not_suspended
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 
 
 class TenantProjectRow(NamedTuple):
@@ -58,7 +57,7 @@ def create_project(
         )
     reserve_object(session, tenant_id, Quota.PROJECTS)
     created = Project(new_id(), slug)
-    try:
+    with retry_on_duplicate():
         session.connection().execute(
             insert(project).values(
                 project_id=created.id,
@@ -67,8 +66,6 @@ def create_project(
                 created_at=database_now(session),
             )
         )
-    except IntegrityError:
-        raise RetryTransaction from None  # The retry will find the concurrent insert.
     mark_projects_changed(session, tenant_id)
     target = encode_id(Prefix.PROJECT, created.id)
     record(session, tenant_id, audit, Action.PROJECT_CREATE, target, reason=slug)

@@ -12,7 +12,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import func, insert, literal, select, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import STATUS_INDEX_HINT
@@ -32,7 +31,7 @@ from restante.storage.loading import RowLoader, as_public_id, converted, count_r
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal, project, tenant
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +54,7 @@ def create_tenant(
             "/name", f"must be unique, but a tenant named {name!r} already exists"
         )
     created = Tenant(new_id(), name, require_signatures)
-    try:
+    with retry_on_duplicate():
         session.connection().execute(
             insert(tenant).values(
                 tenant_id=created.id,
@@ -64,8 +63,6 @@ def create_tenant(
                 created_at=database_now(session),
             )
         )
-    except IntegrityError:
-        raise RetryTransaction from None  # The retry will find the concurrent insert.
     # The platform's log outlives the tenant, so it has only the id and never the name.
     target = encode_id(Prefix.TENANT, created.id)
     reason = None if require_signatures else "signatures optional"

@@ -16,7 +16,6 @@ from functools import partial
 from typing import Any
 
 from sqlalchemy import RowMapping, bindparam, insert, select, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
@@ -26,10 +25,10 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, is_self_test, new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.transaction import (
-    RetryTransaction,
     TransactionLocal,
     after_commit,
     before_commit_last,
+    retry_on_duplicate,
 )
 
 PLATFORM_CHAIN_ID = bytes(16)
@@ -145,12 +144,10 @@ def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes] | None:
         return row.last_number, row.last_hash
     if _was_deleted(session, chain_id):
         return None
-    try:
+    with retry_on_duplicate():
         connection.execute(
             insert(audit_chain).values(chain_id=chain_id, last_number=0, last_hash=GENESIS_HASH)
         )
-    except IntegrityError:
-        raise RetryTransaction from None
     return 0, GENESIS_HASH
 
 

@@ -21,7 +21,7 @@ from joserfc.jwk import OKPKey
 from restante.auth.audiences import Audience
 from restante.errors import Unauthenticated
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.scopes import Scope, parse_scope
+from restante.permissions.scopes import Scope, parse_scopes
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.tokens import decode_base64url
 
@@ -92,18 +92,17 @@ class Claims:
     @property
     def public_id(self) -> str:
         """The public id of the token's principal: `agt_…` or `svc_…`."""
-        prefix = Prefix.AGENT if self.kind is PrincipalKind.AGENT else Prefix.SERVICE
-        return encode_id(prefix, self.principal_id)
+        return encode_id(self.kind.prefix, self.principal_id)
 
 
-def sign(claims: Claims, *, issuer: str, client_id: str, key: OKPKey) -> str:
-    """Return a signed token. `client_id` is the principal's public id, and is also used as `sub`."""
+def sign(claims: Claims, *, issuer: str, key: OKPKey) -> str:
+    """Return a signed token. Its `sub` and `client_id` are the principal's public id."""
     header = {"alg": ALGORITHM, "typ": _TOKEN_TYPES[0], "kid": claims.kid}
     payload = {
         "iss": issuer,
         "aud": claims.audience.build_url(issuer),
-        "sub": client_id,
-        "client_id": client_id,
+        "sub": claims.public_id,
+        "client_id": claims.public_id,
         "jti": claims.token_id,
         "iat": claims.issued_at,
         "exp": claims.expires_at,
@@ -186,20 +185,18 @@ def _parse_claims(kid: str, payload: dict[str, Any], issuer: str) -> Claims:
     if payload["client_id"] != subject:
         raise ValueError("client_id")
     kind = PrincipalKind.AGENT if subject.startswith(f"{Prefix.AGENT}_") else PrincipalKind.SERVICE
-    prefix = Prefix.AGENT if kind is PrincipalKind.AGENT else Prefix.SERVICE
     issued_at, expires_at = _require_timestamp(payload["iat"]), _require_timestamp(payload["exp"])
     not_before = _require_timestamp(payload.get("nbf", issued_at))
     if not not_before <= issued_at < expires_at <= issued_at + LIFETIME_SECONDS:
         raise ValueError("invalid lifetime")
-    # Unknown scopes are ignored, so they grant nothing.
-    scopes = (parse_scope(text) for text in _require_string(payload["scope"]).split(" "))
+    scopes = parse_scopes(_require_string(payload["scope"]).split(" "))
     return Claims(
         token_id=_require_string(payload["jti"]),
         kid=kid,
-        principal_id=_parse_id(prefix, subject),
+        principal_id=_parse_id(kind.prefix, subject),
         kind=kind,
         credential_id=_parse_id(Prefix.KEY, _require_string(payload["credential"])),
-        scopes=frozenset(scope for scope in scopes if scope is not None),
+        scopes=scopes,
         issued_at=issued_at,
         expires_at=expires_at,
         audience=audience,

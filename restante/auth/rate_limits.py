@@ -19,14 +19,13 @@ from typing import NamedTuple
 
 from cachetools import LRUCache
 from sqlalchemy import bindparam, case, delete, insert, select, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.errors import RateLimited
 from restante.storage.clock import clock_offset, database_now, utc_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import failed_attempt
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret
 
 MAX_BUCKETS = 20_000
@@ -152,14 +151,12 @@ def _insert_counter(session: Session, subject_hash: bytes, now: datetime) -> Non
     connection.execute(
         delete(failed_attempt).where(failed_attempt.c.window_started_at <= now - WINDOW)
     )
-    try:
+    with retry_on_duplicate():
         connection.execute(
             insert(failed_attempt).values(
                 subject_hash=subject_hash, failures=1, window_started_at=now
             )
         )
-    except IntegrityError:
-        raise RetryTransaction from None
 
 
 _OVER_LIMIT = CompiledStatement(

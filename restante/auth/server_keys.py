@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any, NamedTuple
 
@@ -29,10 +29,8 @@ from restante.auth.audiences import Audience
 from restante.context import KeySchedule
 from restante.crypto import Encryptor
 from restante.errors import NotFound
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
-from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.clock import database_now, to_unix_time
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import server_key
 from restante.storage.tables.stats import incarnation
@@ -275,9 +273,8 @@ def _create_successor(
     keys = ServerKeys(secret_keys, purpose)
     old = [key.kid for key in keys.list_live(session, now) if key.signs_until is None]
     if old:
-        keys.get_signing_key(
-            session, now
-        )  # Fails unless our secret keys match those of the servers.
+        # This fails unless our secret keys match those of the servers.
+        keys.get_signing_key(session, now)
     keys.retire(session, old, now)
     kid, _ = keys.create(session, now)
     record(session, None, audit, Action.KEYS_ROTATE, kid, reason=f"{purpose} key")
@@ -320,7 +317,7 @@ class TokenKeys:
         now = database_now(session)
         kid, key = self.keys.get_signing_key(session, now)
         sorted_scopes = tuple(sorted(scopes, key=str))
-        issued_at = int(now.replace(tzinfo=UTC).timestamp())
+        issued_at = int(to_unix_time(now))
         claims = Claims(
             token_id=new_token_id(),
             kid=kid,
@@ -332,10 +329,7 @@ class TokenKeys:
             expires_at=issued_at + LIFETIME_SECONDS,
             audience=audience,
         )
-        prefix = Prefix.AGENT if client.kind is PrincipalKind.AGENT else Prefix.SERVICE
-        token = sign(
-            claims, issuer=self.issuer, client_id=encode_id(prefix, client.principal_id), key=key
-        )
+        token = sign(claims, issuer=self.issuer, key=key)
         return IssuedToken(token, LIFETIME_SECONDS, sorted_scopes)
 
     def ensure_signing_key(self, session: Session) -> None:

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import Claims
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.scopes import parse_scope
+from restante.permissions.scopes import parse_scopes
 from restante.storage.clock import database_now
 from restante.storage.tables.notifications import subscribe_ticket
 from restante.tokens import hash_secret, new_secret
@@ -60,14 +60,13 @@ def find_ticket(session: Session, recipient_id: bytes | None, ticket: str) -> Cl
     )
     if row is None or recipient_id not in (None, row.recipient_id):
         return None
-    scopes = (parse_scope(text) for text in row.scopes.split(" "))
     return Claims(
         token_id=row.token_id,
         kid=row.kid,
         principal_id=row.recipient_id,
         kind=PrincipalKind.AGENT,
         credential_id=row.credential_id,
-        scopes=frozenset(scope for scope in scopes if scope is not None),
+        scopes=parse_scopes(row.scopes.split(" ")),
         issued_at=row.issued_at,
         expires_at=row.token_expires_at,
     )

@@ -8,7 +8,7 @@ with the tenant's projects, or with the principal's other credentials and revoke
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from enum import IntEnum
 from typing import Any, NamedTuple
 
@@ -18,7 +18,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.enrollment import IS_UNREVOKED
 from restante.auth.access_tokens import Claims
 from restante.permissions.scopes import ProjectScope, Scope
-from restante.storage.clock import clock_offset, utc_now, utc_now_plus
+from restante.storage.clock import clock_offset, to_unix_time, utc_now, utc_now_plus
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import (
     credential,
@@ -148,7 +148,7 @@ class Snapshot:
                 _, credential_id, *account, revision, now = row
                 self._accounts[credential_id] = Account(*account)
                 self.projects_revisions[credential_id] = revision
-                self.now = (now + offset).replace(tzinfo=UTC).timestamp()
+                self.now = to_unix_time(now + offset)
             elif row[0] == RowKind.SIGNING_KEY:
                 self.signing_keys[row[1]] = row[-1]
             else:

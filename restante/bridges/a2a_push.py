@@ -16,7 +16,7 @@ import orjson
 from restante.auth.access_tokens import Claims
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.scopes import parse_scope
+from restante.permissions.scopes import parse_scopes
 from restante.tokens import decode_base64url, encode_base64url
 
 TOKEN_HEADER = "X-A2A-Notification-Token"
@@ -105,7 +105,6 @@ class PushTokenCodec:
             data = orjson.loads(self._encryptor.decrypt(ciphertext, _CONTEXT))
         except (ValueError, DecryptionFailed):
             return None
-        scopes = (parse_scope(text) for text in data["scopes"])
         return PushToken(
             claims=Claims(
                 token_id=data["token"],
@@ -113,7 +112,7 @@ class PushTokenCodec:
                 principal_id=bytes.fromhex(data["principal"]),
                 kind=PrincipalKind(data["kind"]),
                 credential_id=bytes.fromhex(data["credential"]),
-                scopes=frozenset(scope for scope in scopes if scope is not None),
+                scopes=parse_scopes(data["scopes"]),
                 issued_at=data["issued_at"],
                 expires_at=data["expires_at"],
             ),

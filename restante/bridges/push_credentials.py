@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, timedelta
+from datetime import timedelta
 
 from sqlalchemy import func, insert, select
 from sqlalchemy.orm import Session
@@ -16,7 +16,7 @@ from restante.bridges.a2a_push import PushToken
 from restante.errors import TooManyKeys
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.lookups import lock_principal
 from restante.storage.tables.accounts import credential
@@ -92,7 +92,7 @@ def create_push_credential(
         token_id=new_token_id(),
         credential_id=credential_id,
         scopes=frozenset({scope}),
-        issued_at=int(now.replace(tzinfo=UTC).timestamp()),
-        expires_at=int(expires_at.replace(tzinfo=UTC).timestamp()),
+        issued_at=int(to_unix_time(now)),
+        expires_at=int(to_unix_time(expires_at)),
     )
     return PushToken(claims=push_claims, recipient_id=recipient_id, project=project)

@@ -39,8 +39,8 @@ from restante.quarantine.amend import apply_merge_patch
 from restante.quotas.volume import Growth
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.loading import count_rows
-from restante.storage.mysql.statements import retry_on_duplicate
 from restante.storage.tables.coordination import agent_memory, memory_entry
+from restante.storage.transaction import retry_on_duplicate
 
 
 class MemoryEntryRow(Protocol):

@@ -24,11 +24,12 @@ from restante.quotas.limits import Quota
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.loading import RowLoader, fetch_one
-from restante.storage.mysql.statements import CompiledStatement, retry_on_duplicate
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.prune import retention_cutoff
 from restante.storage.tables.coordination import room, room_member, room_post
 from restante.storage.tenant_status import not_suspended
+from restante.storage.transaction import retry_on_duplicate
 
 MAX_MEMBERS = 1_000
 

@@ -24,10 +24,10 @@ from restante.inbox.reports import count_follow_ups
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import retry_on_duplicate
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.coordination import assignment_routing, assignment_sticky
 from restante.storage.tables.inbox import inbox, presence
+from restante.storage.transaction import retry_on_duplicate
 
 MAX_CANDIDATES = 50
 """The maximum number of candidates in a decision. Recently seen agents are preferred."""

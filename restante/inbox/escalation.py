@@ -17,7 +17,6 @@ from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import Select, bindparam, func, insert, select, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.projects import EscalationPolicy, can_receive
@@ -35,7 +34,7 @@ from restante.storage.tables.inbox import (
     unread_escalation,
     unread_mark,
 )
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 
 EVENT_TYPE = "unread_escalation"
 SCAN_LIMIT = 500
@@ -141,7 +140,7 @@ def _lock_checkpoint(session: Session, policy: EscalationPolicy, recipient_id: b
         select(unread_mark.c.sequence_number).where(*where).with_for_update()
     ).scalar()
     if stored is None:
-        try:
+        with retry_on_duplicate():
             connection.execute(
                 insert(unread_mark),
                 {
@@ -150,8 +149,6 @@ def _lock_checkpoint(session: Session, policy: EscalationPolicy, recipient_id: b
                     "sequence_number": 0,
                 },
             )
-        except IntegrityError:
-            raise RetryTransaction from None
     return stored or 0
 
 

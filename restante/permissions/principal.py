@@ -69,6 +69,14 @@ class PrincipalKind(StrEnum):
     SOURCE = "source"
     OPERATOR = "operator"
 
+    @property
+    def prefix(self) -> Prefix:
+        """The prefix of this kind's public ids."""
+        return _ID_PREFIXES[self]
+
+
+CLIENT_KINDS = (PrincipalKind.AGENT, PrincipalKind.SERVICE)
+
 
 _ID_PREFIXES = {
     PrincipalKind.AGENT: Prefix.AGENT,
@@ -122,7 +130,7 @@ class Principal:
     @property
     def public_id(self) -> str:
         """The id as the API shows it: `agt_…`, `svc_…` or `src_…`."""
-        return encode_id(_ID_PREFIXES[self.kind], self.id)
+        return encode_id(self.kind.prefix, self.id)
 
     def as_signer(self) -> Principal:
         """Return a copy that is marked as having signed the request."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -68,6 +69,11 @@ def parse_scope(text: str) -> Scope | None:
     if parts[1] != "*" and not SLUG.fullmatch(parts[1]):
         return None
     return ProjectScope(parts[1], ScopeAction(parts[2]))
+
+
+def parse_scopes(texts: Iterable[str]) -> frozenset[Scope]:
+    """Parse stored or signed scopes. Unknown ones are left out, so they grant nothing."""
+    return frozenset(scope for text in texts if (scope := parse_scope(text)) is not None)
 
 
 def covers(grant: Scope, scope: Scope) -> bool:

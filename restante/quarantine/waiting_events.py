@@ -10,7 +10,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, Select, func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import PREFIXES, lookup_client
+from restante.accounts.clients import lookup_client
 from restante.accounts.names import derive_unknown_id, resolve_agent_id
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, ValidationFailed
@@ -19,7 +19,7 @@ from restante.inbox.envelope import has_field
 from restante.inbox.reports import SERVER_PRODUCER
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import PENDING_STATES, Status
-from restante.permissions.principal import PrincipalKind
+from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
 from restante.quarantine.selection import MAX_JOB_EVENTS, TriageSelection
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -89,8 +89,8 @@ def check_names(session: Session, tenant_id: bytes, filters: WaitingFilter) -> N
 
 def _is_known_producer(session: Session, tenant_id: bytes, address: str) -> bool:
     public_id = _resolve_producer(session, tenant_id, address)
-    for kind, prefix in PREFIXES.items():
-        if decode_id(prefix, public_id) is not None:
+    for kind in CLIENT_KINDS:
+        if decode_id(kind.prefix, public_id) is not None:
             return lookup_client(session, tenant_id, kind, public_id) is not None
     # Other IDs cannot be checked. For example, the events of a deleted source keep its ID.
     return public_id == SERVER_PRODUCER["id"] or _PUBLIC_ID.fullmatch(public_id) is not None
@@ -205,8 +205,8 @@ def _resolve_producer(session: Session, tenant_id: bytes, address: str) -> str:
         encode_id(prefix, row_id)
         for prefix, query in (
             *(
-                (prefix, select(principal.c.principal_id).filter_by(kind=kind.value))
-                for kind, prefix in PREFIXES.items()
+                (kind.prefix, select(principal.c.principal_id).filter_by(kind=kind.value))
+                for kind in CLIENT_KINDS
             ),
             (Prefix.SOURCE, select(source.c.source_id)),
         )

@@ -45,11 +45,11 @@ from restante.sources.type_filter import check_patterns
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, fetch_one
-from restante.storage.mysql.statements import retry_on_duplicate
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import project as project_table
 from restante.storage.tables.sources import source
 from restante.storage.tenant_status import not_suspended
+from restante.storage.transaction import retry_on_duplicate
 
 MAX_RECIPIENTS = 100
 _SETUP_TYPES = ("github.ping", "slack.url_verification")

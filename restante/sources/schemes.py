@@ -17,12 +17,13 @@ from base64 import b64encode
 from binascii import hexlify
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from enum import StrEnum
 from hashlib import sha256
 from typing import Any, NamedTuple
 
 from restante.errors import ValidationFailed, WebhookSignatureInvalid
+from restante.storage.clock import to_unix_time
 
 TOLERANCE_SECONDS = 300
 """How far a signed timestamp may be from the server's time, in either direction."""
@@ -94,7 +95,7 @@ def verify_signature(
         return
     if not _UNIX_TIME.fullmatch(timestamp):
         raise WebhookSignatureInvalid("The signed timestamp is invalid. Send Unix time in seconds.")
-    age = int(now.replace(tzinfo=UTC).timestamp()) - int(timestamp)
+    age = int(to_unix_time(now)) - int(timestamp)
     if abs(age) > TOLERANCE_SECONDS:
         raise WebhookSignatureInvalid(
             f"The signed timestamp is {abs(age)} seconds in the {'past' if age > 0 else 'future'}, "

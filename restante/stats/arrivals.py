@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import String, bindparam, cast, func, insert, literal_column, or_, select
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.stats.counters import ActivityCounts, CounterKey, add_counts
@@ -22,7 +21,7 @@ from restante.storage.lookups import find_tenant_ids
 from restante.storage.numbering import Numbering
 from restante.storage.tables.inbox import agent_inbox, inbox
 from restante.storage.tables.stats import arrival_mark
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 
 INBOXES_PER_BATCH = 100
 EVENTS_PER_BATCH = 20_000
@@ -84,11 +83,9 @@ def save_arrivals(session: Session, batch: ArrivalBatch) -> None:
         if stored.get(id_) == batch.marks[id_][0]
     }
     if first_marks := [row for id_, row in marks.items() if id_ not in stored]:
-        try:
+        # Another process may be first. The retry finds its mark.
+        with retry_on_duplicate():
             connection.execute(insert(arrival_mark), first_marks)
-        except IntegrityError as error:
-            # Another process was first. The retry finds its mark.
-            raise RetryTransaction from error
     moved = [row for id_, row in marks.items() if id_ in stored]
     upsert(session, arrival_mark, moved, replaced=["sequence_number"])
     add_counts(session, {key: n for key, n in batch.counts.items() if key.recipient_id in marks})

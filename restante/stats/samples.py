@@ -10,12 +10,11 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import insert, select
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import sample
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 
 SLOT_SECONDS = 15
 GLOBAL_SCOPE = "all"
@@ -49,11 +48,9 @@ def reserve_slot(session: Session) -> datetime | None:
     )
     if taken.first() is not None:
         return None
-    try:
+    # Another sampler may be first. The retry finds its reservation.
+    with retry_on_duplicate():
         write_samples(session, slot, {(GLOBAL_SCOPE, Measure.SLOT): 1.0})
-    except IntegrityError as error:
-        # Another sampler was first. The retry finds its reservation.
-        raise RetryTransaction from error
     return slot
 
 

@@ -89,6 +89,16 @@ def database_now(session: Session) -> datetime:
     return now + clock_offset(session)
 
 
+def to_unix_time(moment: datetime) -> float:
+    """Convert a naive UTC time to Unix time in seconds."""
+    return moment.replace(tzinfo=UTC).timestamp()
+
+
+def from_unix_time(seconds: float) -> datetime:
+    """Convert Unix time in seconds to a naive UTC time."""
+    return datetime.fromtimestamp(seconds, UTC).replace(tzinfo=None)
+
+
 # The events in one response share most of their timestamps.
 @lru_cache(maxsize=256)
 def format_timestamp(moment: datetime | None) -> str | None:

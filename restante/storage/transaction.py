@@ -23,15 +23,15 @@ import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Generic, TypeVar
 
 from pymysql import MySQLError
 from sqlalchemy import Engine
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 from sqlalchemy.orm import Session
 
@@ -156,6 +156,15 @@ class RetryTransaction(Exception):
 
     The next attempt will find that row.
     """
+
+
+@contextmanager
+def retry_on_duplicate() -> Iterator[None]:
+    """Raise RetryTransaction if a write in the block finds that another transaction was first."""
+    try:
+        yield
+    except IntegrityError as error:
+        raise RetryTransaction from error
 
 
 def before_commit(session: Session, write: Callable[[Session], None]) -> None:

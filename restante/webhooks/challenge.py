@@ -19,8 +19,8 @@ from restante.egress.client import EgressResponse
 from restante.errors import RateLimited
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.mysql.statements import retry_on_duplicate
 from restante.storage.tables.webhooks import callback_challenge, callback_host
+from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import new_secret
 from restante.webhooks.secrets import compute_challenge_response
 

@@ -10,7 +10,7 @@ import secrets
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from hashlib import sha256
 from typing import Any
 
@@ -20,6 +20,7 @@ from joserfc.jwk import OKPKey
 
 from restante.auth.signatures.base import Component, ParsedSignature, RawRequest, signature_base
 from restante.egress.url import Target
+from restante.storage.clock import to_unix_time
 from restante.webhooks.secrets import decode_key
 
 TAG = "restante-webhook"
@@ -40,7 +41,7 @@ def build_signed_headers(
     target: Target, body: bytes, *, message_id: str, signer: WebhookKeys, now: datetime
 ) -> dict[str, str]:
     """Return the headers, including both signatures, for a POST of `body`. `now` is naive UTC."""
-    created = int(now.replace(tzinfo=UTC).timestamp())
+    created = int(to_unix_time(now))
     headers = {
         "Content-Type": JSON,
         "Content-Digest": f"sha-256=:{b64encode(sha256(body).digest()).decode()}:",

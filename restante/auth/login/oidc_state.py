@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import hmac
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
 
 from restante.crypto import DecryptionFailed, Encryptor
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, to_unix_time
 from restante.storage.tables.accounts import oidc_transaction
 from restante.tokens import hash_secret, new_secret
 
@@ -57,7 +57,7 @@ class LoginState:
     @property
     def now(self) -> float:
         """The Unix time at which the callback arrived."""
-        return self.ended_at.replace(tzinfo=UTC).timestamp()
+        return to_unix_time(self.ended_at)
 
 
 def create_login_state(

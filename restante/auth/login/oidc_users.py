@@ -16,12 +16,11 @@ from __future__ import annotations
 
 import logging
 from dataclasses import dataclass, replace
-from datetime import UTC, timedelta
+from datetime import timedelta
 from enum import StrEnum
 from typing import Any, TypeAlias
 
 from sqlalchemy import delete, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import (
@@ -52,9 +51,10 @@ from restante.auth.login.sessions import (
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
 from restante.permissions.roles import Role
+from restante.storage.clock import to_unix_time
 from restante.storage.tables.accounts import operator, operator_session, sign_in_link
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import RetryTransaction, retry_on_duplicate
 
 
 class UnknownUserReason(StrEnum):
@@ -109,7 +109,7 @@ def bind_identity(
 ) -> None:
     """Bind an operator to an identity, and delete their unused links in favour of the provider."""
     connection = session.connection()
-    try:
+    with retry_on_duplicate():
         result = connection.execute(
             update(operator)
             .where(operator.c.operator_id == user.id, operator.c.oidc_hash.is_(None))
@@ -117,8 +117,6 @@ def bind_identity(
                 oidc_issuer=identity.issuer, oidc_subject=identity.subject, oidc_hash=identity.key
             )
         )
-    except IntegrityError:
-        raise RetryTransaction from None
     if not result.rowcount:
         raise RetryTransaction
     connection.execute(
@@ -414,7 +412,7 @@ def reauthenticate_identity(
             return reject_login(session, operators, audit=audit, identity=identity)
         if signed_in.operator not in operators:
             return reject_login(session, OidcFailure.SESSION_OVER, audit=audit, identity=identity)
-    started_at = login_state.began_at.replace(tzinfo=UTC).timestamp()
+    started_at = to_unix_time(login_state.began_at)
     earliest, latest = started_at - skew_seconds, login_state.now + skew_seconds
     if auth_time is None or not int(earliest) <= auth_time <= latest:
         return reject_login(

@@ -12,17 +12,16 @@ import hmac
 import secrets
 import struct
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import insert, select
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.crypto import derive_key
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.storage.tables.accounts import used_challenge
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 
 CHALLENGE_LIFETIME = timedelta(minutes=5)
 _BODY = struct.Struct(">Q16s")  # The expiry in Unix seconds, and the random bytes.
@@ -47,8 +46,8 @@ class Challenges:
 
     def issue(self, session: Session, ceremony: Ceremony, browser: str) -> bytes:
         """Return a new challenge of 56 bytes."""
-        expires_at = (database_now(session) + CHALLENGE_LIFETIME).replace(tzinfo=UTC)
-        body = _BODY.pack(int(expires_at.timestamp()), secrets.token_bytes(16))
+        expires_at = to_unix_time(database_now(session) + CHALLENGE_LIFETIME)
+        body = _BODY.pack(int(expires_at), secrets.token_bytes(16))
         return _sign(self._keys[0], body, ceremony, browser)
 
     def is_open(self, session: Session, challenge: bytes, ceremony: Ceremony, browser: str) -> bool:
@@ -65,10 +64,8 @@ class Challenges:
 def mark_used(session: Session, challenge: bytes) -> None:
     """Record an open challenge as used. Of two concurrent callers, one retries and finds it used."""
     row = {"challenge_hash": _hash(challenge), "expires_at": _read_expiry(challenge)}
-    try:
+    with retry_on_duplicate():
         session.connection().execute(insert(used_challenge).values(row))
-    except IntegrityError:
-        raise RetryTransaction from None
 
 
 def _sign(key: bytes, body: bytes, ceremony: Ceremony, browser: str) -> bytes:
@@ -78,7 +75,7 @@ def _sign(key: bytes, body: bytes, ceremony: Ceremony, browser: str) -> bytes:
 
 def _read_expiry(challenge: bytes) -> datetime:
     seconds, _ = _BODY.unpack_from(challenge)
-    return datetime.fromtimestamp(seconds, UTC).replace(tzinfo=None)
+    return from_unix_time(seconds)
 
 
 def _hash(challenge: bytes) -> bytes:

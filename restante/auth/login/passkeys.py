@@ -13,7 +13,6 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import delete, insert, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator
@@ -24,7 +23,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import passkey
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import RetryTransaction, retry_on_duplicate
 
 MAX_PASSKEYS = 20
 """The number of passkeys that one operator can have."""
@@ -91,7 +90,7 @@ def add_passkey(
 ) -> None:
     """Store a verified credential. The caller has checked the name, and that the id is new."""
     passkey_id = new_id()
-    try:
+    with retry_on_duplicate():
         session.connection().execute(
             insert(passkey).values(
                 passkey_id=passkey_id,
@@ -105,8 +104,6 @@ def add_passkey(
                 created_at=database_now(session),
             )
         )
-    except IntegrityError:
-        raise RetryTransaction from None
     _record_change(session, Action.PASSKEY_CREATE, owner, passkey_id, name=name, audit=audit)
 
 

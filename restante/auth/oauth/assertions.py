@@ -11,7 +11,7 @@ import json
 import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from functools import cache
 from typing import Any, Protocol
 
@@ -26,7 +26,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
 from restante.auth.access_tokens import parse_json_object
 from restante.auth.signatures.jwk import Algorithm, PublicKey, parse_jwk, thumbprint
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.auth import used_assertion
 from restante.tokens import decode_base64url, hash_secret
@@ -113,7 +113,7 @@ def authenticate_by_assertion(
     signer = _find_signer(parsed, rows)
     if signer is None:
         return None
-    expires_at = _validate_claims(parsed.claims, audiences, now.replace(tzinfo=UTC).timestamp())
+    expires_at = _validate_claims(parsed.claims, audiences, to_unix_time(now))
     if expires_at is None or not _consume_jti(
         session, principal_id, parsed.claims["jti"], expires_at=expires_at
     ):
@@ -224,8 +224,7 @@ def _consume_jti(session: Session, principal_id: bytes, jti: str, *, expires_at:
             insert(used_assertion).values(
                 principal_id=principal_id,
                 jti_hash=hash_secret(jti),
-                expires_at=datetime.fromtimestamp(expires_at, UTC).replace(tzinfo=None)
-                + timedelta(seconds=SKEW_SECONDS),
+                expires_at=from_unix_time(expires_at) + timedelta(seconds=SKEW_SECONDS),
             )
         )
     except IntegrityError:

@@ -11,11 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any
 
 from sqlalchemy import insert, select, update
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient
@@ -31,11 +30,11 @@ from restante.auth.server_keys import TokenKeys
 from restante.errors import Unauthenticated
 from restante.permissions.scopes import Scope, parse_scope
 from restante.permissions.token_scopes import effective_scopes
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import refresh_family, refresh_token, revoked_token
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret
 
 
@@ -69,7 +68,7 @@ def find_own_token(
     refresh = _find_refresh_token(session, token)
     if refresh is not None:
         return refresh if _is_owner(holder, refresh.family.principal_id, refresh.family) else None
-    now = database_now(session).replace(tzinfo=UTC).timestamp()
+    now = to_unix_time(database_now(session))
     try:
         claims = verify(token, issuer=keys.issuer, keys=keys.load_public_keys(session), now=now)
     except Unauthenticated:
@@ -186,7 +185,7 @@ def _introspect_refresh_token(session: Session, stored: StoredRefreshToken) -> A
 
 
 def _to_unix_time(instant: datetime) -> int:
-    return int(instant.replace(tzinfo=UTC).timestamp())
+    return int(to_unix_time(instant))
 
 
 def revoke(
@@ -208,9 +207,7 @@ def revoke(
     """
     owned = find_own_token(session, token, holder=holder, keys=keys)
     if owned is None:
-        push_claims = verify_push_token(
-            token, database_now(session).replace(tzinfo=UTC).timestamp()
-        )
+        push_claims = verify_push_token(token, to_unix_time(database_now(session)))
         return (
             None
             if push_claims is None
@@ -274,15 +271,13 @@ def _revoke_access_token(session: Session, claims: Claims) -> bool:
     )
     if existing.first() is not None:
         return False
-    expires_at = datetime.fromtimestamp(claims.expires_at, UTC).replace(tzinfo=None)
-    try:
+    expires_at = from_unix_time(claims.expires_at)
+    with retry_on_duplicate():
         connection.execute(
             insert(revoked_token).values(
                 principal_id=claims.principal_id, token_id=claims.token_id, expires_at=expires_at
             )
         )
-    except IntegrityError:
-        raise RetryTransaction from None
     return True
 
 

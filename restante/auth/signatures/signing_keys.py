@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import Select, insert, or_, select, update
@@ -28,7 +28,7 @@ from restante.auth.signatures.jwk import (
 )
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.lookups import lock_principal
@@ -142,7 +142,7 @@ def nonces_recorded_since(incarnation_started_at: datetime | None) -> float:
     if incarnation_started_at is None:
         return 0.0
     # Allow one second, because clients round `created` down to whole seconds.
-    return incarnation_started_at.replace(tzinfo=UTC).timestamp() - 1
+    return to_unix_time(incarnation_started_at) - 1
 
 
 def list_live_keys(session: Session, principal_id: bytes) -> list[SigningKey]:

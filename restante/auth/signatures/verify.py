@@ -10,7 +10,6 @@ import hashlib
 import hmac
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from sqlalchemy.exc import IntegrityError
@@ -42,10 +41,12 @@ from restante.auth.signatures.errors import (
     SignatureWindowTooLong,
 )
 from restante.auth.signatures.jwk import VerifyingKey
+from restante.storage.clock import from_unix_time
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.auth import signature_nonce
+from restante.tokens import hash_secret
 
 DIGEST_ALGORITHMS = {"sha-256": hashlib.sha256, "sha-512": hashlib.sha512}
 
@@ -251,13 +252,8 @@ def record_nonce(committer: GroupCommitter, use: NonceUse) -> bool:
 
     The nonce is stored until its signature expires, plus the allowed clock skew.
     """
-    expires_at = datetime.fromtimestamp(use.expires, UTC).replace(tzinfo=None)
-    nonce_hash = hashlib.sha256(use.nonce.encode()).digest()
-    row = (
-        decode_id(Prefix.KEY, use.key.key_id),
-        nonce_hash,
-        expires_at + timedelta(seconds=SKEW_SECONDS),
-    )
+    expires_at = from_unix_time(use.expires + SKEW_SECONDS)
+    row = (decode_id(Prefix.KEY, use.key.key_id), hash_secret(use.nonce), expires_at)
     try:
         committer.run(_insert_nonces, row)
     except IntegrityError:

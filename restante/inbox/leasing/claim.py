@@ -32,9 +32,9 @@ from restante.notifications.notify import notify
 from restante.permissions.principal import AnsweredByPeople, Principal, Project
 from restante.storage.clock import clock_offset
 from restante.storage.group_commit import RunSeparately
-from restante.storage.mysql.statements import CompiledStatement, as_range, retry_on_duplicate
+from restante.storage.mysql.statements import CompiledStatement, as_range
 from restante.storage.tables.inbox import event_content
-from restante.storage.transaction import retry_count
+from restante.storage.transaction import retry_count, retry_on_duplicate
 
 
 @dataclass(slots=True, kw_only=True)

@@ -16,6 +16,7 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.accounts.grants import get_grants
 from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_MESSAGE, has_no_controls
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
@@ -23,18 +24,17 @@ from restante.inbox.json_text import check_depth
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish as publish_resolved
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
-from restante.permissions.principal import Principal, PrincipalKind
-from restante.permissions.scopes import SLUG, parse_scope
+from restante.permissions.principal import CLIENT_KINDS, Principal
+from restante.permissions.scopes import SLUG
 from restante.permissions.token_scopes import expand_grants
 from restante.storage.application import join_transaction
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import granted_scope, principal
+from restante.storage.tables.accounts import principal
 from restante.storage.tenant_status import not_suspended
 
 PAYLOAD_BYTES = 256 * 1024
 _REPORTABLE_STATUSES = frozenset({"completed", "quarantined", "expired", "cancelled"})
 _REPEATED_RECIPIENT = "must not contain the same agent twice"
-_PREFIXES = {PrincipalKind.SERVICE: Prefix.SERVICE, PrincipalKind.AGENT: Prefix.AGENT}
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,8 +98,8 @@ def producer_of(session: Session, public_id: str) -> Principal:
     """
     session = join_transaction(session, writes=False)
     connection = session.connection()
-    for kind, prefix in _PREFIXES.items():
-        principal_id = decode_id(prefix, public_id)
+    for kind in CLIENT_KINDS:
+        principal_id = decode_id(kind.prefix, public_id)
         if principal_id is None:
             continue
         row = connection.execute(
@@ -113,10 +113,7 @@ def producer_of(session: Session, public_id: str) -> Principal:
         if row is None:
             break
         projects = load_projects(session, row.tenant_id)
-        granted = connection.execute(
-            select(granted_scope.c.scope).where(granted_scope.c.principal_id == principal_id)
-        ).scalars()
-        scopes = [scope for text in granted if (scope := parse_scope(text)) is not None]
+        scopes = get_grants(session, principal_id)
         expanded = frozenset(expand_grants(scopes, projects.keys()))
         return Principal(row.tenant_id, kind, principal_id, row.name, expanded, projects)
     raise NotFound(

@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from datetime import datetime
 from functools import cache, partial
 from typing import Any, Generic, TypeVar, overload
@@ -27,13 +26,12 @@ from sqlalchemy import (
     delete,
     insert,
 )
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.cooperation import cooperative
 from restante.storage.mysql.protocol import StatementResult
 from restante.storage.session import FastSession, execute_raw, get_connection
-from restante.storage.transaction import RetryTransaction
+from restante.storage.transaction import retry_on_duplicate
 
 MAX_INSERT_BYTES = 1_000_000
 """The approximate size at which an INSERT is split. Servers allow 16 MiB or more."""
@@ -244,15 +242,6 @@ def _merge(template: str, sets: Sequence[Mapping[str, str]]) -> str:
             cases = [f"WHEN {c} THEN {t[name]}" for c, t in zip(conditions, sets, strict=True)]
             merged[name] = f"CASE {' '.join(cases)} END"
     return f"{head % merged}WHERE {' OR '.join(conditions)}"
-
-
-@contextmanager
-def retry_on_duplicate() -> Iterator[None]:
-    """Raise RetryTransaction if an INSERT in the block finds that another transaction was first."""
-    try:
-        yield
-    except IntegrityError as error:
-        raise RetryTransaction from error
 
 
 def as_range(numbers: Sequence[int]) -> Sequence[int]:
