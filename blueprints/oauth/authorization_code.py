@@ -116,7 +116,7 @@ class _Grant(IssueTokenMixin, AuthorizationCodeGrant[Any, Any, Any]):
         )
         if login is None:
             raise InvalidGrantError(_INVALID_CODE_MESSAGE)
-        self.grant_login(login, stored.audience)
+        self.grant_login(login)
         return JsonResponse(self.generate_token(), headers=self.TOKEN_RESPONSE_HEADER)
 
 

@@ -43,8 +43,8 @@ from restante.accounts.names import load_client_name
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import require_active_tenant, requires_signatures
 from restante.auth.audiences import Audience, InvalidTarget, check_login_audience
-from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant, poll_device_login
-from restante.auth.oauth.refresh_tokens import RefreshResult, rotate_refresh_token
+from restante.auth.oauth.device_flow import DevicePollError, poll_device_login
+from restante.auth.oauth.refresh_tokens import LoginGrant, rotate_refresh_token
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
 from restante.permissions.token_scopes import (
@@ -125,15 +125,15 @@ class IssueTokenMixin:
         name = load_client_name(current_session(), granted.client.principal_id)
         return fields | {"refresh_token": granted.refresh_token, "agent_name": name}
 
-    def grant_login(
-        self, result: DeviceTokenGrant | RefreshResult, audience: Audience
-    ) -> _TokenGrant:
+    def grant_login(self, result: LoginGrant) -> _TokenGrant:
         """Grant a token for a login. Revoking the login's token family invalidates it."""
         client = AuthenticatedClient(
             result.principal_id, result.tenant_id, PrincipalKind.AGENT, result.family_id
         )
         name = self.request.client.name
-        self.granted = _TokenGrant(client, result.scopes, name, audience, result.refresh_token)
+        self.granted = _TokenGrant(
+            client, result.scopes, name, result.audience, result.refresh_token
+        )
         return self.granted
 
 
@@ -192,7 +192,7 @@ class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[OAuthClient, _TokenGrant,
             raise InvalidScopeError(error.detail) from None
         if result is None:
             raise InvalidGrantError(_INVALID_GRANT_MESSAGE)
-        return self.grant_login(result, result.audience)
+        return self.grant_login(result)
 
     def _validate_token_scope(self, token: _TokenGrant) -> None:
         """Do nothing, because the scope was checked before the refresh token was used up."""
@@ -223,7 +223,7 @@ class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[OAuthClient, _TokenGrant
         if isinstance(result, DevicePollError):
             error_class, text = _POLL_ERRORS[result]
             raise error_class(text)
-        return self.grant_login(result, Audience.API)
+        return self.grant_login(result)
 
     def validate_device_credential(self, credential: _TokenGrant) -> _TokenGrant:
         return credential

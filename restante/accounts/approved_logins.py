@@ -13,6 +13,7 @@ from datetime import datetime
 from sqlalchemy import ColumnElement, delete, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.revocation import mark_revoked
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.storage.clock import database_now
@@ -105,13 +106,7 @@ def revoke_logins(
     revoked = [
         login
         for login in logins
-        if session.connection()
-        .execute(
-            update(credential)
-            .where(credential.c.credential_id == login.id, credential.c.revoked_at.is_(None))
-            .values(revoked_at=now)
-        )
-        .rowcount
+        if mark_revoked(session, credential.c.credential_id == login.id, now)
     ]
     for login in revoked:
         reason = f"{DEVICE} {login.credential_id}, {cause}"

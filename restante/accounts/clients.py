@@ -17,6 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.names import find_client_id
 from restante.accounts.offboarding import close_inbox, pause_schedules, release_rooms
 from restante.accounts.operators import Administrator
+from restante.accounts.revocation import mark_revoked
 from restante.accounts.throttle import Throttle
 from restante.audit.entries import Action
 from restante.errors import NotFound
@@ -235,11 +236,7 @@ def set_status(
         pause_schedules(session, admin, client.public_id)
     if status is ClientStatus.REMOVED:
         release_rooms(session, admin.tenant_id, client.id, client.public_id)
-        connection.execute(
-            update(credential)
-            .where(credential.c.principal_id == client.id, credential.c.revoked_at.is_(None))
-            .values(revoked_at=database_now(session))
-        )
+        mark_revoked(session, credential.c.principal_id == client.id, database_now(session))
         connection.execute(delete(granted_scope).where(granted_scope.c.principal_id == client.id))
     action = _ACTIONS[kind, status]
     audit_reason = client.name if reason is None else f"{client.name}: {reason}"

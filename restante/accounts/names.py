@@ -119,6 +119,12 @@ def load_client_name(session: Session, principal_id: bytes) -> str:
     return str(session.connection().execute(query).scalar_one())
 
 
+def find_client_tenant_id(session: Session, principal_id: bytes) -> bytes | None:
+    """Return the id of an agent's or a service's tenant, or None if there is no such client."""
+    query = select(principal.c.tenant_id).where(principal.c.principal_id == principal_id)
+    return session.connection().execute(query).scalar()
+
+
 def resolve_agent_id(session: Session, tenant_id: bytes, address: str) -> bytes:
     """Return the id that an agent's name or public id stands for, without checking the agent.
 

@@ -118,7 +118,7 @@ def invite_operator(
         raise ValidationFailed.at("/tenant", f"is required for the {role} role")
     if tenant_id is not None and role is Role.PLATFORM_ADMIN:
         raise ValidationFailed.at("/tenant", f"must be omitted for the {role} role")
-    if _find_by_email(session, email, operator.c.tenant_id == tenant_id):
+    if lookup_operator(session, email, tenant_id) is not None:
         raise ValidationFailed.at("/email", f"must be unique, but {email} is already an operator")
     operator_id = new_id()
     with retry_on_duplicate():
@@ -156,7 +156,8 @@ def find_operator(session: Session, email: str, tenant_id: bytes | None = None) 
         AmbiguousOperator: Operators in several tenants have it.
     """
     conditions = () if tenant_id is None else (operator.c.tenant_id == tenant_id,)
-    matches = _find_by_email(session, email.translate(_ASCII_LOWERCASE), *conditions)
+    has_email = operator.c.email == email.translate(_ASCII_LOWERCASE)
+    matches = find_operators(session, has_email, *conditions)
     if not matches:
         raise NotFound(f"No operator has the email address {email[:MAX_EMAIL_LENGTH]!r}.")
     if len(matches) > 1:
@@ -166,7 +167,8 @@ def find_operator(session: Session, email: str, tenant_id: bytes | None = None) 
 
 def lookup_operator(session: Session, email: str, tenant_id: bytes | None) -> Operator | None:
     """Return the tenant's operator with this address, or None. Tenant None is the platform."""
-    matches = _find_by_email(session, check_email(email), operator.c.tenant_id == tenant_id)
+    has_email = operator.c.email == check_email(email)
+    matches = find_operators(session, has_email, operator.c.tenant_id == tenant_id)
     return matches[0] if matches else None
 
 
@@ -226,14 +228,10 @@ def enable_operator(
     """Let a disabled operator sign in again. Other operators are left unchanged."""
     if account.status is not OperatorStatus.DISABLED:
         return account
-    connection = session.connection()
-    signed_in_at = connection.execute(
-        select(operator.c.signed_in_at).where(operator.c.operator_id == account.id)
-    ).scalar_one()
+    query = select(operator.c.signed_in_at).where(operator.c.operator_id == account.id)
+    signed_in_at = session.connection().execute(query).scalar_one()
     status = OperatorStatus.INVITED if signed_in_at is None else OperatorStatus.ACTIVE
-    connection.execute(
-        update(operator).where(operator.c.operator_id == account.id).values(status=status.value)
-    )
+    update_operator(session, account, status=status.value)
     record(session, account.tenant_id, audit, Action.OPERATOR_ENABLE, account.public_id)
     return replace(account, status=status)
 
@@ -245,13 +243,8 @@ def unbind_operator(
 
     The next identity that signs in with the same verified email address is bound to the account.
     """
-    connection = session.connection()
-    connection.execute(
-        update(operator)
-        .where(operator.c.operator_id == account.id)
-        .values(oidc_issuer=None, oidc_subject=None, oidc_hash=None)
-    )
-    connection.execute(delete(operator_session).where(operator_session.c.operator_id == account.id))
+    update_operator(session, account, oidc_issuer=None, oidc_subject=None, oidc_hash=None)
+    delete_sessions(session, account)
     reason = "unlinked from the identity provider"
     record(
         session, account.tenant_id, audit, Action.OPERATOR_UPDATE, account.public_id, reason=reason
@@ -262,11 +255,8 @@ def change_role(
     session: Session, account: Operator, role: Role, *, audit: AuditContext = IN_PROCESS
 ) -> Operator:
     """Change an operator's role and end their sessions, so that they sign in with the new role."""
-    connection = session.connection()
-    connection.execute(
-        update(operator).where(operator.c.operator_id == account.id).values(role=role.value)
-    )
-    connection.execute(delete(operator_session).where(operator_session.c.operator_id == account.id))
+    update_operator(session, account, role=role.value)
+    delete_sessions(session, account)
     if not role_allows(role, Permission.DEVICES_APPROVE):
         cancel_unused_approvals(session, account.id)
     reason = f"role changed from {account.role} to {role}"
@@ -276,15 +266,27 @@ def change_role(
     return replace(account, role=role)
 
 
+def update_operator(session: Session, account: Operator, **values: Any) -> None:
+    """Set columns of an operator's row."""
+    statement = update(operator).where(operator.c.operator_id == account.id)
+    session.connection().execute(statement.values(values))
+
+
+def delete_sessions(session: Session, account: Operator) -> int:
+    """Delete an operator's sessions without auditing each one, and return their number."""
+    statement = delete(operator_session).where(operator_session.c.operator_id == account.id)
+    return session.connection().execute(statement).rowcount
+
+
 def select_operators(*extra_columns: Any) -> Select[Any]:
     """Return a query for operators with their tenants' names and any extra columns."""
     in_tenant = tenant.c.tenant_id == operator.c.tenant_id
     return OPERATORS.select(*extra_columns).outerjoin(tenant, in_tenant)
 
 
-def _find_by_email(session: Session, email: str, *where: Any) -> list[Operator]:
-    query = select_operators().where(operator.c.email == email, *where)
-    return OPERATORS.all(session, query.order_by(operator.c.operator_id))
+def find_operators(session: Session, *where: Any) -> list[Operator]:
+    """Return the operators that meet all of the conditions, oldest first."""
+    return OPERATORS.all(session, select_operators().where(*where).order_by(operator.c.operator_id))
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,15 +43,12 @@ def check_origins(texts: Sequence[str], *, pointer: str) -> list[str]:
         raise ValidationFailed.at(
             pointer, f"must have at most {MAX_ORIGINS} origins, but has {len(texts)}"
         )
-    seen: dict[str, None] = {}
     for index, text in enumerate(texts):
-        error = _origin_error(text) or (
-            "is a duplicate. List each origin once" if text in seen else None
-        )
-        if error is not None:
+        if error := _origin_error(text):
             raise ValidationFailed.at(f"{pointer}/{index}", error)
-        seen[text] = None
-    return list(seen)
+        if text in texts[:index]:
+            raise ValidationFailed.at(f"{pointer}/{index}", "is a duplicate. List each origin once")
+    return list(texts)
 
 
 def _origin_error(text: str) -> str | None:

@@ -116,7 +116,7 @@ def _verify_batch(
     for row in rows:
         chain_break = _check_entry(row, progress)
         if chain_break is not None:
-            return _finish_with_break(progress, chain_break)
+            return replace(progress, broken=chain_break, finished=True)
         progress = replace(
             progress,
             number=row["number"],
@@ -134,12 +134,8 @@ def _check_entry(row: RowMapping, progress: VerificationProgress) -> ChainBreak 
     if entry_hash(row) != row["entry_hash"]:
         return ChainBreak(progress.chain_id, expected, "the entry was modified", entry_id)
     if row["previous_hash"] != progress.last_hash:
-        return ChainBreak(
-            progress.chain_id,
-            expected,
-            "the entry does not link to the previous entry's hash",
-            entry_id,
-        )
+        problem = "the entry does not link to the previous entry's hash"
+        return ChainBreak(progress.chain_id, expected, problem, entry_id)
     return None
 
 
@@ -158,28 +154,14 @@ def _check_chain_end(session: Session, progress: VerificationProgress) -> Verifi
     if progress.number < (newest or 0) <= last:
         return progress  # Entries were added after the batch was read.
     if (newest or 0) > last:
-        return _finish_with_break(
-            progress,
-            ChainBreak(
-                progress.chain_id,
-                last + 1,
-                "the entry comes after the recorded end of the audit log",
-            ),
-        )
-    if progress.number < last:
-        return _finish_with_break(
-            progress, ChainBreak(progress.chain_id, progress.number + 1, "the entry is missing")
-        )
-    if end is not None and end.last_hash != progress.last_hash:
-        return _finish_with_break(
-            progress,
-            ChainBreak(
-                progress.chain_id,
-                last,
-                "the entry does not match the recorded last hash of the audit log",
-            ),
-        )
-    return replace(progress, in_chain=False)
+        number, problem = last + 1, "the entry comes after the recorded end of the audit log"
+    elif progress.number < last:
+        number, problem = progress.number + 1, "the entry is missing"
+    elif end is not None and end.last_hash != progress.last_hash:
+        number, problem = last, "the entry does not match the recorded last hash of the audit log"
+    else:
+        return replace(progress, in_chain=False)
+    return replace(progress, broken=ChainBreak(progress.chain_id, number, problem), finished=True)
 
 
 def _find_missing_chain(session: Session) -> ChainBreak | None:
@@ -210,10 +192,6 @@ def _find_missing_chain(session: Session) -> ChainBreak | None:
 
 def _has_chain(chain_id: ColumnElement[bytes]) -> Exists:
     return select(literal(1)).where(audit_chain.c.chain_id == chain_id).exists()
-
-
-def _finish_with_break(progress: VerificationProgress, broken: ChainBreak) -> VerificationProgress:
-    return replace(progress, broken=broken, finished=True)
 
 
 def _next_chain(session: Session, after: bytes) -> bytes | None:

@@ -319,10 +319,8 @@ class Authenticator:
             raise TenantSuspended(claims.public_id)
         if reason is not None:
             raise Unauthenticated(reason, presented=True, bearer=claims.public_id)
-        account, revision = (
-            not_null(state.account),
-            snapshot.projects_revisions[claims.credential_id],
-        )
+        account = not_null(state.account)
+        revision = snapshot.projects_revisions[claims.credential_id]
         projects = self._get_projects(session, account.tenant_id, revision)
         # A token from client credentials may be older than the tenant's rule that agents must sign.
         is_browser_login = claims.audience is not Audience.API and account.credential_kind == DEVICE

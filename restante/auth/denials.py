@@ -12,18 +12,17 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass
 
-from sqlalchemy import select
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import parse_client_id
+from restante.accounts.names import find_client_tenant_id
 from restante.audit.chain import record_entry, record_refusal
 from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
 from restante.audit.repeats import RepeatSummarizer
 from restante.auth.rate_limits import get_network, limit_attempts
 from restante.cache import LRUCache
 from restante.errors import RestanteError
-from restante.storage.tables.accounts import principal
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.identity")
@@ -141,5 +140,4 @@ def record_token_denial(
 
 def _find_tenant_id(session: Session, client: str | None) -> bytes | None:
     _, principal_id = parse_client_id(client or "")
-    query = select(principal.c.tenant_id).where(principal.c.principal_id == principal_id)
-    return session.connection().execute(query).scalar()
+    return find_client_tenant_id(session, principal_id)

@@ -31,6 +31,9 @@ from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, queue
 _CLAIMED = State.CLAIMED.value
 _WITHOUT_QUEUE_ENTRY = frozenset({State.CLAIMED, State.COMPLETED})
 
+SCHEDULED_INDEX_HINT = "FORCE INDEX (ix_restante_scheduled_event_recipient_id_due_at_event_id)"
+"""The index hint for counting the scheduled events of an inbox."""
+
 
 class IndexedEvent(Protocol):
     """Any row with the columns from which an event's entries follow."""

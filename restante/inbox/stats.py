@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import bindparam, case, func, literal, select, union_all
 from sqlalchemy.orm import Session
 
+from restante.inbox.indexes import SCHEDULED_INDEX_HINT
 from restante.inbox.summary import STREAM_TIMEOUT, refresh_summary
 from restante.lifecycle import PENDING_STATES, ClaimEnd, State
 from restante.permissions.principal import Principal, Project
@@ -166,11 +167,7 @@ def _count_by_state(
             )
         scheduled = (
             select(literal(1).label("one"))
-            .with_hint(
-                scheduled_event,
-                "FORCE INDEX (ix_restante_scheduled_event_recipient_id_due_at_event_id)",
-                "mysql",
-            )
+            .with_hint(scheduled_event, SCHEDULED_INDEX_HINT, "mysql")
             .where(
                 scheduled_event.c.recipient_id == recipient_id,
                 scheduled_event.c.project_id == project.id,

@@ -185,7 +185,7 @@ def _iter_batches(
     session: Session, table: Table, after: Sequence[Any] | None
 ) -> Iterator[Sequence[RowMapping]]:
     """Yield batches of the rows whose primary key is greater than `after`, in key order."""
-    key = _key_columns(table)
+    key = list(table.primary_key)
     limit = BLOB_BATCH_SIZE if any(_is_blob(c) for c in table.c) else BATCH_SIZE
     while True:
         query = select(table).order_by(*key).limit(limit)
@@ -199,10 +199,6 @@ def _iter_batches(
         after = [rows[-1][column.key] for column in key]
 
 
-def _key_columns(table: Table) -> list[Column[Any]]:
-    return list(table.primary_key.columns)
-
-
 def _is_after(key: Sequence[Column[Any]], after: Sequence[Any]) -> Any:
     """Build `(a, b) > (x, y)` in a form for which every database uses the index."""
     column, value = key[0], after[0]
@@ -212,7 +208,7 @@ def _is_after(key: Sequence[Column[Any]], after: Sequence[Any]) -> Any:
 
 
 def _last_key(session: Session, table: Table) -> Sequence[Any] | None:
-    key = _key_columns(table)
+    key = list(table.primary_key)
     newest = select(*key).order_by(*(column.desc() for column in key)).limit(1)
     return session.connection().execute(newest).one_or_none()
 

@@ -138,10 +138,8 @@ def check_secret_keys(session: Session, secret_keys: Sequence[str]) -> None:
     The active signing key decides, as it does when a server starts. In a database that was never
     served, any other secret does.
     """
-    keys, now = (
-        server_keys.ServerKeys(secret_keys, server_keys.KeyPurpose.TOKEN),
-        database_now(session),
-    )
+    keys = server_keys.ServerKeys(secret_keys, server_keys.KeyPurpose.TOKEN)
+    now = database_now(session)
     if keys.list_live(session, now):
         keys.check_decryptable(session, now)
         return

@@ -18,15 +18,15 @@ A counter therefore says nothing about rows. Count events and posts with `storag
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime, timedelta
 
 from sqlalchemy import Table, Update, delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
+from restante.accounts.revocation import mark_revoked
 from restante.inbox import indexes
 from restante.lifecycle import State
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import new_id
 from restante.storage.numbering import Numbering, load_numbering
 from restante.storage.tables.accounts import (
@@ -127,21 +127,13 @@ def end_logins(session: Session) -> EndedLogins:
     Repeating this is safe. It also ends those that have started since.
     """
     connection, now = session.connection(), database_now(session)
-    ended = connection.execute(
-        update(credential)
-        .where(credential.c.kind == DEVICE, credential.c.revoked_at.is_(None))
-        .values(revoked_at=now)
-    )
-    connection.execute(
-        update(refresh_token).where(refresh_token.c.used_at.is_(None)).values(used_at=now)
-    )
-    connection.execute(
-        update(sign_in_link).where(sign_in_link.c.used_at.is_(None)).values(used_at=now)
-    )
+    ended = mark_revoked(session, credential.c.kind == DEVICE, now)
+    for table in (refresh_token, sign_in_link):
+        connection.execute(update(table).where(table.c.used_at.is_(None)).values(used_at=now))
     sessions = connection.execute(delete(operator_session)).rowcount
     for table in (oidc_transaction, device_authorization, authorization_code, subscribe_ticket):
         connection.execute(delete(table))
-    return EndedLogins(ended.rowcount, sessions)
+    return EndedLogins(ended, sessions)
 
 
 WRITES_PER_SECOND = 1_024
@@ -198,5 +190,4 @@ def restore_rooms(session: Session) -> None:
 
 
 def _minimum_from_clock(session: Session) -> int:
-    seconds = (database_now(session) - datetime(1970, 1, 1)) // timedelta(seconds=1)
-    return seconds * WRITES_PER_SECOND
+    return int(to_unix_time(database_now(session))) * WRITES_PER_SECOND

@@ -16,7 +16,7 @@ from restante.accounts.operators import Operator
 from restante.inbox.timers import oldest_due
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.roles import Permission, require
-from restante.stats.samples import GLOBAL_SCOPE, Measure
+from restante.stats.samples import find_last_slot
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import ServerReport, check_connection
 from restante.storage.migrate import revision_through
@@ -24,7 +24,6 @@ from restante.storage.tables.coordination import assignment
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
-from restante.storage.tables.stats import sample
 from restante.storage.tables.webhooks import callback
 
 
@@ -62,12 +61,7 @@ def load_system_status(session: Session, operator: Operator) -> SystemStatus:
         .group_by(node.c.node_id, node.c.seen_at)
         .order_by(node.c.seen_at.desc())
     )
-    sampled_at = connection.execute(
-        select(sample.c.sampled_at)
-        .where(sample.c.scope == GLOBAL_SCOPE, sample.c.measure == Measure.PENDING)
-        .order_by(sample.c.sampled_at.desc())
-        .limit(1)
-    ).scalar()
+    sampled_at = find_last_slot(session)
     return SystemStatus(
         [
             NodeStatus(

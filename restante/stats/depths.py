@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import bindparam, case, func, literal, select, true, union_all
 from sqlalchemy.orm import Session
 
+from restante.inbox.indexes import SCHEDULED_INDEX_HINT
 from restante.lifecycle import PENDING_STATES, State
 from restante.storage.ids import not_self_test
 from restante.storage.tables.accounts import project
@@ -157,11 +158,7 @@ _CLAIMED_COUNTS = (
 )
 _SCHEDULED_COUNTS = (
     select(scheduled_event.c.recipient_id, scheduled_event.c.project_id, func.count())
-    .with_hint(
-        scheduled_event,
-        "FORCE INDEX (ix_restante_scheduled_event_recipient_id_due_at_event_id)",
-        "mysql",
-    )
+    .with_hint(scheduled_event, SCHEDULED_INDEX_HINT, "mysql")
     .where(
         scheduled_event.c.recipient_id.in_(bindparam("recipients", expanding=True)),
         scheduled_event.c.due_at.is_not(None),

@@ -117,7 +117,8 @@ def load_fresh_depths(
     sampled_at = find_last_sample_time(session, tenant_id)
     if sampled_at is None or now - sampled_at >= MAX_SAMPLE_AGE:
         return {}
-    return _load_latest_depths(session, recipient_ids)
+    rows = session.connection().execute(_SELECT_DEPTHS, {"recipients": list(recipient_ids)})
+    return {row.recipient_id: Depth.from_row(row) for row in rows}
 
 
 def load_pending_history(
@@ -185,11 +186,6 @@ def write_latest_depths(session: Session, inboxes: Sequence[InboxDepth]) -> int:
     if emptied:
         session.connection().execute(_DELETE_DEPTHS, {"recipients": emptied})
     return len(rows) + len(emptied)
-
-
-def _load_latest_depths(session: Session, recipient_ids: Sequence[bytes]) -> dict[bytes, Depth]:
-    rows = session.connection().execute(_SELECT_DEPTHS, {"recipients": list(recipient_ids)})
-    return {row.recipient_id: Depth.from_row(row) for row in rows}
 
 
 _DEPTH_FOR_RECIPIENTS = inbox_depth.c.recipient_id.in_(bindparam("recipients", expanding=True))

@@ -67,18 +67,17 @@ def write_samples(
     )
 
 
+def find_last_slot(session: Session) -> datetime | None:
+    """Return the start of the last complete slot, or None if there is none."""
+    query = select(sample.c.sampled_at).where(
+        sample.c.scope == GLOBAL_SCOPE, sample.c.measure == Measure.PENDING
+    )
+    return session.connection().scalar(query.order_by(sample.c.sampled_at.desc()).limit(1))
+
+
 def latest_samples(session: Session) -> SampleValues:
     """Return the values of the last complete slot, ignoring any that is only reserved."""
-    last = (
-        session.connection()
-        .execute(
-            select(sample.c.sampled_at)
-            .where(sample.c.scope == GLOBAL_SCOPE, sample.c.measure == Measure.PENDING)
-            .order_by(sample.c.sampled_at.desc())
-            .limit(1)
-        )
-        .scalar()
-    )
+    last = find_last_slot(session)
     if last is None:
         return {}
     rows = session.connection().execute(

@@ -29,7 +29,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.orm import Session
 
-from restante.inbox.indexes import select_in_states
+from restante.inbox.indexes import SCHEDULED_INDEX_HINT, select_in_states
 from restante.lifecycle import PENDING_STATES, State
 from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import tenant
@@ -344,11 +344,7 @@ _CLAIMED_COUNTS = (
 )
 _SCHEDULED_COUNTS = (
     select(scheduled_event.c.recipient_id, func.count())
-    .with_hint(
-        scheduled_event,
-        "FORCE INDEX (ix_restante_scheduled_event_recipient_id_due_at_event_id)",
-        "mysql",
-    )
+    .with_hint(scheduled_event, SCHEDULED_INDEX_HINT, "mysql")
     .where(scheduled_event.c.recipient_id.in_(_OWNERS), scheduled_event.c.due_at.is_not(None))
     .group_by(scheduled_event.c.recipient_id)
 )

@@ -89,7 +89,7 @@ class House:
         def work(session: Any) -> str:
             tenant_id = find_tenant(session, "acme").id
             login = ApprovedDevice(agent_id, tenant_id, self.agent["client_id"], [scope])
-            return create_family(session, login, now=database_now(session))[1]
+            return create_family(session, login, now=database_now(session)).refresh_token
 
         return self.database.run(work)
 

@@ -217,8 +217,7 @@ def sign_in_by_link(
     if isinstance(user, LinkRejected):
         _record_rejection(session, user, audit)
         return user
-    if replaces is not None:
-        end_session(session, replaces, audit=audit)
+    end_session(session, replaces, audit=audit)
     operator_audit = replace(audit, actor=user.actor)
     if is_recovery_link(session, secret):
         delete_unused_links(session, user)

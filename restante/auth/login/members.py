@@ -135,9 +135,8 @@ def revoke_logins_approved_by(session: Session, admin: Administrator, public_id:
         PermissionDenied: The caller's role may not change members and credentials.
     """
     admin.require(Permission.CREDENTIALS_REVOKE)
-    revoke_approved_logins(
-        session, _lock_for_revocation(session, admin, public_id).operator.id, audit=admin.audit
-    )
+    target = _lock_for_revocation(session, admin, public_id)
+    revoke_approved_logins(session, target.id, audit=admin.audit)
 
 
 def invite_member(
@@ -159,7 +158,7 @@ def reinvite_member(session: Session, admin: Administrator, public_id: str) -> t
 
     Other members raise NotFound. They need a recovery link, whose use they cannot overlook.
     """
-    target = _lock_for_change(session, admin, public_id).operator
+    target = _lock_for_change(session, admin, public_id)
     if target.status is not OperatorStatus.INVITED:
         raise NotFound(f"{target.email} has no pending invitation.")
     delete_unused_links(session, target)
@@ -176,7 +175,7 @@ def create_recovery_link(
     Raises:
         OperatorDisabled: The member is disabled.
     """
-    target = _lock_for_change(session, admin, public_id).operator
+    target = _lock_for_change(session, admin, public_id)
     if target.status is not OperatorStatus.DISABLED:
         delete_unused_links(session, target)
     return target, _issue_link(session, admin, target, LinkPurpose.RECOVERY)
@@ -188,7 +187,7 @@ def revoke_member_passkeys(session: Session, admin: Administrator, public_id: st
     Raises:
         SudoRequired: The passkeys are the caller's own, and the caller has not authenticated recently.
     """
-    target = _lock_for_revocation(session, admin, public_id).operator
+    target = _lock_for_revocation(session, admin, public_id)
     if target.actor == admin.audit.actor:
         admin.require(Permission.OPERATORS_WRITE)
     delete_unused_links(session, target)
@@ -203,7 +202,7 @@ def set_member_role(session: Session, admin: Administrator, public_id: str, role
         ValidationFailed: The role is not one of `MEMBER_ROLES`.
         LastAdministrator: The tenant would be left without an active administrator.
     """
-    target, new_role = _lock_for_change(session, admin, public_id).operator, _parse_role(role)
+    target, new_role = _lock_for_change(session, admin, public_id), _parse_role(role)
     if target.role is new_role:
         return target
     if new_role is not Role.TENANT_ADMIN:
@@ -213,7 +212,7 @@ def set_member_role(session: Session, admin: Administrator, public_id: str, role
 
 def disable_member(session: Session, admin: Administrator, public_id: str) -> Operator:
     """Disable a member and end their sessions and sign-in links. Raises LastAdministrator."""
-    target = _lock_for_revocation(session, admin, public_id).operator
+    target = _lock_for_revocation(session, admin, public_id)
     if target.status is OperatorStatus.DISABLED:
         return target
     _require_another_admin(session, admin, target, Action.OPERATOR_DISABLE)
@@ -223,7 +222,7 @@ def disable_member(session: Session, admin: Administrator, public_id: str) -> Op
 
 def enable_member(session: Session, admin: Administrator, public_id: str) -> Operator:
     """Let a disabled member sign in again, with their previous role."""
-    target = _lock_for_change(session, admin, public_id).operator
+    target = _lock_for_change(session, admin, public_id)
     return enable_operator(session, target, audit=admin.audit)
 
 
@@ -231,14 +230,14 @@ def end_member_session(
     session: Session, admin: Administrator, public_id: str, session_id: str
 ) -> Operator:
     """End one of a member's sessions, on every node at once."""
-    target = _lock_for_revocation(session, admin, public_id).operator
+    target = _lock_for_revocation(session, admin, public_id)
     revoke_session(session, target, session_id, audit=admin.audit)
     return target
 
 
 def end_member_sessions(session: Session, admin: Administrator, public_id: str) -> Operator:
     """End all of a member's sessions."""
-    target = _lock_for_revocation(session, admin, public_id).operator
+    target = _lock_for_revocation(session, admin, public_id)
     revoke_all_sessions(session, target, audit=admin.audit)
     return target
 
@@ -251,22 +250,21 @@ def _issue_link(
     return create_link(session, target, purpose, issuer_id=issuer_id, audit=admin.audit)
 
 
-def _lock_for_change(session: Session, admin: Administrator, public_id: str) -> Member:
+def _lock_for_change(session: Session, admin: Administrator, public_id: str) -> Operator:
     admin.require(Permission.OPERATORS_WRITE)
-    return _find_member(session, admin, public_id, locked=True)
+    return _find_member(session, admin, public_id, locked=True).operator
 
 
-def _lock_for_revocation(session: Session, admin: Administrator, public_id: str) -> Member:
+def _lock_for_revocation(session: Session, admin: Administrator, public_id: str) -> Operator:
     admin.require(Permission.OPERATORS_DISABLE)
-    return _find_member(session, admin, public_id, locked=True)
+    return _find_member(session, admin, public_id, locked=True).operator
 
 
 def is_last_administrator(session: Session, admin: Administrator, target: Operator) -> bool:
     """Return whether the given operator is the tenant's only active administrator."""
     admin.require(Permission.OPERATORS_READ)
-    return set(session.connection().execute(_select_admin_ids(admin).limit(2)).scalars()) == {
-        target.id
-    }
+    admin_ids = session.connection().scalars(_select_admin_ids(admin).limit(2))
+    return set(admin_ids) == {target.id}
 
 
 def _select_admin_ids(admin: Administrator) -> Select[Any]:

@@ -185,11 +185,7 @@ class OidcFlow:
     ) -> LoginSecrets | LoginFailed:
         session_id = None
         if sudo:
-            signed_in = (
-                None
-                if visit.session_token is None
-                else resume_session(session, visit.session_token)
-            )
+            signed_in = resume_session(session, visit.session_token)
             if signed_in is None:
                 return LoginFailed(OidcFailure.SESSION_OVER)
             session_id = signed_in.session_id

@@ -68,16 +68,8 @@ class OidcConfig:
     def tenants(self) -> tuple[str, ...]:
         """The ids or names of the tenants in which groups give a role."""
         role_lists = self.groups.roles.values() if self.groups else ()
-        return tuple(
-            sorted(
-                {
-                    assignment.tenant
-                    for roles in role_lists
-                    for assignment in roles
-                    if assignment.tenant
-                }
-            )
-        )
+        tenants = {assignment.tenant for roles in role_lists for assignment in roles}
+        return tuple(sorted(filter(None, tenants)))
 
 
 def build_oidc_config(

@@ -18,23 +18,27 @@ import logging
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import StrEnum
+from functools import partial
 from typing import Any, TypeAlias
 
-from sqlalchemy import delete, update
+from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import (
-    OPERATORS,
     Operator,
     OperatorStatus,
     change_role,
+    delete_sessions,
+    find_operators,
     invite_operator,
+    lookup_operator,
     mark_signed_in,
-    select_operators,
+    update_operator,
 )
 from restante.accounts.tenants import find_tenant
 from restante.audit.chain import record
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
+from restante.auth.login.links import delete_unused_links
 from restante.auth.login.oidc_claims import OidcIdentity
 from restante.auth.login.oidc_settings import GroupMapping
 from restante.auth.login.oidc_state import InvalidState, LoginState
@@ -52,7 +56,7 @@ from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
 from restante.permissions.roles import Role
 from restante.storage.clock import to_unix_time
-from restante.storage.tables.accounts import operator, operator_session, sign_in_link
+from restante.storage.tables.accounts import operator
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
 from restante.storage.transaction import RetryTransaction, retry_on_duplicate
 
@@ -71,12 +75,7 @@ class UnknownUserReason(StrEnum):
 
 def find_bound_operators(session: Session, key: bytes, *where: Any) -> list[Operator]:
     """Return the operators that are bound to an identity's key."""
-    return _find_operators(session, operator.c.oidc_hash == key, *where)
-
-
-def find_operators_by_email(session: Session, address: str) -> list[Operator]:
-    """Return the operators of all tenants that have this normalised email address."""
-    return _find_operators(session, operator.c.email == address)
+    return find_operators(session, operator.c.oidc_hash == key, *where)
 
 
 def resolve_by_invitation(
@@ -85,7 +84,7 @@ def resolve_by_invitation(
     """Return the identity's enabled operators, after binding those invited by its verified email."""
     bound = find_bound_operators(session, identity.key)
     address = identity.verified_email
-    same_email = find_operators_by_email(session, address) if address else []
+    same_email = find_operators(session, operator.c.email == address) if address else []
     tenants = {candidate.tenant_id for candidate in bound}
     unbound = [
         candidate
@@ -108,9 +107,8 @@ def bind_identity(
     session: Session, user: Operator, identity: OidcIdentity, audit: AuditContext
 ) -> None:
     """Bind an operator to an identity, and delete their unused links in favour of the provider."""
-    connection = session.connection()
     with retry_on_duplicate():
-        result = connection.execute(
+        result = session.connection().execute(
             update(operator)
             .where(operator.c.operator_id == user.id, operator.c.oidc_hash.is_(None))
             .values(
@@ -119,11 +117,7 @@ def bind_identity(
         )
     if not result.rowcount:
         raise RetryTransaction
-    connection.execute(
-        delete(sign_in_link).where(
-            sign_in_link.c.operator_id == user.id, sign_in_link.c.used_at.is_(None)
-        )
-    )
+    delete_unused_links(session, user)
     reason = f"linked {user.email} to the subject {identity.subject} at {identity.issuer}"
     record(session, user.tenant_id, audit, Action.OPERATOR_BIND, user.public_id, reason=reason)
 
@@ -131,10 +125,6 @@ def bind_identity(
 def missing_email_reason(identity: OidcIdentity) -> UnknownUserReason:
     """Return the reason why the identity has no usable email address."""
     return UnknownUserReason.NO_EMAIL if identity.email is None else UnknownUserReason.UNVERIFIED
-
-
-def _find_operators(session: Session, *where: Any) -> list[Operator]:
-    return OPERATORS.all(session, select_operators().where(*where).order_by(operator.c.operator_id))
 
 
 log = logging.getLogger("restante.oidc")
@@ -172,16 +162,10 @@ def resolve_by_groups(
 
 def _remove_access(session: Session, user: Operator, audit: AuditContext) -> None:
     """End the operator's sessions, and stop the user's other sessions from switching to it."""
-    connection = session.connection()
-    ended = connection.execute(
-        delete(operator_session).where(operator_session.c.operator_id == user.id)
-    )
-    if ended.rowcount:
+    if delete_sessions(session, user):
         reason = "the user is no longer in a group that has a role in this tenant"
         record(session, user.tenant_id, audit, Action.SESSION_REVOKE, user.public_id, reason=reason)
-    connection.execute(
-        update(operator).where(operator.c.operator_id == user.id).values(signed_in_at=None)
-    )
+    update_operator(session, user, signed_in_at=None)
 
 
 def _resolve_roles(
@@ -220,20 +204,14 @@ def _provision_operator(
     address = identity.verified_email
     if address is None:
         return missing_email_reason(identity)
-    same_email = [
-        candidate
-        for candidate in find_operators_by_email(session, address)
-        if candidate.tenant_id == tenant_id
-    ]
-    if same_email and same_email[0].subject_key is not None:
+    existing = lookup_operator(session, address, tenant_id)
+    if existing and existing.subject_key is not None:
         return UnknownUserReason.TAKEN
     is_suspended = tenant_id and load_tenant_status(session, tenant_id) is not TenantStatus.ACTIVE
-    if is_suspended or (same_email and same_email[0].is_locked_out):
+    if is_suspended or (existing and existing.is_locked_out):
         return UnknownUserReason.DISABLED
-    candidate = (
-        same_email[0]
-        if same_email
-        else invite_operator(session, tenant_id, email=address, role=role, audit=audit)
+    candidate = existing or invite_operator(
+        session, tenant_id, email=address, role=role, audit=audit
     )
     bind_identity(session, candidate, identity, audit)
     return candidate
@@ -339,15 +317,14 @@ def sign_in_identity(
         note = _explain_refusal(operators, identity)
         return reject_login(session, operators, audit=audit, identity=identity, note=note)
     user = operators[0]
-    if replaces is not None:
-        end_session(session, replaces, audit=audit)
+    end_session(session, replaces, audit=audit)
     token = begin_session(
         session,
         user,
         method=LoginMethod.OIDC,
         user_agent=user_agent,
         authenticated_ago=authenticated_ago,
-        audit=replace(audit, actor=user.actor),
+        audit=audit,
     )
     for candidate in operators:
         mark_signed_in(session, candidate)
@@ -393,35 +370,26 @@ def reauthenticate_identity(
     The identity must be the session's own, and the provider must have authenticated it after this
     login started. Its groups apply as at a sign-in, so a lost or changed role ends the session.
     """
-    signed_in = None if session_token is None else resume_session(session, session_token)
+    reject = partial(reject_login, session, audit=audit, identity=identity)
+    signed_in = resume_session(session, session_token)
     if signed_in is None or signed_in.session_id != login_state.session_id:
-        return reject_login(session, OidcFailure.SESSION_OVER, audit=audit, identity=identity)
+        return reject(OidcFailure.SESSION_OVER)
     if signed_in.operator.subject_key != identity.key:
-        return reject_login(
-            session,
-            OidcFailure.OTHER_PERSON,
-            audit=audit,
-            identity=identity,
-            user=signed_in.operator,
-        )
+        return reject(OidcFailure.OTHER_PERSON, user=signed_in.operator)
     if groups is not None:
         operators = resolve_by_groups(
             session, identity, groups, _with_claimed_actor(audit, identity)
         )
         if isinstance(operators, UnknownUserReason):
-            return reject_login(session, operators, audit=audit, identity=identity)
+            return reject(operators)
         if signed_in.operator not in operators:
-            return reject_login(session, OidcFailure.SESSION_OVER, audit=audit, identity=identity)
+            return reject(OidcFailure.SESSION_OVER)
     started_at = to_unix_time(login_state.began_at)
     earliest, latest = started_at - skew_seconds, login_state.now + skew_seconds
-    if auth_time is None or not int(earliest) <= auth_time <= latest:
-        return reject_login(
-            session,
-            OidcFailure.NO_AUTH_TIME if auth_time is None else OidcFailure.NOT_REAUTHENTICATED,
-            audit=audit,
-            identity=identity,
-            user=signed_in.operator,
-        )
+    if auth_time is None:
+        return reject(OidcFailure.NO_AUTH_TIME, user=signed_in.operator)
+    if not int(earliest) <= auth_time <= latest:
+        return reject(OidcFailure.NOT_REAUTHENTICATED, user=signed_in.operator)
     token = enter_sudo_mode(session, signed_in, method=LoginMethod.OIDC, audit=audit)
     return LoginSucceeded(token, login_state.return_path)
 

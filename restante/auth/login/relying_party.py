@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 from urllib.parse import urlsplit
@@ -186,14 +186,9 @@ class RelyingParty:
                 session, Action.SIGNIN_REFUSE, rejected.failure, rejected.owner, audit
             )
         mark_signed_in(session, owner)
-        if replaces is not None:
-            end_session(session, replaces, audit=audit)
+        end_session(session, replaces, audit=audit)
         return begin_session(
-            session,
-            owner,
-            method=LoginMethod.PASSKEY,
-            user_agent=user_agent,
-            audit=replace(audit, actor=owner.actor),
+            session, owner, method=LoginMethod.PASSKEY, user_agent=user_agent, audit=audit
         )
 
     def reauthenticate(

@@ -135,26 +135,23 @@ def begin_session(
             user_agent=user_agent and user_agent[:_MAX_USER_AGENT_LENGTH],
         )
     )
-    record_session_action(
-        session, Action.SESSION_BEGIN, user, session_id, audit, reason=method.value
-    )
+    _record(session, Action.SESSION_BEGIN, user, session_id, audit, reason=method.value)
     return token
 
 
-def resume_session(session: Session, token: str, *, extend: bool = True) -> SignedIn | None:
+def resume_session(session: Session, token: str | None, *, extend: bool = True) -> SignedIn | None:
     """Return the live session for a cookie value and extend it, or return None.
 
     Pass `extend=False` for requests that a page sends by itself, which do not count as activity.
     """
-    connection = session.connection()
-    row = connection.execute(_select_sessions().where(_matches_token(token))).one_or_none()
+    row = _find_session(session, token)
     if row is None or not _may_use_session(session, row):
         return None
     now = database_now(session)
     if row.expires_at <= now:
         return None
     if extend and now - row.seen_at >= TOUCH_INTERVAL:
-        connection.execute(
+        session.connection().execute(
             update(operator_session)
             .where(operator_session.c.session_id == row.session_id)
             .values(
@@ -169,27 +166,20 @@ def resume_session(session: Session, token: str, *, extend: bool = True) -> Sign
 
 def find_timed_out_operator(session: Session, token: str) -> Operator | None:
     """Return the operator of a session that timed out. Return None if it is live, ended or unknown."""
-    row = (
-        session.connection().execute(_select_sessions().where(_matches_token(token))).one_or_none()
-    )
+    row = _find_session(session, token)
     if row is None or not _may_use_session(session, row):
         return None
     return OPERATORS.build(row) if row.expires_at <= database_now(session) else None
 
 
-def end_session(session: Session, token: str, *, audit: AuditContext = IN_PROCESS) -> None:
-    """Sign out. Do nothing if the session has already ended."""
-    connection = session.connection()
-    row = connection.execute(_select_sessions().where(_matches_token(token))).one_or_none()
-    if (
-        row is not None
-        and connection.execute(
-            delete(operator_session).where(operator_session.c.session_id == row.session_id)
-        ).rowcount
-    ):
-        record_session_action(
-            session, Action.SESSION_END, OPERATORS.build(row), row.session_id, audit
-        )
+def end_session(session: Session, token: str | None, *, audit: AuditContext = IN_PROCESS) -> None:
+    """Sign out. Do nothing if there is no cookie or its session has already ended."""
+    row = _find_session(session, token)
+    if row is None:
+        return
+    statement = delete(operator_session).where(operator_session.c.session_id == row.session_id)
+    if session.connection().execute(statement).rowcount:
+        _record(session, Action.SESSION_END, OPERATORS.build(row), row.session_id, audit)
 
 
 def list_sessions(session: Session, operator_id: bytes) -> list[SessionSummary]:
@@ -254,10 +244,17 @@ def record_operator_refusal(
     record_refusal(session, tenant_id, audit, action, target, reason=reason)
 
 
-def _select_sessions() -> Any:
+def _find_session(session: Session, token: str | None) -> Any:
+    """Return the row of a cookie's session with its operator, even if it has expired, or None."""
+    if token is None:
+        return None
     columns = operator_session.c
-    query = select_operators(*_SESSIONS.columns, columns.seen_at, columns.expires_at)
-    return query.join(operator_session, columns.operator_id == operator.c.operator_id)
+    query = (
+        select_operators(*_SESSIONS.columns, columns.seen_at, columns.expires_at)
+        .join(operator_session, columns.operator_id == operator.c.operator_id)
+        .where(columns.token_hash == hash_secret(token))
+    )
+    return session.connection().execute(query).one_or_none()
 
 
 def _may_use_session(session: Session, row: Any) -> bool:
@@ -266,16 +263,12 @@ def _may_use_session(session: Session, row: Any) -> bool:
     return is_active and accepts_method(session, row.method)
 
 
-def _matches_token(token: str) -> Any:
-    return operator_session.c.token_hash == hash_secret(token)
-
-
 def _compute_expiry(session: Session, *, created_at: datetime, seen_at: datetime) -> datetime:
     timeouts = context(session).session_timeouts
     return min(seen_at + timeouts.idle, created_at + timeouts.lifetime)
 
 
-def record_session_action(
+def _record(
     session: Session,
     action: Action,
     user: Operator,
@@ -303,9 +296,7 @@ def enter_sudo_mode(
     """
     _require_method(session, method)
     token = _update_with_new_token(session, signed_in, sudo_at=database_now(session))
-    record_session_action(
-        session, Action.SESSION_SUDO, signed_in.operator, signed_in.session_id, audit
-    )
+    _record(session, Action.SESSION_SUDO, signed_in.operator, signed_in.session_id, audit)
     return token
 
 
@@ -314,13 +305,9 @@ def switch_operator(
 ) -> str:
     """Switch the session to the same person's operator in another tenant. Return the new cookie."""
     token = _update_with_new_token(session, signed_in, operator_id=other.id)
-    record_session_action(
-        session, Action.SESSION_END, signed_in.operator, signed_in.session_id, audit
-    )
+    _record(session, Action.SESSION_END, signed_in.operator, signed_in.session_id, audit)
     reason = f"switched tenant (signed in with {signed_in.method})"
-    record_session_action(
-        session, Action.SESSION_BEGIN, other, signed_in.session_id, audit, reason=reason
-    )
+    _record(session, Action.SESSION_BEGIN, other, signed_in.session_id, audit, reason=reason)
     return token
 
 

@@ -127,10 +127,8 @@ def _parse_assertion(assertion: str) -> _ParsedAssertion | None:
         return None
     try:
         head, body, signature = assertion.split(".")
-        header, claims = (
-            parse_json_object(decode_base64url(head)),
-            parse_json_object(decode_base64url(body)),
-        )
+        header = parse_json_object(decode_base64url(head))
+        claims = parse_json_object(decode_base64url(body))
         kind = header.get("typ", "JWT")
         if "crit" in header or "zip" in header or kind.lower() not in _TYPES:
             return None

@@ -22,9 +22,9 @@ from restante.auth.audiences import Audience
 from restante.auth.denials import record_token_denial
 from restante.auth.oauth.client_documents import get_document_host
 from restante.auth.oauth.consent import Approval
-from restante.auth.oauth.device_flow import find_remaining_scopes, sanitize_text
+from restante.auth.oauth.device_flow import NO_SCOPES_LEFT, find_remaining_scopes, sanitize_text
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
-from restante.auth.oauth.refresh_tokens import ApprovedDevice, RefreshResult, create_family
+from restante.auth.oauth.refresh_tokens import ApprovedDevice, LoginGrant, create_family
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.auth import authorization_code
@@ -104,15 +104,14 @@ def lock_code(
 
 def redeem_code(
     session: Session, code: StoredCode, *, user_agent: str | None, audit: AuditContext
-) -> RefreshResult | None:
+) -> LoginGrant | None:
     """Use up a locked code whose PKCE verifier has been checked, and start its login.
 
     Returns None if the agent is no longer active, or has lost all the approved scopes.
     """
     scopes = find_remaining_scopes(session, code)
     if not scopes:
-        reason = "the agent is not active, or its approved scopes are no longer granted"
-        record_code_denial(session, code.principal_id, reason, audit=audit)
+        record_code_denial(session, code.principal_id, NO_SCOPES_LEFT, audit=audit)
         return None
     login = ApprovedDevice(
         principal_id=code.principal_id,
@@ -126,17 +125,15 @@ def redeem_code(
         audience=code.audience,
         description=code.description,
     )
-    family_id, refresh_token = create_family(session, login, now=database_now(session))
+    grant = create_family(session, login, now=database_now(session))
     session.connection().execute(
         update(authorization_code)
         .where(authorization_code.c.code_hash == code.code_hash)
-        .values(family_id=family_id)
+        .values(family_id=grant.family_id)
     )
     target = encode_id(Prefix.AGENT, code.principal_id)
     record(session, code.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="browser")
-    return RefreshResult(
-        code.principal_id, code.tenant_id, family_id, scopes, refresh_token, code.audience
-    )
+    return grant
 
 
 def record_code_denial(

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hmac
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
@@ -19,7 +19,9 @@ from typing import Protocol
 from sqlalchemy import func, select, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.clients import Client, ClientStatus, find_client
 from restante.accounts.grants import get_grants
+from restante.accounts.names import load_client_name
 from restante.accounts.operators import Operator
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record, record_refusal
@@ -39,9 +41,8 @@ from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import device_authorization as device
 from restante.storage.tables.auth import refresh_family
 
-USER_CODE_ALPHABET = (
-    "BCDFGHJKLMNPQRSTVWXZ"  # No vowels, to avoid words. No digits, to avoid 0 and O.
-)
+USER_CODE_ALPHABET = "BCDFGHJKLMNPQRSTVWXZ"
+"""There are no vowels, to avoid words, and no digits, to avoid confusing 0 and O."""
 USER_CODE_LENGTH = 10
 """There are 20^10 codes. A tenant's 2,000 guesses per code lifetime succeed with odds of 2^-32."""
 
@@ -169,7 +170,7 @@ def find_device_request(
         reason = "no pending device login has this code"
         record_refusal(session, operator.tenant_id, audit, Action.DEVICE_REFUSE, reason=reason)
         return None
-    agent_name = _find_agent_name(session, row.principal_id)
+    agent_name = load_client_name(session, row.principal_id) if row.principal_id else None
     return _REQUESTS.build(row, agent_name=agent_name, decided=_DECISIONS.get(row.status))
 
 
@@ -224,24 +225,18 @@ def approve(
     agent_id = request.principal_id or principal_id
     if agent_id is None or principal_id not in (None, agent_id):
         raise NotFound
-    require_agent(session, operator.tenant_id, agent_id)
+    agent_name = require_agent(session, operator.tenant_id, agent_id)
     scopes = resolve_login_scopes(
         session, operator.tenant_id, principal_id=agent_id, requested_scope=request.requested_scopes
     )
     granted = " ".join(map(str, scopes))
-    _save_decision(
-        session, request, operator, Decision.APPROVED, agent_id=agent_id, granted=granted
-    )
     target = encode_id(Prefix.AGENT, agent_id)
     reason = f"{_describe_location(request)}: {granted}"
     record(session, operator.tenant_id, audit, Action.DEVICE_APPROVE, target, reason=reason)
-    return replace(
-        request,
-        principal_id=agent_id,
-        agent_name=_find_agent_name(session, agent_id),
-        decided=Decision.APPROVED,
-        granted_scopes=granted,
+    approved = replace(
+        request, principal_id=agent_id, agent_name=agent_name, granted_scopes=granted
     )
+    return _save_decision(session, approved, operator, Decision.APPROVED)
 
 
 def deny(
@@ -255,72 +250,46 @@ def deny(
     request = find_device_request(session, user_code, operator=operator, audit=audit)
     if request is None or request.decided:
         return request
-    _save_decision(
-        session, request, operator, Decision.DENIED, agent_id=request.principal_id, granted=None
-    )
     target = (
         encode_id(Prefix.AGENT, request.principal_id) if request.principal_id else request.client
     )
     reason = _describe_location(request)
     record(session, operator.tenant_id, audit, Action.DEVICE_DENY, target, reason=reason)
-    return replace(request, decided=Decision.DENIED)
+    return _save_decision(session, request, operator, Decision.DENIED)
 
 
 def _save_decision(
-    session: Session,
-    request: DeviceRequest,
-    operator: Operator,
-    decision: Decision,
-    *,
-    agent_id: bytes | None,
-    granted: str | None,
-) -> None:
+    session: Session, request: DeviceRequest, operator: Operator, decision: Decision
+) -> DeviceRequest:
     session.connection().execute(
         update(device)
         .where(device.c.device_code_hash == request.code_hash, device.c.status == "pending")
         .values(
             status=decision.value,
             tenant_id=operator.tenant_id,
-            principal_id=agent_id,
-            granted_scopes=granted,
+            principal_id=request.principal_id,
+            granted_scopes=request.granted_scopes,
             decided_by=operator.id,
             decided_at=database_now(session),
         )
     )
+    return replace(request, decided=decision)
 
 
 def require_agent(session: Session, tenant_id: bytes, principal_id: bytes) -> str:
     """Return the name of one of the tenant's active agents, or raise NotFound."""
-    result = session.connection().execute(
-        select(principal.c.name).where(
-            principal.c.principal_id == principal_id,
-            principal.c.tenant_id == tenant_id,
-            principal.c.kind == PrincipalKind.AGENT.value,
-            principal.c.status == "active",
-        )
-    )
-    name: str | None = result.scalar()
-    if name is None:
+    agent = _find_agent(session, tenant_id, principal_id)
+    if agent.status is not ClientStatus.ACTIVE:
         raise NotFound
-    return name
+    return agent.name
 
 
-def _find_agent_name(session: Session, principal_id: bytes | None) -> str | None:
-    if principal_id is None:
-        return None
-    names: Iterable[str] = (
-        session.connection()
-        .execute(select(principal.c.name).where(principal.c.principal_id == principal_id))
-        .scalars()
-    )
-    return next(iter(names), None)
+def _find_agent(session: Session, tenant_id: bytes, agent_id: bytes) -> Client:
+    return find_client(session, tenant_id, PrincipalKind.AGENT, encode_id(Prefix.AGENT, agent_id))
 
 
 def _describe_location(request: DeviceRequest) -> str:
     return " at ".join(filter(None, (abbreviate(request.host) or "a device", request.address)))
-
-
-_AGENT = PrincipalKind.AGENT.value
 
 
 @dataclass(frozen=True, slots=True)
@@ -371,24 +340,12 @@ def review_device(
     Raises:
         NotFound: The tenant has no such agent.
     """
-    row = (
-        session.connection()
-        .execute(
-            select(principal.c.name, principal.c.status).where(
-                principal.c.principal_id == principal_id,
-                principal.c.tenant_id == tenant_id,
-                principal.c.kind == _AGENT,
-            )
-        )
-        .one_or_none()
-    )
-    if row is None:
-        raise NotFound
+    agent = _find_agent(session, tenant_id, principal_id)
     granted = expand_grants(get_grants(session, principal_id), load_projects(session, tenant_id))
     scopes: list[Scope] = []
     blocked_reason = None
-    if row.status != "active":
-        blocked_reason = f"This agent is {row.status}."
+    if agent.status is not ClientStatus.ACTIVE:
+        blocked_reason = f"This agent is {agent.status}."
     else:
         try:
             scopes = resolve_login_scopes(
@@ -403,8 +360,8 @@ def review_device(
                 blocked_reason = f"The scope {scope} is not granted to this client."
     logins, seen_at = _count_logins(session, principal_id)
     return DeviceReview(
-        agent_id=encode_id(Prefix.AGENT, principal_id),
-        agent_name=row.name,
+        agent_id=agent.public_id,
+        agent_name=agent.name,
         granted_scopes=scopes,
         omitted_scopes=[scope for scope in granted if scope not in scopes],
         blocked_reason=blocked_reason,
@@ -420,7 +377,7 @@ def list_agent_choices(
     """Return a page of active agents whose name contains `search` and sorts after `after`."""
     query = select(principal.c.principal_id, principal.c.name).where(
         principal.c.tenant_id == tenant_id,
-        principal.c.kind == _AGENT,
+        principal.c.kind == PrincipalKind.AGENT.value,
         principal.c.status == "active",
         principal.c.name > after,
     )

@@ -14,21 +14,15 @@ from typing import Any, Protocol
 from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.grants import get_grants
-from restante.accounts.projects import load_projects
+from restante.accounts.grants import filter_granted
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.auth.denials import record_token_denial
 from restante.auth.oauth.device_approval import get_user_codes
-from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
+from restante.auth.oauth.refresh_tokens import ApprovedDevice, LoginGrant, create_family
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.scopes import ProjectScope, Scope, parse_scope
-from restante.permissions.token_scopes import (
-    MAX_SCOPES,
-    InvalidScope,
-    effective_scopes,
-    split_scopes,
-)
+from restante.permissions.scopes import ProjectScope, Scope, parse_scope, parse_scopes
+from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope, split_scopes
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import principal
@@ -40,6 +34,7 @@ ANY_AGENT = "restante-agent"
 LIFETIME = timedelta(seconds=600)
 INTERVAL_SECONDS = 5
 SLOW_DOWN_SECONDS = 5
+NO_SCOPES_LEFT = "the agent is not active, or its approved scopes are no longer granted"
 _MAX_INTERVAL_SECONDS = 300
 _PREFIX = "rstd_"
 
@@ -73,17 +68,6 @@ class DeviceAuthorization:
     user_code: str = field(repr=False)
     expires_in_seconds: int
     interval_seconds: int
-
-
-@dataclass(frozen=True, slots=True)
-class DeviceTokenGrant:
-    """The login that an approved device receives."""
-
-    principal_id: bytes
-    tenant_id: bytes
-    family_id: bytes
-    scopes: frozenset[Scope]
-    refresh_token: str = field(repr=False)
 
 
 def is_public_client(client: str) -> bool:
@@ -137,7 +121,7 @@ def start_device_login(
 
 def poll_device_login(
     session: Session, device_code: str, *, client: str, audit: AuditContext
-) -> DeviceTokenGrant | DevicePollError:
+) -> LoginGrant | DevicePollError:
     """Return the device's login, exactly once, or the reason why there is none.
 
     The caller must commit in either case, because the time of the poll is recorded.
@@ -146,16 +130,11 @@ def poll_device_login(
     is_this_device = device.c.device_code_hash == hash_secret(device_code)
     row = connection.execute(select(device).where(is_this_device).with_for_update()).one_or_none()
     now = database_now(session)
-    if row is None or row.client != client or row.status == "spent":
-        reason = (
-            "unknown"
-            if row is None
-            else "issued to another client"
-            if row.client != client
-            else "already used"
-        )
-        record_token_denial(session, client, f"the device code is invalid ({reason})", audit=audit)
-        return DevicePollError.INVALID
+    if row is None:
+        return _refuse_code(session, client, "unknown", audit)
+    if row.client != client or row.status == "spent":
+        reason = "issued to another client" if row.client != client else "already used"
+        return _refuse_code(session, client, reason, audit)
     if row.status == "denied":
         return DevicePollError.DENIED
     if row.expires_at <= now:
@@ -176,16 +155,9 @@ def poll_device_login(
         update(device).where(is_this_device, device.c.status == "approved").values(status="spent")
     )
     scopes = find_remaining_scopes(session, row)
+    agent = encode_id(Prefix.AGENT, row.principal_id)
     if not redeemed.rowcount or not scopes:
-        agent = encode_id(Prefix.AGENT, row.principal_id)
-        record_token_denial(
-            session,
-            agent,
-            "the device code is invalid (the agent is not active, or its approved scopes are no "
-            "longer granted)",
-            audit=audit,
-        )
-        return DevicePollError.INVALID
+        return _refuse_code(session, agent, NO_SCOPES_LEFT, audit)
     login = ApprovedDevice(
         principal_id=row.principal_id,
         tenant_id=row.tenant_id,
@@ -196,22 +168,21 @@ def poll_device_login(
         user_agent=row.user_agent,
         address=row.address,
     )
-    family_id, refresh_token = create_family(session, login, now=now)
-    target = encode_id(Prefix.AGENT, row.principal_id)
-    record(session, row.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="device")
-    return DeviceTokenGrant(row.principal_id, row.tenant_id, family_id, scopes, refresh_token)
+    record(session, row.tenant_id, audit, Action.TOKEN_ISSUE, agent, reason="device")
+    return create_family(session, login, now=now)
+
+
+def _refuse_code(session: Session, client: str, why: str, audit: AuditContext) -> DevicePollError:
+    record_token_denial(session, client, f"the device code is invalid ({why})", audit=audit)
+    return DevicePollError.INVALID
 
 
 def find_remaining_scopes(session: Session, row: ApprovedDeviceRow) -> frozenset[Scope]:
     """Return the approved scopes that are still granted, or none if the agent is not active."""
     if _find_active_agent(session, encode_id(Prefix.AGENT, row.principal_id)) is None:
         return frozenset()
-    approved = (parse_scope(text) for text in (row.granted_scopes or "").split())
-    return effective_scopes(
-        [scope for scope in approved if scope is not None],
-        grants=get_grants(session, row.principal_id),
-        slugs=load_projects(session, row.tenant_id),
-    )
+    approved = parse_scopes((row.granted_scopes or "").split())
+    return filter_granted(session, row.tenant_id, row.principal_id, approved)
 
 
 def _find_active_agent(session: Session, client: str) -> Any:

@@ -20,20 +20,15 @@ from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
-from restante.accounts.grants import get_grants
-from restante.accounts.projects import load_projects
+from restante.accounts.grants import filter_granted
+from restante.accounts.revocation import mark_revoked
 from restante.audit.chain import record_refusal
 from restante.audit.entries import Action, AuditContext
 from restante.auth.audiences import Audience, check_login_audience
 from restante.auth.denials import record_token_denial
 from restante.crypto import derive_key
-from restante.permissions.scopes import Scope, parse_scope
-from restante.permissions.token_scopes import (
-    InvalidScope,
-    drop_foreign_scopes,
-    effective_scopes,
-    split_scopes,
-)
+from restante.permissions.scopes import Scope, parse_scope, parse_scopes
+from restante.permissions.token_scopes import InvalidScope, drop_foreign_scopes, split_scopes
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.prune import BATCH_SIZE
@@ -64,6 +59,18 @@ class ApprovedDevice:
     description: str | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class LoginGrant:
+    """A login with its newest refresh token."""
+
+    principal_id: bytes
+    tenant_id: bytes
+    family_id: bytes
+    scopes: frozenset[Scope]
+    refresh_token: str = field(repr=False)
+    audience: Audience
+
+
 class RefreshTokens:
     """Derives each refresh token from its parent, so that only hashes need to be stored."""
 
@@ -83,8 +90,8 @@ class RefreshTokens:
         return None
 
 
-def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> tuple[bytes, str]:
-    """Create a token family, and return its credential id and its first refresh token."""
+def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> LoginGrant:
+    """Create a token family, and return it with its first refresh token."""
     connection = session.connection()
     family_id = new_id()
     connection.execute(
@@ -122,7 +129,10 @@ def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> 
             expires_at=now + IDLE_LIFETIME,
         )
     )
-    return family_id, first_token
+    scopes = frozenset(login.scopes)
+    return LoginGrant(
+        login.principal_id, login.tenant_id, family_id, scopes, first_token, login.audience
+    )
 
 
 def _derive_child(key: bytes, parent: str) -> str:
@@ -131,18 +141,6 @@ def _derive_child(key: bytes, parent: str) -> str:
 
 
 REUSE_GRACE = timedelta(seconds=10)
-
-
-@dataclass(frozen=True, slots=True)
-class RefreshResult:
-    """A login with its newest refresh token."""
-
-    principal_id: bytes
-    tenant_id: bytes
-    family_id: bytes
-    scopes: frozenset[Scope]
-    refresh_token: str = field(repr=False)
-    audience: Audience
 
 
 def rotate_refresh_token(
@@ -154,7 +152,7 @@ def rotate_refresh_token(
     tokens: RefreshTokens,
     audit: AuditContext,
     requested_audience: Audience | None = None,
-) -> RefreshResult | None:
+) -> LoginGrant | None:
     """Exchange a refresh token for its successor. Return None if the token is invalid.
 
     The caller must commit in either case. A token that is reused outside the grace period, or
@@ -185,7 +183,7 @@ def rotate_refresh_token(
     if family.client != client or (
         token.used_at is not None and not _is_within_grace(session, token, now)
     ):
-        revoke_family(session, family, now=now)
+        mark_revoked(session, credential.c.credential_id == family.family_id, now)
         reason = (
             "the refresh token was issued to another client"
             if family.client != client
@@ -224,17 +222,8 @@ def rotate_refresh_token(
         child = tokens.recover_child(presented, token.child_hash)
     if child is None:
         return None
-    return RefreshResult(
+    return LoginGrant(
         family.principal_id, family.tenant_id, family.family_id, scopes, child, audience
-    )
-
-
-def revoke_family(session: Session, family: Any, *, now: datetime) -> None:
-    """Revoke a family's credential, and with it every token that the family obtained."""
-    session.connection().execute(
-        update(credential)
-        .where(credential.c.credential_id == family.family_id, credential.c.revoked_at.is_(None))
-        .values(revoked_at=now)
     )
 
 
@@ -251,24 +240,18 @@ def _lock_family(session: Session, token_hash: bytes) -> Any:
         .where(credential.c.credential_id == family_id)
         .with_for_update()
     ).one_or_none()
-    if revoked is None:
-        return None
-    return connection.execute(
-        select(
-            refresh_family.c.family_id,
-            refresh_family.c.principal_id,
-            refresh_family.c.tenant_id,
-            refresh_family.c.client,
-            refresh_family.c.audience,
-            refresh_family.c.scopes,
-            refresh_family.c.expires_at,
-            credential.c.revoked_at,
-            principal.c.status,
-        )
+    return None if revoked is None else find_family(session, family_id)
+
+
+def find_family(session: Session, family_id: bytes) -> Any:
+    """Return a family's row with its credential's `revoked_at` and its agent's `status`, or None."""
+    query = (
+        select(refresh_family, credential.c.revoked_at, principal.c.status)
         .join(credential, credential.c.credential_id == refresh_family.c.family_id)
         .join(principal, principal.c.principal_id == refresh_family.c.principal_id)
         .where(refresh_family.c.family_id == family_id)
-    ).one_or_none()
+    )
+    return session.connection().execute(query).one_or_none()
 
 
 def _is_within_grace(session: Session, token: Any, now: datetime) -> bool:
@@ -284,26 +267,17 @@ def _is_within_grace(session: Session, token: Any, now: datetime) -> bool:
 
 
 def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) -> frozenset[Scope]:
-    approved = {scope for text in family.scopes.split() if (scope := parse_scope(text)) is not None}
+    approved = parse_scopes(family.scopes.split())
     texts = split_scopes(requested_scope)
     if family.audience != Audience.API:
         texts = drop_foreign_scopes(texts)
-    requested = _parse_requested_scopes(texts, approved) if texts else approved
-    return effective_scopes(
-        requested,
-        grants=get_grants(session, family.principal_id),
-        slugs=load_projects(session, family.tenant_id),
-    )
-
-
-def _parse_requested_scopes(texts: list[str], approved: set[Scope]) -> set[Scope]:
-    requested = {parse_scope(text) for text in texts}
-    if not requested <= approved:
+    if any(parse_scope(text) not in approved for text in texts):
         raise InvalidScope(
             "A requested scope was not approved for this login. Omit the scope parameter, or "
             "start a new login with the scopes that you need."
         )
-    return {scope for scope in requested if scope is not None}
+    requested = parse_scopes(texts) if texts else approved
+    return filter_granted(session, family.tenant_id, family.principal_id, requested)
 
 
 def _replace_token(

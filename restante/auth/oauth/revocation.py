@@ -14,26 +14,26 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import insert, select, update
+from sqlalchemy import insert, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient
-from restante.accounts.grants import get_grants
-from restante.accounts.projects import load_projects
+from restante.accounts.grants import filter_granted
+from restante.accounts.names import find_client_tenant_id
+from restante.accounts.revocation import mark_revoked
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.auth.access_tokens import Claims, verify
 from restante.auth.audiences import Audience
 from restante.auth.authenticator import Authenticator
-from restante.auth.oauth.refresh_tokens import revoke_family
+from restante.auth.oauth.refresh_tokens import find_family
 from restante.auth.server_keys import TokenKeys
 from restante.errors import Unauthenticated
-from restante.permissions.scopes import Scope, parse_scope
-from restante.permissions.token_scopes import effective_scopes
+from restante.permissions.scopes import Scope, parse_scopes
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import credential, principal
-from restante.storage.tables.auth import refresh_family, refresh_token, revoked_token
+from restante.storage.tables.accounts import credential
+from restante.storage.tables.auth import refresh_token, revoked_token
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret
 
@@ -78,7 +78,7 @@ def find_own_token(
 
 def owns_claims(session: Session, holder: TokenHolder, claims: Claims) -> bool:
     """Return whether the token with these claims belongs to the holder."""
-    return _is_owner(holder, claims.principal_id, _find_family(session, claims.credential_id))
+    return _is_owner(holder, claims.principal_id, find_family(session, claims.credential_id))
 
 
 def _is_owner(holder: TokenHolder, principal_id: bytes, family: Any) -> bool:
@@ -88,42 +88,12 @@ def _is_owner(holder: TokenHolder, principal_id: bytes, family: Any) -> bool:
 
 
 def _find_refresh_token(session: Session, token: str) -> StoredRefreshToken | None:
-    row = (
-        session.connection()
-        .execute(
-            select(
-                refresh_token.c.family_id,
-                refresh_token.c.created_at,
-                refresh_token.c.expires_at,
-                refresh_token.c.used_at,
-            ).where(refresh_token.c.token_hash == hash_secret(token))
-        )
-        .one_or_none()
-    )
-    family = None if row is None else _find_family(session, row.family_id)
+    query = select(refresh_token).where(refresh_token.c.token_hash == hash_secret(token))
+    row = session.connection().execute(query).one_or_none()
+    family = None if row is None else find_family(session, row.family_id)
     if row is None or family is None:
         return None
     return StoredRefreshToken(family, row.created_at, row.expires_at, row.used_at is not None)
-
-
-def _find_family(session: Session, family_id: bytes) -> Any:
-    return (
-        session.connection()
-        .execute(
-            select(
-                refresh_family.c.family_id,
-                refresh_family.c.principal_id,
-                refresh_family.c.tenant_id,
-                refresh_family.c.client,
-                refresh_family.c.scopes,
-                refresh_family.c.expires_at,
-                credential.c.revoked_at,
-            )
-            .join(credential, credential.c.credential_id == refresh_family.c.family_id)
-            .where(refresh_family.c.family_id == family_id)
-        )
-        .one_or_none()
-    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,21 +141,13 @@ def _introspect_refresh_token(session: Session, stored: StoredRefreshToken) -> A
     until = min(stored.expires_at, family.expires_at)
     if stored.used or family.revoked_at is not None or until <= now:
         return None
-    approved = [scope for text in family.scopes.split() if (scope := parse_scope(text)) is not None]
-    scopes = effective_scopes(
-        approved,
-        grants=get_grants(session, family.principal_id),
-        slugs=load_projects(session, family.tenant_id),
-    )
+    approved = parse_scopes(family.scopes.split())
+    scopes = filter_granted(session, family.tenant_id, family.principal_id, approved)
     if not scopes:
         return None
     subject = encode_id(Prefix.AGENT, family.principal_id)
-    issued_at, expires_at = _to_unix_time(stored.created_at), _to_unix_time(until)
+    issued_at, expires_at = int(to_unix_time(stored.created_at)), int(to_unix_time(until))
     return ActiveToken(scopes, family.client, subject, issued_at, expires_at, None)
-
-
-def _to_unix_time(instant: datetime) -> int:
-    return int(to_unix_time(instant))
 
 
 def revoke(
@@ -208,19 +170,17 @@ def revoke(
     owned = find_own_token(session, token, holder=holder, keys=keys)
     if owned is None:
         push_claims = verify_push_token(token, to_unix_time(database_now(session)))
-        return (
-            None
-            if push_claims is None
-            else _revoke_push_token(session, push_claims, holder, audit=audit)
-        )
+        if push_claims is None:
+            return None
+        return _revoke_push_token(session, push_claims, holder, audit=audit)
     if isinstance(owned, StoredRefreshToken):
         family = owned.family
         if family.revoked_at is None:
-            revoke_family(session, family, now=database_now(session))
+            is_family = credential.c.credential_id == family.family_id
+            mark_revoked(session, is_family, database_now(session))
             target = encode_id(Prefix.AGENT, family.principal_id)
-            _audit_revocation(
-                session, family.tenant_id, target, "refresh token and its device login", audit=audit
-            )
+            reason = "refresh token and its device login"
+            record(session, family.tenant_id, audit, Action.TOKEN_REVOKE, target, reason=reason)
         return bytes(family.principal_id)
     if _revoke_access_token(session, owned):
         _audit_by_claims(session, owned, "access token", audit=audit)
@@ -231,33 +191,23 @@ def _revoke_push_token(
     session: Session, push_claims: Claims, holder: TokenHolder, *, audit: AuditContext
 ) -> bytes | None:
     """Revoke the credential of an A2A push token if the holder created it, and return its owner."""
-    connection, is_this_credential = (
-        session.connection(),
-        credential.c.credential_id == push_claims.credential_id,
-    )
-    parent_id = connection.execute(
+    is_this_credential = credential.c.credential_id == push_claims.credential_id
+    parent_id = session.connection().scalar(
         select(credential.c.parent_id).where(is_this_credential)
-    ).scalar()
+    )
     if parent_id is None or not owns_claims(
         session, holder, replace(push_claims, credential_id=parent_id)
     ):
         return None
-    revoked = connection.execute(
-        update(credential)
-        .where(is_this_credential, credential.c.revoked_at.is_(None))
-        .values(revoked_at=database_now(session))
-    )
-    if revoked.rowcount:
+    if mark_revoked(session, is_this_credential, database_now(session)):
         name = encode_id(Prefix.KEY, push_claims.credential_id)
         _audit_by_claims(session, push_claims, f"A2A push token {name}", audit=audit)
     return push_claims.principal_id
 
 
 def _audit_by_claims(session: Session, claims: Claims, reason: str, *, audit: AuditContext) -> None:
-    tenant_id = session.connection().execute(
-        select(principal.c.tenant_id).where(principal.c.principal_id == claims.principal_id)
-    )
-    _audit_revocation(session, tenant_id.scalar(), claims.public_id, reason, audit=audit)
+    tenant_id = find_client_tenant_id(session, claims.principal_id)
+    record(session, tenant_id, audit, Action.TOKEN_REVOKE, claims.public_id, reason=reason)
 
 
 def _revoke_access_token(session: Session, claims: Claims) -> bool:
@@ -279,9 +229,3 @@ def _revoke_access_token(session: Session, claims: Claims) -> bool:
             )
         )
     return True
-
-
-def _audit_revocation(
-    session: Session, tenant_id: bytes | None, target: str, reason: str, *, audit: AuditContext
-) -> None:
-    record(session, tenant_id, audit, Action.TOKEN_REVOKE, target, reason=reason)

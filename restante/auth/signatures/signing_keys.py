@@ -16,6 +16,7 @@ from typing import Any
 from sqlalchemy import Select, insert, or_, select, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.names import find_client_tenant_id
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.auth.signatures.jwk import (
@@ -32,7 +33,7 @@ from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.lookups import lock_principal
-from restante.storage.tables.accounts import credential, principal
+from restante.storage.tables.accounts import credential
 from restante.storage.tables.auth import signing_key
 from restante.storage.tables.stats import incarnation
 from restante.tokens import new_secret
@@ -167,10 +168,8 @@ def revoke_key(
     if revoked_at is None:
         raise NotFound
     if result.rowcount:
-        public_id = encode_id(Prefix.KEY, key_id)
-        _record_change(
-            session, principal_id, Action.SIGNING_KEY_REVOKE, target=public_id, audit=audit
-        )
+        tenant_id = find_client_tenant_id(session, principal_id)
+        record(session, tenant_id, audit, Action.SIGNING_KEY_REVOKE, encode_id(Prefix.KEY, key_id))
     return revoked_at
 
 
@@ -188,7 +187,8 @@ def _insert_key(
     key_id = encode_id(Prefix.KEY, raw_id)
     now = _lock_and_check_limit(session, principal_id)
     expires_at = None if lifetime is None else now + lifetime
-    _record_change(session, principal_id, Action.SIGNING_KEY_CREATE, target=key_id, audit=audit)
+    tenant_id = find_client_tenant_id(session, principal_id)
+    record(session, tenant_id, audit, Action.SIGNING_KEY_CREATE, key_id)
     session.connection().execute(
         insert(signing_key).values(
             key_id=raw_id,
@@ -210,15 +210,6 @@ def _lock_and_check_limit(session: Session, principal_id: bytes) -> datetime:
     if len(session.connection().execute(_select_live(principal_id, now)).all()) >= MAX_LIVE_KEYS:
         raise TooManyKeys
     return now
-
-
-def _record_change(
-    session: Session, principal_id: bytes, action: Action, *, target: str, audit: AuditContext
-) -> None:
-    tenant_id = session.connection().execute(
-        select(principal.c.tenant_id).where(principal.c.principal_id == principal_id)
-    )
-    record(session, tenant_id.scalar_one(), audit, action, target)
 
 
 def _select_live(principal_id: bytes, now: datetime) -> Select[Any]:

@@ -77,7 +77,7 @@ def check_digest(lines: Sequence[str], content: bytes) -> None:
 
 
 REQUIRED_COMPONENTS = ("@method", "@authority", "@path", "content-digest")
-QUERY = "@query"
+REQUIRED_WITH_QUERY = ("@method", "@authority", "@path", "@query", "content-digest")
 REQUIRED_PARAMETERS = ("created", "expires", "keyid", "nonce")
 WINDOW_SECONDS = 300
 SKEW_SECONDS = 30
@@ -98,11 +98,7 @@ class SignatureParameters:
 
 def required_components(*, has_query: bool) -> tuple[str, ...]:
     """Return the components that a signature must cover, without component parameters."""
-    return (
-        (*REQUIRED_COMPONENTS[:3], QUERY, *REQUIRED_COMPONENTS[3:])
-        if has_query
-        else REQUIRED_COMPONENTS
-    )
+    return REQUIRED_WITH_QUERY if has_query else REQUIRED_COMPONENTS
 
 
 def check_coverage(signature: ParsedSignature, message: RawRequest) -> None:

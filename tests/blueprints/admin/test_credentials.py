@@ -233,7 +233,7 @@ def test_device_login_is_listed_and_can_be_revoked(
     raw, tenant_id = decode_id(Prefix.AGENT, alice.id) or b"", world.tenants["acme"]
     login = ApprovedDevice(raw, tenant_id, "restante-agent", (), host="laptop")
     database = world.state.database
-    family, _ = database.run(lambda s: create_family(s, login, now=database_now(s)))
+    family = database.run(lambda s: create_family(s, login, now=database_now(s))).family_id
     path = f"admin/agents/{alice.id}/credentials"
     shown = list_credentials(admin, path)[1]
     assert (shown["type"], shown["host"]) == ("device", "laptop")

@@ -15,11 +15,10 @@ from restante.auth.oauth.device_approval import approve
 from restante.auth.oauth.device_flow import (
     DeviceAuthorization,
     DevicePollError,
-    DeviceTokenGrant,
     poll_device_login,
     start_device_login,
 )
-from restante.auth.oauth.refresh_tokens import RefreshResult, RefreshTokens, rotate_refresh_token
+from restante.auth.oauth.refresh_tokens import LoginGrant, RefreshTokens, rotate_refresh_token
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_entry
@@ -63,7 +62,7 @@ class Login:
             )
         )
 
-    def poll(self, code: str, client: str | None = None) -> DeviceTokenGrant | DevicePollError:
+    def poll(self, code: str, client: str | None = None) -> LoginGrant | DevicePollError:
         named = client or encode_id(Prefix.AGENT, self.bob.id)
         return self.run(lambda s: poll_device_login(s, code, client=named, audit=IN_PROCESS))
 
@@ -71,16 +70,16 @@ class Login:
         operator = kwargs.pop("operator", self.operator)
         return self.run(lambda s: approve(s, operator, user_code=code, **kwargs))
 
-    def log_in(self, asked: str | None = None) -> DeviceTokenGrant:
+    def log_in(self, asked: str | None = None) -> LoginGrant:
         started = self.start(asked=asked)
         assert self.approve(started.user_code)
         found = self.poll(started.device_code)
-        assert isinstance(found, DeviceTokenGrant)
+        assert isinstance(found, LoginGrant)
         return found
 
     def refresh(
         self, token: str, asked: str | None = None, client: str | None = None
-    ) -> RefreshResult | None:
+    ) -> LoginGrant | None:
         named = client or encode_id(Prefix.AGENT, self.bob.id)
         return self.run(
             lambda s: rotate_refresh_token(

@@ -10,13 +10,8 @@ from sqlalchemy import insert, select
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.auth.authenticator import reauthorize_streams
 from restante.auth.oauth.device_approval import deny, find_device_request
-from restante.auth.oauth.device_flow import (
-    ANY_AGENT,
-    DevicePollError,
-    DeviceTokenGrant,
-    start_device_login,
-)
-from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
+from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError, start_device_login
+from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, LoginGrant
 from restante.errors import RateLimited
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.token_scopes import InvalidScope
@@ -34,7 +29,7 @@ def test_approved_device_gets_its_tokens_once(login: Login) -> None:
     login.pass_time(6)
     assert login.poll(started.device_code, client=ANY_AGENT) is DevicePollError.INVALID
     found = login.poll(started.device_code)
-    assert isinstance(found, DeviceTokenGrant)
+    assert isinstance(found, LoginGrant)
     assert sorted(map(str, found.scopes)) == ["agent:p1:claim", "agent:p1:read"]
     assert login.poll(started.device_code) is DevicePollError.INVALID
     assert login.poll("rstd_nothing") is DevicePollError.INVALID
@@ -81,7 +76,7 @@ def test_operator_chooses_the_agent_for_the_generic_client(login: Login) -> None
     started = login.start(ANY_AGENT)
     assert login.approve(started.user_code, principal_id=login.bob.id)
     found = login.poll(started.device_code, client=ANY_AGENT)
-    assert isinstance(found, DeviceTokenGrant)
+    assert isinstance(found, LoginGrant)
     assert found.principal_id == login.bob.id
     assert (
         login.run(lambda s: start_device_login(s, "agt_" + "0" * 32, requested_scope=None)) is None

@@ -17,7 +17,8 @@ from restante.auth.login.links import (
     sign_in_by_link,
 )
 from restante.auth.login.sessions import resume_session
-from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant
+from restante.auth.oauth.device_flow import DevicePollError
+from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.operations.restore import EndedLogins, end_logins
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
@@ -35,7 +36,7 @@ def test_restore_ends_logins_and_refresh_tokens(login: Login) -> None:
         assert login.refresh(token) is None
     assert login.audited("refresh.reuse") == 0  # not reported as token theft
     assert login.run(end_logins) == EndedLogins(0, 0)
-    assert isinstance(login.log_in(), DeviceTokenGrant)
+    assert isinstance(login.log_in(), LoginGrant)
 
 
 def test_restore_keeps_client_secrets_valid(login: Login) -> None:

@@ -25,10 +25,10 @@ from restante.auth.oauth.device_approval import (
 from restante.auth.oauth.device_flow import (
     ANY_AGENT,
     DeviceAuthorization,
-    DeviceTokenGrant,
     poll_device_login,
     start_device_login,
 )
+from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.errors import NotFound, RateLimited
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -118,7 +118,7 @@ def test_review_shows_requested_and_other_granted_scopes(
                 s, d, client=encode_id(Prefix.AGENT, dock), audit=IN_PROCESS
             )
         )
-        assert isinstance(logged_in, DeviceTokenGrant)
+        assert isinstance(logged_in, LoginGrant)
     other = make_tenant(database, "other")
     for tenant_id, agent_id in ((other.id, dock), (tenant.id, new_id())):
         with pytest.raises(NotFound):

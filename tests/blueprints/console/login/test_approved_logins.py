@@ -10,7 +10,8 @@ import pytest
 
 from restante.accounts.operators import Operator
 from restante.auth.oauth.device_approval import approve
-from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant
+from restante.auth.oauth.device_flow import DevicePollError
+from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.permissions.roles import PermissionDenied, Role
 from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.console.support.browser import (
@@ -41,13 +42,13 @@ def approved_device(world: World, approver: Operator, agent: Caller) -> Any:
     return started
 
 
-def log_in(world: World, approver: Operator, agent: Caller) -> DeviceTokenGrant:
+def log_in(world: World, approver: Operator, agent: Caller) -> LoginGrant:
     login = poll_device(world, approved_device(world, approver, agent), agent.id)
-    assert isinstance(login, DeviceTokenGrant)
+    assert isinstance(login, LoginGrant)
     return login
 
 
-def can_refresh(world: World, agent: Caller, login: DeviceTokenGrant) -> bool:
+def can_refresh(world: World, agent: Caller, login: LoginGrant) -> bool:
     form = {
         "grant_type": "refresh_token",
         "refresh_token": login.refresh_token,

@@ -7,7 +7,8 @@ from datetime import datetime
 import pytest
 from sqlalchemy import update
 
-from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant
+from restante.auth.oauth.device_flow import DevicePollError
+from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.permissions.roles import Role
 from restante.storage.tables.auth import device_authorization
 from tests.blueprints.console.support.browser import (
@@ -80,7 +81,7 @@ def test_device_is_reviewed_approved_and_logs_in(
     )
     world.pass_time(6)
     found = poll_device(world, waiting, dock.id)
-    assert isinstance(found, DeviceTokenGrant)
+    assert isinstance(found, LoginGrant)
     assert sorted(map(str, found.scopes)) == ["agent:main:claim", "agent:main:read"]
     entry = next(entry for entry in audit_entries(world) if entry.action == "device.approve")
     assert (entry.target, entry.address, entry.outcome) == (dock.id, "192.0.2.9", "done")
@@ -231,7 +232,7 @@ def test_other_logins_of_the_agent_are_counted(world: World, dock: Caller) -> No
         submit_code(browser, waiting.user_code)
         assert expected in browser.page.text
         browser.send("/device/approve", same="yes")
-        assert isinstance(poll_device(world, waiting, dock.id), DeviceTokenGrant)
+        assert isinstance(poll_device(world, waiting, dock.id), LoginGrant)
 
 
 def test_signed_out_user_returns_to_device_page_after_sign_in(world: World, dock: Caller) -> None:

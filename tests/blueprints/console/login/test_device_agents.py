@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError, DeviceTokenGrant
+from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError
+from restante.auth.oauth.refresh_tokens import LoginGrant
 from tests.blueprints.console.login.test_device import browser, dock, submit_code
 from tests.blueprints.console.support.browser import Browser, actions, device, poll_device
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
@@ -41,7 +42,7 @@ def test_admin_picks_the_agent_when_device_names_none(
     browser.send("/device/approve", same="yes")
     world.pass_time(1)
     found = poll_device(world, waiting)
-    assert isinstance(found, DeviceTokenGrant)
+    assert isinstance(found, LoginGrant)
     assert sorted(map(str, found.scopes)) == ["agent:main:claim", "agent:main:read"]
 
 
