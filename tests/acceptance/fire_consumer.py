@@ -17,7 +17,7 @@ from typing import Any
 from restante_agent.api_types import Ack, ClaimedEvent, Failure, Settlement
 from restante_agent.client import Client
 from restante_agent.errors import StaleClaim
-from restante_agent.protocol.messages import RetryPolicy
+from restante_agent.messages import RetryPolicy
 
 PATIENT = RetryPolicy(attempts=10_000, budget_seconds=180.0, cap_seconds=1.0)
 LEASE_SECONDS = 4

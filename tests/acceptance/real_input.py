@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from restante_agent.errors import RestanteError, StaleClaim
+from restante_agent.messages import Request
 from restante_agent.protocol.calls import Call
-from restante_agent.protocol.messages import Request
 from tests.acceptance.arena import Arena
 from tests.acceptance.away import OfflineAgent
 from tests.acceptance.github_bodies import Body

@@ -15,8 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from restante_agent import ConfigurationError
-from restante_agent.auth import files
+from restante_agent import ConfigurationError, files
 from restante_agent.storage import consumer_name
 from tests.portability.simulation import simulate
 from tests.sdk.fake_inbox import FakeInbox

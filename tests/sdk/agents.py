@@ -20,8 +20,8 @@ from restante_agent.api_types import ClaimedEvent, decode
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.storage import Journal
 from restante_agent.worker.agent import ThreadRuntime
-from restante_agent.worker.leases import LeaseRenewer
 from restante_agent.worker.loop import Fetcher, WorkerConfig
+from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settler import Settler
 from restante_agent.worker.state import WorkerState
 from tests.sdk.fake_inbox import FakeInbox

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from restante_agent import Client
-from restante_agent.protocol.messages import NO_RETRY
+from restante_agent.messages import NO_RETRY
 from restante_agent.worker import leases, prefetch, settler
 from tests.sdk.agents import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox

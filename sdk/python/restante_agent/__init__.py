@@ -52,7 +52,6 @@ from restante_agent.api_types import (
     UnknownFrame,
     Webhook,
 )
-from restante_agent.auth.signing import SigningKey
 from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.client import AsyncClient, Client
 from restante_agent.errors import (
@@ -99,7 +98,7 @@ from restante_agent.errors import (
 from restante_agent.handler_context import caused_by
 from restante_agent.log_filter import install_log_filter
 from restante_agent.memory import MemoryView, catch_up, catch_up_async
-from restante_agent.protocol.messages import NO_RETRY, RetryPolicy
+from restante_agent.messages import NO_RETRY, RetryPolicy, SigningKey
 from restante_agent.reader import Reader
 from restante_agent.untrusted import render_untrusted
 from restante_agent.version import __version__

@@ -26,15 +26,12 @@ import httpx2
 from restante_agent import clock
 from restante_agent.api_types import Frame
 from restante_agent.auth.login import REFRESH_TIMEOUT_SECONDS, LoginCredentials
-from restante_agent.auth.signing import Signer, SigningKey, SigningKeyFile, SigningState
+from restante_agent.auth.signing import SigningKeyFile, SigningState
 from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.auth.tokens import ClientCredentials
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.handler_context import get_handler_context
-from restante_agent.process_state import Jitter, LoopLocal, ProcessLocal
-from restante_agent.protocol.ask import ask, wait_for_result
-from restante_agent.protocol.calls import Call, Calls
-from restante_agent.protocol.messages import (
+from restante_agent.messages import (
     NO_RETRY,
     Authorize,
     Exchange,
@@ -43,7 +40,12 @@ from restante_agent.protocol.messages import (
     RetryPolicy,
     Send,
     Sign,
+    Signer,
+    SigningKey,
 )
+from restante_agent.process_state import Jitter, LoopLocal, ProcessLocal
+from restante_agent.protocol.ask import ask, wait_for_result
+from restante_agent.protocol.calls import Call, Calls
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.session import ApiSession, SharedState
 from restante_agent.protocol.transport import (

@@ -21,8 +21,8 @@ import filelock
 import platformdirs
 
 from restante_agent import jsontext
-from restante_agent.auth.files import FileLock
 from restante_agent.errors import ConfigurationError
+from restante_agent.files import FileLock
 
 MAX_CONSUMERS = 256
 LARGE_BYTES = 8 * 1024

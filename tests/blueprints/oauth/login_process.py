@@ -16,8 +16,8 @@ from typing import Any
 
 from restante_agent import Client, RestanteError
 from restante_agent.auth.store import SavedLogin
+from restante_agent.messages import Request, Response
 from restante_agent.protocol.calls import Call
-from restante_agent.protocol.messages import Request, Response
 
 
 def status(answer: Response) -> int:

@@ -16,8 +16,8 @@ import httpx2
 from restante_agent import Client
 from restante_agent.auth.encryption import Keychain, KeychainError
 from restante_agent.auth.store import SavedLogin, StoredTokens
+from restante_agent.messages import Request, Response
 from restante_agent.protocol.calls import Call
-from restante_agent.protocol.messages import Request, Response
 from tests.sdk.conftest import ManualClock
 from tests.sdk.fake_responses import AGENT
 

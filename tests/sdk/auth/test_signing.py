@@ -17,7 +17,8 @@ from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from restante.auth.signatures.base import read_signature, signature_base
 from restante.auth.signatures.jwk import Algorithm, VerifyingKey
 from restante_agent import AsyncClient, Client, Conflict, SigningKey, Unauthenticated
-from restante_agent.auth.signing import Signer, signature_headers
+from restante_agent.auth.signing import signature_headers
+from restante_agent.messages import Signer
 from tests.sdk.auth.fake_signing_server import AGENT, DAY, ORIGIN, FakeSigningServer
 from tests.vectors import rfc9421 as vectors
 

@@ -19,10 +19,10 @@ import pytest
 from mcp_types.methods import validate_server_result
 
 from restante_agent import AsyncClient, clock
+from restante_agent.cli.mcp import leases, stdio
+from restante_agent.cli.mcp.proxy import Proxy
+from restante_agent.cli.mcp.watchdog import Watchdog
 from restante_agent.cli.options import Connection
-from restante_agent.mcp import leases, stdio
-from restante_agent.mcp.proxy import Proxy
-from restante_agent.mcp.watchdog import Watchdog
 from tests.blueprints.conftest import alice, settings, world
 from tests.blueprints.support.mcp import CURRENT, VERSIONS, build_request
 from tests.blueprints.support.world import Caller, World, verbs
@@ -141,7 +141,7 @@ async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> Network:
     monkeypatch.setattr(Connection, "async_client", create_client)
     monkeypatch.setattr(stdio, "Watchdog", create_autospec(Watchdog))
     monkeypatch.setattr(leases, "CHECK_SECONDS", 0.01)
-    monkeypatch.setattr("restante_agent.mcp.proxy.RECONNECT_SECONDS", 0.01)
+    monkeypatch.setattr("restante_agent.cli.mcp.proxy.RECONNECT_SECONDS", 0.01)
     return network
 
 

@@ -17,8 +17,8 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from restante_agent.auth.files import read_private, write_private
 from restante_agent.errors import ConfigurationError
+from restante_agent.files import read_private, write_private
 
 KEY_VARIABLE = "RESTANTE_AGENT_KEY"
 _KEYCHAIN_SERVICE = "restante-agent"

@@ -38,7 +38,7 @@ from restante_agent.errors import (
     UnexpectedResponse,
     Unreachable,
 )
-from restante_agent.protocol.messages import (
+from restante_agent.messages import (
     Exchange,
     Pause,
     Reply,

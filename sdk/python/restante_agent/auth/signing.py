@@ -10,17 +10,14 @@ import logging
 import os
 import secrets
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from email.utils import parsedate_to_datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from restante_agent import jsontext
 from restante_agent.errors import UnexpectedResponse
-
-if TYPE_CHECKING:
-    from restante_agent.protocol.messages import Response
+from restante_agent.messages import Response, Signer, SigningKey
 
 log = logging.getLogger("restante_agent")
 
@@ -29,29 +26,6 @@ WINDOW_SECONDS = 120
 """How long a signature is valid. This allows for a slow network and for some clock skew."""
 ROTATION_OVERLAP_SECONDS = 6 * 3600
 DEFAULT_KEY_LIFE_SECONDS = 86_400
-
-
-@dataclass(frozen=True, slots=True)
-class SigningKey:
-    """A key for signing requests. Pass it to a client as `sign`.
-
-    Attributes:
-        key_id: The ID returned by ``POST /api/v1/agents/{agent_id}/signing-keys``.
-        sign: A function that returns the signature of its argument: Ed25519, ECDSA (r and s as
-            64 bytes), or RSA-PSS with SHA-512 and a 64-byte salt.
-
-    """
-
-    key_id: str
-    sign: Callable[[bytes], bytes] = field(repr=False)
-
-
-@dataclass(frozen=True, slots=True)
-class Signer:
-    """The key for one request, and the server's current Unix time."""
-
-    key: SigningKey
-    now: int
 
 
 def signature_headers(

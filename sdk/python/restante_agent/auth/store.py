@@ -16,14 +16,14 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from restante_agent.auth.encryption import EncryptionKeys, Keychain, KeySource, system_keychain
-from restante_agent.auth.files import (
+from restante_agent.errors import ConfigurationError
+from restante_agent.files import (
     FileLock,
     make_private_directory,
     read_private,
     sync_directory,
     write_private,
 )
-from restante_agent.errors import ConfigurationError
 from restante_agent.storage import check_state_directory, state_directory, state_root
 from restante_agent.urls import validate_base_url
 

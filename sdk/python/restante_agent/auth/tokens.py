@@ -20,7 +20,7 @@ from restante_agent.errors import (
     parse_error,
     parse_retry_after,
 )
-from restante_agent.protocol.messages import Response, Send
+from restante_agent.messages import Response, Send
 from restante_agent.version import __version__
 
 TOKEN_PATH = "/oauth/token"

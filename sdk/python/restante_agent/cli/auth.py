@@ -19,7 +19,7 @@ from restante_agent.auth.store import ANY_AGENT, SavedLogin, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection
 from restante_agent.cli.output import print_json, print_table, print_text
 from restante_agent.errors import ConfigurationError
-from restante_agent.protocol.messages import Exchange
+from restante_agent.messages import Exchange
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import Transport
 from restante_agent.urls import validate_base_url

@@ -14,7 +14,7 @@ from restante_agent.cli.auth import login, logout, whoami
 from restante_agent.cli.connect import connect
 from restante_agent.cli.events import ack, claim, publish, reject, release, renew, stats, tail
 from restante_agent.cli.listen import listen
-from restante_agent.cli.mcp import mcp
+from restante_agent.cli.mcp.command import mcp
 from restante_agent.cli.memory import memory
 from restante_agent.cli.outbox import outbox
 from restante_agent.cli.output import EXIT_CODES_HELP

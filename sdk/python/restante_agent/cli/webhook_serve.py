@@ -24,7 +24,7 @@ from restante_agent import jsontext
 from restante_agent.cli.options import FILE_PATH, env_option, option_with_default
 from restante_agent.cli.output import exit_with_error, preview, print_json, print_text
 from restante_agent.errors import ConfigurationError, RestanteError
-from restante_agent.protocol.messages import RetryPolicy
+from restante_agent.messages import RetryPolicy
 from restante_agent.urls import validate_base_url
 from restante_agent.version import __version__
 from restante_agent.webhook import (

@@ -17,8 +17,8 @@ from typing import Any, TypeVar
 import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
-from restante_agent.auth.files import sync_directory
 from restante_agent.errors import ConfigurationError
+from restante_agent.files import sync_directory
 
 Settings = MutableMapping[str, Any]
 T = TypeVar("T", dict[str, Any], list[Any])

@@ -14,11 +14,11 @@ import anyio
 
 from restante_agent import clock
 from restante_agent.api_types import Stats
-from restante_agent.auth.files import FileLock, read_private, write_private
 from restante_agent.client import AsyncApi
 from restante_agent.errors import TRANSIENT_ERRORS, get_retry_after
+from restante_agent.files import FileLock, read_private, write_private
 from restante_agent.harness.pauses import FIRST_PAUSE_SECONDS, WakePauses
-from restante_agent.protocol.messages import NO_RETRY
+from restante_agent.messages import NO_RETRY
 from restante_agent.worker.doorbell import DoorbellListener
 from restante_agent.worker.state import AsyncCondition, WorkerState
 

@@ -16,9 +16,9 @@ from restante_agent.errors import (
     RestanteError,
     UnexpectedResponse,
 )
+from restante_agent.messages import NO_RETRY, Request, Response, parse_json_body
 from restante_agent.outbox.rows import Row
 from restante_agent.protocol.calls import EVENTS_PATH, Call
-from restante_agent.protocol.messages import NO_RETRY, Request, Response, parse_json_body
 
 READ_SECONDS = 30.0
 _REFUSAL_STATUSES = (400, 403, 413, 422)

@@ -21,8 +21,8 @@ from restante_agent.errors import (
     RestanteError,
     get_retry_after,
 )
+from restante_agent.messages import Exchange, Pause
 from restante_agent.protocol.calls import Call, Calls
-from restante_agent.protocol.messages import Exchange, Pause
 from restante_agent.protocol.session import ApiSession
 
 log = logging.getLogger("restante_agent")

@@ -33,7 +33,7 @@ from restante_agent.errors import (
 )
 from restante_agent.handler_context import get_handler_context
 from restante_agent.jsontext import to_json_value
-from restante_agent.protocol.messages import Exchange, Request, Response, parse_json_body
+from restante_agent.messages import Exchange, Request, Response, parse_json_body
 from restante_agent.protocol.session import ApiSession
 
 T = TypeVar("T")

@@ -10,15 +10,8 @@ from random import Random
 from urllib.parse import urlencode, urlsplit
 
 from restante_agent import jsontext, tracing
-from restante_agent.auth.files import FileLock
 from restante_agent.auth.login import LoginCredentials, refresh_login
-from restante_agent.auth.signing import (
-    KEYS_PATH,
-    Signer,
-    SigningKeyFile,
-    SigningState,
-    parse_issued_key,
-)
+from restante_agent.auth.signing import KEYS_PATH, SigningKeyFile, SigningState, parse_issued_key
 from restante_agent.auth.tokens import (
     TOKEN_PATH,
     USER_AGENT,
@@ -46,7 +39,8 @@ from restante_agent.errors import (
     Unreachable,
     parse_error,
 )
-from restante_agent.protocol.messages import (
+from restante_agent.files import FileLock
+from restante_agent.messages import (
     NO_RETRY,
     Authorize,
     Exchange,
@@ -57,6 +51,7 @@ from restante_agent.protocol.messages import (
     RetryPolicy,
     Send,
     Sign,
+    Signer,
     get_connection_error,
     is_event_stream,
 )

@@ -18,7 +18,7 @@ import httpx2
 from restante_agent.api_types import Frame, parse_frame
 from restante_agent.auth.signing import signature_headers
 from restante_agent.errors import TimedOut, UnexpectedResponse, Unreachable
-from restante_agent.protocol.messages import (
+from restante_agent.messages import (
     Exchange,
     NoResponse,
     Pause,

@@ -14,10 +14,10 @@ from restante_agent.errors import (
     NotFound,
     RestanteError,
 )
-from restante_agent.protocol.messages import NO_RETRY
+from restante_agent.messages import NO_RETRY
 from restante_agent.storage import Position
 from restante_agent.worker.backoff import AccessLog, ReconnectBackoff
-from restante_agent.worker.leases import WATCH_SECONDS
+from restante_agent.worker.renewer import WATCH_SECONDS
 from restante_agent.worker.state import WorkerState
 
 log = logging.getLogger("restante_agent")

@@ -48,16 +48,16 @@ from restante_agent.errors import (
 )
 from restante_agent.handler_context import HandlerContext, current_handler
 from restante_agent.memory import fetch_consistent_state
+from restante_agent.messages import NO_RETRY, RetryPolicy
 from restante_agent.process_state import identify_process
 from restante_agent.protocol.calls import generate_key
-from restante_agent.protocol.messages import NO_RETRY, RetryPolicy
 from restante_agent.storage import Journal, Position
 from restante_agent.tracing import trace_handler
 from restante_agent.worker.backoff import AccessLog, describe_throttle
 from restante_agent.worker.delivery import Delivery, Stopped, StopReason
 from restante_agent.worker.doorbell import DoorbellListener
-from restante_agent.worker.leases import LeaseRenewer
 from restante_agent.worker.prefetch import Prefetcher, make_untried_release
+from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settle import (
     Action,
     ack_or_reject,

@@ -29,12 +29,12 @@ from restante_agent.errors import (
     TurnConflict,
     get_retry_after,
 )
+from restante_agent.messages import NO_RETRY
 from restante_agent.protocol.calls import decode_results
-from restante_agent.protocol.messages import NO_RETRY
 from restante_agent.storage import Journal
 from restante_agent.worker.delivery import Delivery, StopReason
-from restante_agent.worker.leases import LeaseRenewer
 from restante_agent.worker.prefetch import make_untried_release
+from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settle import (
     RETRIED_ERRORS,
     Action,

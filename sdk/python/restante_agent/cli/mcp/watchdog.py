@@ -29,7 +29,7 @@ from restante_agent.cli.options import Connection
 from restante_agent.cli.processes import NEW_PROCESS_GROUP
 from restante_agent.clock import elapsed_seconds, sleep
 from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, RestanteError, TimedOut
-from restante_agent.protocol.messages import NO_RETRY
+from restante_agent.messages import NO_RETRY
 
 log = logging.getLogger("restante_agent")
 
@@ -45,7 +45,7 @@ for name in ("SIGINT", "SIGTERM", "SIGHUP"):
         signal.signal(getattr(signal, name), signal.SIG_IGN)
 if hasattr(os, "fork") and os.fork():
     os._exit(0)
-from restante_agent.mcp.watchdog import main
+from restante_agent.cli.mcp.watchdog import main
 main()
 """
 

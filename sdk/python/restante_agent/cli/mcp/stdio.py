@@ -15,12 +15,12 @@ from typing import NoReturn
 
 import anyio
 
+from restante_agent.cli.mcp.leases import LeaseKeeper
+from restante_agent.cli.mcp.offline import SavedCatalog
+from restante_agent.cli.mcp.proxy import TOOL_RETRY, Proxy
+from restante_agent.cli.mcp.watchdog import Watchdog
 from restante_agent.cli.options import Connection
 from restante_agent.harness.sessions import Caller
-from restante_agent.mcp.leases import LeaseKeeper
-from restante_agent.mcp.offline import SavedCatalog
-from restante_agent.mcp.proxy import TOOL_RETRY, Proxy
-from restante_agent.mcp.watchdog import Watchdog
 from restante_agent.storage import consumer_name, state_directory
 
 CHECK_SECONDS = 0.25

@@ -12,7 +12,7 @@ from restante_agent.errors import (
     RestanteError,
     Unreachable,
 )
-from restante_agent.protocol.messages import RetryPolicy
+from restante_agent.messages import RetryPolicy
 
 
 def had_no_effect(error: RestanteError) -> bool:

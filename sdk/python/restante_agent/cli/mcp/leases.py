@@ -11,11 +11,11 @@ from dataclasses import dataclass
 import anyio
 
 from restante_agent.api_types import FailureOutcome, Release, Renew, Settlement
+from restante_agent.cli.mcp.watchdog import Watchdog
 from restante_agent.client import AsyncClient
 from restante_agent.clock import elapsed_seconds
 from restante_agent.errors import InsufficientScope, InvalidScope, RestanteError
-from restante_agent.mcp.watchdog import Watchdog
-from restante_agent.protocol.messages import NO_RETRY
+from restante_agent.messages import NO_RETRY
 from restante_agent.worker.leases import RENEW_MIN_FRACTION, RETRY_FRACTION
 from restante_agent.worker.loop import SHUTDOWN_RETRY
 from restante_agent.worker.settle import make_failure

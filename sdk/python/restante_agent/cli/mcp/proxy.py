@@ -14,13 +14,13 @@ from typing import Any
 import anyio
 from anyio.abc import TaskGroup
 
+from restante_agent.cli.mcp.failures import RetryIfNoEffect, build_tool_error
+from restante_agent.cli.mcp.leases import LeaseKeeper
+from restante_agent.cli.mcp.offline import HANDSHAKE_VERSIONS, SavedCatalog
 from restante_agent.client import AsyncClient
 from restante_agent.errors import TRANSIENT_ERRORS, RestanteError
-from restante_agent.mcp.failures import RetryIfNoEffect, build_tool_error
-from restante_agent.mcp.leases import LeaseKeeper
-from restante_agent.mcp.offline import HANDSHAKE_VERSIONS, SavedCatalog
+from restante_agent.messages import NO_RETRY, Request
 from restante_agent.protocol.calls import Call
-from restante_agent.protocol.messages import NO_RETRY, Request
 
 log = logging.getLogger("restante_agent")
 

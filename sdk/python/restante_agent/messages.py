@@ -9,13 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from restante_agent import jsontext
 from restante_agent.errors import RestanteError, UnexpectedResponse, Unreachable, get_retry_after
-
-if TYPE_CHECKING:
-    from restante_agent.auth.signing import Signer
 
 T = TypeVar("T")
 
@@ -108,6 +105,29 @@ class NoResponse:
     error: Unreachable
 
 
+@dataclass(frozen=True, slots=True)
+class SigningKey:
+    """A key for signing requests. Pass it to a client as `sign`.
+
+    Attributes:
+        key_id: The ID returned by ``POST /api/v1/agents/{agent_id}/signing-keys``.
+        sign: A function that returns the signature of its argument: Ed25519, ECDSA (r and s as
+            64 bytes), or RSA-PSS with SHA-512 and a 64-byte salt.
+
+    """
+
+    key_id: str
+    sign: Callable[[bytes], bytes] = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Signer:
+    """The key for one request, and the server's current Unix time."""
+
+    key: SigningKey
+    now: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Send:
     """A step that sends an HTTP request. The reply is `Response` or `NoResponse`.
@@ -149,7 +169,7 @@ class Sign:
     rejected: str | None
 
 
-Reply: TypeAlias = "Response | NoResponse | Signer | str | None"
+Reply: TypeAlias = Response | NoResponse | Signer | str | None
 Exchange = Generator[Send | Pause | Authorize | Sign, Reply, T]
 
 

@@ -9,13 +9,13 @@ from typing import Any
 import anyio
 import click
 
+from restante_agent.cli.mcp.stdio import ProxyOptions, serve_stdio
 from restante_agent.cli.options import (
     Connection,
     option_with_default,
     pass_connection,
     projects_option,
 )
-from restante_agent.mcp.stdio import ProxyOptions, serve_stdio
 
 
 @click.command()
