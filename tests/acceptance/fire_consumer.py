@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from restante_agent.api_types import Ack, ClaimedEvent, Failure, Settlement
+from restante_agent.api_types.leases import Ack, ClaimedEvent, Failure, Settlement
 from restante_agent.client import Client
 from restante_agent.errors import StaleClaim
 from restante_agent.messages import RetryPolicy

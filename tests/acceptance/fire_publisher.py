@@ -10,7 +10,7 @@ import random
 import sys
 from itertools import count
 
-from restante_agent.api_types import Publication
+from restante_agent.api_types.publishing import Publication
 from restante_agent.client import Client
 from tests.acceptance.fire_consumer import PATIENT, line_writer
 

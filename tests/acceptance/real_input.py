@@ -11,7 +11,7 @@ from typing import Any
 
 from restante_agent.errors import RestanteError, StaleClaim
 from restante_agent.messages import Request
-from restante_agent.protocol.calls import Call
+from restante_agent.protocol.calls.base import Call
 from tests.acceptance.arena import Arena
 from tests.acceptance.away import OfflineAgent
 from tests.acceptance.github_bodies import Body

@@ -23,7 +23,8 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante.webhooks.secrets import compute_challenge_response
 from restante_agent import Client
-from restante_agent.protocol.calls import Call, Request
+from restante_agent.messages import Request
+from restante_agent.protocol.calls.base import Call
 from tests.acceptance.test_webhooks import parse_request
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.browser.passkeys import VirtualAuthenticator, age_sessions

@@ -9,14 +9,9 @@ from random import Random
 from threading import Condition, Thread
 from typing import Any
 
-from restante_agent import (
-    Agent,
-    Claim,
-    Client,
-    Delivery,
-    Summary,
-)
-from restante_agent.api_types import ClaimedEvent, decode
+from restante_agent import Agent, Claim, Client, Delivery, Summary
+from restante_agent.api_types.decoding import decode
+from restante_agent.api_types.leases import ClaimedEvent
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.storage import Journal
 from restante_agent.worker.agent import ThreadRuntime

@@ -14,7 +14,7 @@ import httpx2
 
 from restante_agent import AsyncClient, Client
 from restante_agent.messages import Request, parse_json_body
-from restante_agent.protocol.calls import Call
+from restante_agent.protocol.calls.base import Call
 from tests.support.processes import Process
 from tests.support.serving import RestanteCommand, Served
 

@@ -29,7 +29,7 @@ from restante_agent import (
     catch_up,
     catch_up_async,
 )
-from restante_agent.api_types import MemoryEntry
+from restante_agent.api_types.memory import MemoryEntry
 from restante_agent.errors import CursorGone
 from restante_agent.storage import Journal, Position
 from tests.sdk.real_server import PROJECT, Account, Server

@@ -11,7 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from restante_agent import Event, render_untrusted
-from restante_agent.api_types import Producer
+from restante_agent.api_types.inbox import Producer
 
 TEXT = st.text() | st.sampled_from(
     [

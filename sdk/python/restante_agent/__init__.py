@@ -3,55 +3,53 @@
 from __future__ import annotations
 
 from restante_agent import _safe_path  # noqa: F401 - must run before any library is imported
-from restante_agent.api_types import (
-    Ack,
-    ActiveClaims,
+from restante_agent.api_types.assignments import Assignment
+from restante_agent.api_types.inbox import (
     AnsweredBy,
-    Assignment,
-    Claim,
-    ClaimedEvent,
     CommitResult,
-    CreatedSchedule,
-    DeletedSchedule,
     DeliveryReport,
-    DirectoryEntry,
     Event,
     EventDetail,
     EventStatus,
+    Page,
+    ScheduleOccurrence,
+    State,
+    Stats,
+)
+from restante_agent.api_types.leases import (
+    Ack,
+    ActiveClaims,
+    Claim,
+    ClaimedEvent,
     Failure,
     FailureOutcome,
-    Frame,
-    Heartbeat,
-    InboxUpdated,
-    MemoryChanges,
-    MemoryEntry,
-    MemoryWrite,
-    Page,
-    Post,
-    PostPage,
+    Reject,
+    Release,
+    Renew,
+    Settlement,
+    SettleResult,
+)
+from restante_agent.api_types.memory import MemoryChanges, MemoryEntry, MemoryWrite
+from restante_agent.api_types.publishing import (
+    DirectoryEntry,
     Publication,
     PublishedEvent,
     PublishResult,
-    Ready,
     Receipt,
-    Reconnect,
-    Reject,
-    Release,
-    RemovedWebhook,
-    Renew,
-    Revoked,
-    Room,
-    Schedule,
-    ScheduleOccurrence,
-    Settlement,
-    SettleResult,
-    State,
-    Stats,
-    Turn,
-    TurnResult,
-    UnknownFrame,
-    Webhook,
 )
+from restante_agent.api_types.rooms import Post, PostPage, Room
+from restante_agent.api_types.schedules import CreatedSchedule, DeletedSchedule, Schedule
+from restante_agent.api_types.stream import (
+    Frame,
+    Heartbeat,
+    InboxUpdated,
+    Ready,
+    Reconnect,
+    Revoked,
+    UnknownFrame,
+)
+from restante_agent.api_types.turns import Turn, TurnResult
+from restante_agent.api_types.webhooks import RemovedWebhook, Webhook
 from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.client import AsyncClient, Client
 from restante_agent.errors import (

@@ -24,7 +24,7 @@ import anyio
 import httpx2
 
 from restante_agent import clock
-from restante_agent.api_types import Frame
+from restante_agent.api_types.stream import Frame
 from restante_agent.auth.login import REFRESH_TIMEOUT_SECONDS, LoginCredentials
 from restante_agent.auth.signing import SigningKeyFile, SigningState
 from restante_agent.auth.store import SavedLogin, find_login
@@ -45,7 +45,8 @@ from restante_agent.messages import (
 )
 from restante_agent.process_state import Jitter, LoopLocal, ProcessLocal
 from restante_agent.protocol.ask import ask, wait_for_result
-from restante_agent.protocol.calls import Call, Calls
+from restante_agent.protocol.calls import Calls
+from restante_agent.protocol.calls.base import Call
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.session import ApiSession, SharedState
 from restante_agent.protocol.transport import (

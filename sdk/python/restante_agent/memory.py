@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from restante_agent.api_types import MemoryChanges, MemoryEntry, State
+from restante_agent.api_types.inbox import State
+from restante_agent.api_types.memory import MemoryChanges, MemoryEntry
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import NotFound, RevisionGone
 from restante_agent.process_state import ProcessLock

@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from restante_agent import clock
-from restante_agent.api_types import Page, State
+from restante_agent.api_types.inbox import Page, State
 from restante_agent.checks import check_blocking_function, check_client, check_projects
 from restante_agent.client import Client
 from restante_agent.errors import (

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 
-from restante_agent.api_types import Event
+from restante_agent.api_types.inbox import Event
 
 try:
     from opentelemetry import trace

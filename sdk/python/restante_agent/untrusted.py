@@ -11,7 +11,7 @@ import re
 import secrets
 from typing import Any
 
-from restante_agent.api_types import Event
+from restante_agent.api_types.inbox import Event
 
 CONTENT_TYPE = "application/json"
 _KIND = re.compile(r"[a-z]{1,16}")

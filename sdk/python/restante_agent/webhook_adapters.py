@@ -9,7 +9,8 @@ from urllib.parse import quote, urlsplit
 
 import anyio.to_thread
 
-from restante_agent.api_types import ClaimedEvent, Reject, decode
+from restante_agent.api_types.decoding import decode
+from restante_agent.api_types.leases import ClaimedEvent, Reject
 from restante_agent.checks import (
     check_blocking_function,
     check_client,

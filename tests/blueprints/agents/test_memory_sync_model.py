@@ -22,11 +22,12 @@ from sqlalchemy import Engine, select
 from restante.operations.restore import restore_inboxes, restore_memory
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.coordination import memory_entry
-from restante_agent.api_types import MemoryEntry, MemoryWrite
+from restante_agent.api_types.memory import MemoryEntry, MemoryWrite
 from restante_agent.client import Client
 from restante_agent.errors import ApiError, CursorGone, RestanteError
 from restante_agent.memory import fetch_state, sync_view
-from restante_agent.protocol.calls import Call, Calls
+from restante_agent.protocol.calls import Calls
+from restante_agent.protocol.calls.base import Call
 from restante_agent.storage import Position
 from restante_server.jobs.retention import RetentionJob
 from tests.blueprints.support.sdk_transport import Process, SteppingClient, carry, copy, play

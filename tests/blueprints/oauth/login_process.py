@@ -17,7 +17,7 @@ from typing import Any
 from restante_agent import Client, RestanteError
 from restante_agent.auth.store import SavedLogin
 from restante_agent.messages import Request, Response
-from restante_agent.protocol.calls import Call
+from restante_agent.protocol.calls.base import Call
 
 
 def status(answer: Response) -> int:

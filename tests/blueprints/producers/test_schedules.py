@@ -9,7 +9,8 @@ import pytest
 from werkzeug.test import TestResponse
 
 from blueprints.mcp.tools.leases import describe_lease
-from restante_agent.api_types import Event, ScheduleOccurrence, decode
+from restante_agent.api_types.decoding import decode
+from restante_agent.api_types.inbox import Event, ScheduleOccurrence
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.restante.schedules.helpers import HOURLY, run_job

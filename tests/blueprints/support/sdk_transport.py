@@ -13,7 +13,7 @@ from restante_agent.client import AsyncApi
 from restante_agent.errors import RestanteError, parse_error
 from restante_agent.memory import MemoryView
 from restante_agent.messages import Response
-from restante_agent.protocol.calls import Call
+from restante_agent.protocol.calls.base import Call
 from restante_agent.protocol.session import ApiSession
 from restante_agent.storage import Position
 from tests.blueprints.support.world import Caller

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 
 from restante_agent import AsyncClient, Client, Publication, SigningKey
 from restante_agent.messages import Request, parse_json_body
-from restante_agent.protocol.calls import Call
+from restante_agent.protocol.calls.base import Call
 from tests.blueprints.support.signer import public_jwk
 from tests.sdk.real_server import PROJECT, Account, Server
 

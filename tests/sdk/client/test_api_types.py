@@ -17,7 +17,9 @@ from restante_agent import (
     UnknownFrame,
     jsontext,
 )
-from restante_agent.api_types import ClaimedEvent, decode, parse_frame
+from restante_agent.api_types.decoding import decode
+from restante_agent.api_types.leases import ClaimedEvent
+from restante_agent.api_types.stream import parse_frame
 from restante_agent.errors import parse_retry_after
 
 EVENT = {

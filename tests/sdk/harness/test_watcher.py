@@ -16,7 +16,7 @@ from restante_agent.harness import watcher as watcher_module
 from restante_agent.harness.pauses import WakePauses
 from restante_agent.harness.watcher import WakeWatcher
 from restante_agent.messages import Request
-from restante_agent.protocol.calls import Call
+from restante_agent.protocol.calls.base import Call
 from tests.sdk.conftest import ManualClock
 from tests.sdk.real_server import PROJECT, Server
 

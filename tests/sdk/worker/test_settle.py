@@ -38,10 +38,11 @@ from restante_agent import (
     Unreachable,
     ValidationFailed,
 )
-from restante_agent.api_types import AckResult, RejectResult, ReleaseResult, TurnResult
+from restante_agent.api_types.leases import AckResult, RejectResult, ReleaseResult
+from restante_agent.api_types.turns import TurnResult
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.messages import Request
-from restante_agent.protocol.calls import Call
+from restante_agent.protocol.calls.base import Call
 from restante_agent.storage import CompletedEvent
 from restante_agent.worker.agent import ThreadRuntime
 from restante_agent.worker.loop import Worker, WorkerConfig

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from restante_agent.api_types import Assignment
+from restante_agent.api_types.assignments import Assignment
 from restante_agent.cli.ask import wait_option, wait_until_ended
 from restante_agent.cli.options import (
     Connection,

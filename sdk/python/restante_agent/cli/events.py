@@ -9,7 +9,9 @@ from typing import Any
 import click
 
 from restante_agent import clock
-from restante_agent.api_types import Event, Failure, FailureOutcome, Page, Publication, Reject
+from restante_agent.api_types.inbox import Event, Page
+from restante_agent.api_types.leases import Failure, FailureOutcome, Reject
+from restante_agent.api_types.publishing import Publication
 from restante_agent.cli.options import (
     Connection,
     causation_option,

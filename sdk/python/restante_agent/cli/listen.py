@@ -18,7 +18,7 @@ from typing import IO, Any
 import click
 
 from restante_agent import jsontext
-from restante_agent.api_types import Ack, FailureOutcome, Reject, Release
+from restante_agent.api_types.leases import Ack, FailureOutcome, Reject, Release
 from restante_agent.auth.encryption import KEY_VARIABLE
 from restante_agent.cli.command_check import check_command
 from restante_agent.cli.options import (

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from restante_agent.api_types import MemoryEntry
+from restante_agent.api_types.memory import MemoryEntry
 from restante_agent.cli.options import (
     Connection,
     env_option,

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from restante_agent.api_types import Room
+from restante_agent.api_types.rooms import Room
 from restante_agent.cli.options import (
     Connection,
     causation_option,

@@ -7,7 +7,8 @@ from typing import Any
 
 import click
 
-from restante_agent.api_types import Publication, Schedule
+from restante_agent.api_types.publishing import Publication
+from restante_agent.api_types.schedules import Schedule
 from restante_agent.cli.options import (
     Connection,
     event_options,

@@ -13,7 +13,7 @@ from random import Random
 import anyio
 
 from restante_agent import clock
-from restante_agent.api_types import Stats
+from restante_agent.api_types.inbox import Stats
 from restante_agent.client import AsyncApi
 from restante_agent.errors import TRANSIENT_ERRORS, get_retry_after
 from restante_agent.files import FileLock, read_private, write_private

@@ -18,7 +18,8 @@ from restante_agent.errors import (
 )
 from restante_agent.messages import NO_RETRY, Request, Response, parse_json_body
 from restante_agent.outbox.rows import Row
-from restante_agent.protocol.calls import EVENTS_PATH, Call
+from restante_agent.protocol.calls.base import Call
+from restante_agent.protocol.calls.publishing import EVENTS_PATH
 
 READ_SECONDS = 30.0
 _REFUSAL_STATUSES = (400, 403, 413, 422)

@@ -10,10 +10,10 @@ from contextlib import closing
 from typing import Any
 
 from restante_agent import jsontext
-from restante_agent.api_types import Publication
+from restante_agent.api_types.publishing import Publication
 from restante_agent.handler_context import get_handler_context
 from restante_agent.outbox.schema import MAX_KEY_LENGTH
-from restante_agent.protocol.calls import fill_in_cause
+from restante_agent.protocol.calls.publishing import fill_in_cause
 
 _INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES "
 _VALID_KEY = re.compile(rf"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{{1,{MAX_KEY_LENGTH}}}")

@@ -11,7 +11,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NoReturn, TypeVar
 
-from restante_agent.api_types import Assignment, EventStatus, Publication, Receipt
+from restante_agent.api_types.assignments import Assignment
+from restante_agent.api_types.inbox import EventStatus
+from restante_agent.api_types.publishing import Publication, Receipt
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
     AskFailed,
@@ -22,7 +24,8 @@ from restante_agent.errors import (
     get_retry_after,
 )
 from restante_agent.messages import Exchange, Pause
-from restante_agent.protocol.calls import Call, Calls
+from restante_agent.protocol.calls import Calls
+from restante_agent.protocol.calls.base import Call
 from restante_agent.protocol.session import ApiSession
 
 log = logging.getLogger("restante_agent")

@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 import anyio
 import httpx2
 
-from restante_agent.api_types import Frame, parse_frame
+from restante_agent.api_types.stream import Frame, parse_frame
 from restante_agent.auth.signing import signature_headers
 from restante_agent.errors import TimedOut, UnexpectedResponse, Unreachable
 from restante_agent.messages import (

@@ -7,7 +7,8 @@ import math
 from datetime import datetime
 from random import Random
 
-from restante_agent.api_types import Claim, Reconnect
+from restante_agent.api_types.leases import Claim
+from restante_agent.api_types.stream import Reconnect
 from restante_agent.errors import (
     ApiError,
     InsufficientScope,

@@ -8,7 +8,7 @@ from threading import Event, Lock
 from typing import Any
 
 from restante_agent import jsontext
-from restante_agent.api_types import ClaimedEvent, FailureOutcome
+from restante_agent.api_types.leases import ClaimedEvent, FailureOutcome
 from restante_agent.clock import elapsed_seconds
 from restante_agent.errors import RestanteError
 from restante_agent.storage import CompletedEvent

@@ -5,7 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from restante_agent.api_types import Frame, Heartbeat, InboxUpdated, Ready, Reconnect, Revoked
+from restante_agent.api_types.stream import (
+    Frame,
+    Heartbeat,
+    InboxUpdated,
+    Ready,
+    Reconnect,
+    Revoked,
+)
 from restante_agent.client import AsyncApi, FrameStream
 from restante_agent.errors import (
     ACCESS_ERRORS,

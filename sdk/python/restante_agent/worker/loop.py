@@ -25,7 +25,8 @@ from datetime import datetime
 from functools import partial
 from typing import Any, NoReturn, Protocol
 
-from restante_agent.api_types import Ack, Claim, FailureOutcome, Reject, State
+from restante_agent.api_types.inbox import State
+from restante_agent.api_types.leases import Ack, Claim, FailureOutcome, Reject
 from restante_agent.checks import (
     USE_ASYNC_AGENT,
     HandlerDidNotRun,
@@ -50,7 +51,7 @@ from restante_agent.handler_context import HandlerContext, current_handler
 from restante_agent.memory import fetch_consistent_state
 from restante_agent.messages import NO_RETRY, RetryPolicy
 from restante_agent.process_state import identify_process
-from restante_agent.protocol.calls import generate_key
+from restante_agent.protocol.calls.requests import generate_key
 from restante_agent.storage import Journal, Position
 from restante_agent.tracing import trace_handler
 from restante_agent.worker.backoff import AccessLog, describe_throttle

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from restante_agent.api_types import Renew, Settlement
+from restante_agent.api_types.leases import Renew, Settlement
 from restante_agent.client import AsyncApi
 from restante_agent.clock import count_steps
 from restante_agent.errors import (

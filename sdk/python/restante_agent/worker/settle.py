@@ -9,19 +9,18 @@ from dataclasses import replace
 from typing import Any
 
 from restante_agent import jsontext
-from restante_agent.api_types import (
+from restante_agent.api_types.inbox import Event
+from restante_agent.api_types.leases import (
     Ack,
     AckResult,
-    Event,
     Failure,
     FailureOutcome,
-    MemoryWrite,
     Reject,
     Release,
     Settlement,
-    Turn,
-    TurnResult,
 )
+from restante_agent.api_types.memory import MemoryWrite
+from restante_agent.api_types.turns import Turn, TurnResult
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -39,7 +38,7 @@ from restante_agent.errors import (
     ValidationFailed,
 )
 from restante_agent.jsontext import to_json_value
-from restante_agent.protocol.calls import fill_in_cause, fill_in_project
+from restante_agent.protocol.calls.publishing import fill_in_cause, fill_in_project
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
 from restante_agent.worker.error_text import TRUNCATED, shorten_error
 from restante_agent.worker.state import Outcome

@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from restante_agent import jsontext
-from restante_agent.api_types import Ack, Reject, Release, Settlement, SettleResult, Turn
+from restante_agent.api_types.leases import Ack, Reject, Release, Settlement, SettleResult
+from restante_agent.api_types.turns import Turn
 from restante_agent.client import AsyncApi
 from restante_agent.clock import SLICE_SECONDS
 from restante_agent.errors import (
@@ -30,7 +31,7 @@ from restante_agent.errors import (
     get_retry_after,
 )
 from restante_agent.messages import NO_RETRY
-from restante_agent.protocol.calls import decode_results
+from restante_agent.protocol.calls.leases import decode_results
 from restante_agent.storage import Journal
 from restante_agent.worker.delivery import Delivery, StopReason
 from restante_agent.worker.prefetch import make_untried_release

@@ -13,7 +13,7 @@ from threading import Condition
 
 import anyio
 
-from restante_agent.api_types import ClaimedEvent
+from restante_agent.api_types.leases import ClaimedEvent
 from restante_agent.clock import SLICE_SECONDS, Clock
 from restante_agent.errors import ACCESS_ERRORS, InsufficientScope, RestanteError
 from restante_agent.storage import Position

@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 
 from restante.permissions.roles import Role
-from restante_agent.api_types import Event, Receipt, decode
+from restante_agent.api_types.decoding import decode
+from restante_agent.api_types.inbox import Event
+from restante_agent.api_types.publishing import Receipt
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.console.support.browser import (
     Browser,

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import anyio
 
-from restante_agent.api_types import FailureOutcome, Release, Renew, Settlement
+from restante_agent.api_types.leases import FailureOutcome, Release, Renew, Settlement
 from restante_agent.cli.mcp.watchdog import Watchdog
 from restante_agent.client import AsyncClient
 from restante_agent.clock import elapsed_seconds

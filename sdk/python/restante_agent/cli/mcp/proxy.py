@@ -20,7 +20,7 @@ from restante_agent.cli.mcp.offline import HANDSHAKE_VERSIONS, SavedCatalog
 from restante_agent.client import AsyncClient
 from restante_agent.errors import TRANSIENT_ERRORS, RestanteError
 from restante_agent.messages import NO_RETRY, Request
-from restante_agent.protocol.calls import Call
+from restante_agent.protocol.calls.base import Call
 
 log = logging.getLogger("restante_agent")
 

@@ -1,0 +1,179 @@
+"""Claims, the ways to settle a claimed event, and their results."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import StrEnum
+from typing import Any
+
+from restante_agent.api_types.inbox import Event
+from restante_agent.errors import ApiError
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClaimedEvent(Event):
+    """An event under a lease (visibility timeout).
+
+    Attributes:
+        claim_generation: Increases with every claim of the event. Pass it to every settle call.
+        fence: Increases with every claim of the event's ordering key, and is None without a key.
+            Send it with writes to an external resource, which should reject lower numbers.
+
+    """
+
+    claim_generation: int
+    fence: int | None = None
+    claim_expires_at: datetime | None = None
+    lease_remaining_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Claim:
+    """The response to a claim.
+
+    Attributes:
+        results: One result for each of the request's settlements.
+        claimable: How many more events can be claimed. With settlements, it is a lower bound.
+        next_poll_ms: The minimum wait before the next poll.
+        reason: Why the server returned no events, such as ``paused`` or ``throttled``.
+        throttled_until: When a throttled agent can claim again.
+        spent: This `claim_id` was used before, and all its leases have ended.
+        sent_at: A `clock.elapsed_seconds` value that is no later than the start of the leases.
+
+    """
+
+    events: tuple[ClaimedEvent, ...]
+    claim_id: str
+    results: tuple[SettleResult, ...] = ()
+    claimable: int = 0
+    next_poll_ms: int | None = None
+    throttled_until: datetime | None = None
+    reason: str | None = None
+    spent: bool = False
+    sent_at: float = 0.0
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ActiveClaims:
+    """A consumer's active leases."""
+
+    events: tuple[ClaimedEvent, ...]
+    sent_at: float = 0.0
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+class FailureOutcome(StrEnum):
+    """A failed attempt's side effects: there were none, they are unknown, or they failed."""
+
+    NONE = "none"
+    UNKNOWN = "unknown"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """The cause of a failed attempt. It becomes the event's `last_error`."""
+
+    code: str
+    message: str
+    outcome: FailureOutcome = FailureOutcome.FAILED
+
+
+@dataclass(frozen=True, slots=True)
+class Ack:
+    """Complete the event. `result` is any JSON value up to the payload limit, or None."""
+
+    result: Any = None
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """Return the event to the inbox (nack). The attempt counts only if `error` is set."""
+
+    delay_seconds: float | None = None
+    error: Failure | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Reject:
+    """Move the event to quarantine (the dead-letter queue) without further attempts."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Renew:
+    """Extend the lease. `progress` is a JSON object of at most 4 KiB."""
+
+    lease_seconds: int | None = None
+    progress: Mapping[str, Any] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Settlement:
+    """One item of `Client.settle` or `Client.turn`: a claimed event and what to do with it."""
+
+    event_id: str
+    claim_generation: int
+    action: Ack | Release | Reject | Renew
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AckResult:
+    """The response to an ack."""
+
+    event_id: str
+    status: str = "completed"
+    completed_at: datetime | None = None
+    cancel_requested: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReleaseResult:
+    """The response to a release. `status` is pending, quarantined or cancelled."""
+
+    status: str
+    not_before: datetime | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RejectResult:
+    """The response to a reject."""
+
+    status: str = "quarantined"
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RenewResult:
+    """The response to a renewal. If `cancel_requested` is true, stop; an ack is still accepted."""
+
+    lease_remaining_ms: int
+    claim_expires_at: datetime | None = None
+    cancel_requested: bool = False
+    deadline_passed: bool = False
+    sent_at: float = 0.0
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReleaseAllResult:
+    """The response to `Client.release_all`. `released` is None if the server did not count."""
+
+    released: int | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SettleResult:
+    """The result of one settlement. It has `status` on success and `error` on failure."""
+
+    event_id: str
+    status: str | None = None
+    error: ApiError | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)

@@ -1,0 +1,52 @@
+"""The entries of an agent's memory, and changes to them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemoryEntry:
+    """A memory key and its value. If `deleted` is true, this version deleted the key.
+
+    Versions are unique within an agent's memory, and a higher version is always newer.
+    """
+
+    project: str
+    key: str
+    version: int
+    value: Any = None
+    deleted: bool = False
+    updated_at: datetime | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemoryChanges:
+    """Changed keys, oldest write first. Request the next page after `memory_revision`."""
+
+    entries: tuple[MemoryEntry, ...]
+    memory_revision: int
+    has_more: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryWrite:
+    """A memory write in a turn. A `value` of None deletes the key.
+
+    With `if_version`, the key must be at that version. 0 means that the key must not exist.
+    """
+
+    project: str
+    key: str
+    value: Any
+    if_version: int | None = None
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the write as it appears in the request body."""
+        fields = {"project": self.project, "key": self.key, "value": self.value}
+        return fields if self.if_version is None else {**fields, "if_version": self.if_version}

@@ -1,0 +1,33 @@
+"""Webhooks, through which the server calls an agent."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Webhook:
+    """A URL to which the server posts an agent's events. The API calls it a callback.
+
+    Attributes:
+        projects: The projects that it covers. None means all in which the agent may register one.
+        status: Only an `active` webhook receives deliveries. A new one is `pending_approval`.
+
+    """
+
+    callback_id: str
+    url: str
+    mode: str
+    status: str
+    status_reason: str | None = None
+    projects: tuple[str, ...] | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RemovedWebhook:
+    """A webhook that no longer exists."""
+
+    callback_id: str

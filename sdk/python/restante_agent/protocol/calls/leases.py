@@ -1,0 +1,325 @@
+"""Claim events, and renew or settle their leases."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from restante_agent.api_types.decoding import decode
+from restante_agent.api_types.leases import (
+    Ack,
+    AckResult,
+    ActiveClaims,
+    Claim,
+    Failure,
+    Reject,
+    RejectResult,
+    Release,
+    ReleaseAllResult,
+    ReleaseResult,
+    Renew,
+    RenewResult,
+    Settlement,
+    SettleResult,
+)
+from restante_agent.api_types.memory import MemoryWrite
+from restante_agent.api_types.publishing import Publication
+from restante_agent.api_types.turns import TurnResult
+from restante_agent.errors import ApiError, StaleClaim, UnexpectedResponse, build_api_error
+from restante_agent.handler_context import get_handler_context
+from restante_agent.jsontext import to_json_value
+from restante_agent.messages import Request, Response, parse_json_body
+from restante_agent.protocol.calls.base import Call, CallBuilder, build_parser, is_replayed
+from restante_agent.protocol.calls.publishing import (
+    fill_in_cause,
+    fill_in_project,
+    get_turn_scope,
+    lacks_project,
+)
+from restante_agent.protocol.calls.requests import (
+    build_body,
+    build_get,
+    build_post,
+    generate_key,
+    quote_segment,
+)
+
+T = TypeVar("T")
+
+_OPERATIONS = {Ack: "ack", Release: "release", Reject: "reject", Renew: "renew"}
+
+
+class LeaseCalls(CallBuilder):
+    """The calls for leases."""
+
+    def claim(
+        self,
+        *,
+        limit: int = 10,
+        prefetch: int = 0,
+        lease_seconds: int | None = None,
+        consumer: str | None = None,
+        claim_id: str | None = None,
+        projects: Sequence[str] | None = None,
+        wait_seconds: int | None = None,
+        after_cursor: int | None = None,
+        epoch: str | None = None,
+        settlements: Sequence[Settlement] = (),
+    ) -> Call[Claim]:
+        """Lease events and return them. Settle each one with `ack`, `release` or `reject`.
+
+        Args:
+            limit: The maximum number of events to start at once.
+            prefetch: How many more events the server may add, if they can safely wait behind those.
+            lease_seconds: The length of the leases (visibility timeout), from 1 to 43,200.
+            consumer: The name that holds the leases, for `claims` and `release_all`.
+            claim_id: An idempotency key. Pass one only to repeat a claim whose response was lost.
+            projects: Claim only events of these projects.
+            wait_seconds: Wait up to this long (at most 30) for an event.
+            after_cursor: A cursor to validate. It does not filter events.
+            epoch: An epoch to validate.
+            settlements: Applied before the claim, as by `settle`. Check the claim's `results`.
+
+        Raises:
+            CursorGone: The cursor or the epoch is no longer valid.
+
+        """
+        body = build_body(
+            limit=limit,
+            prefetch=prefetch or None,
+            lease_seconds=lease_seconds,
+            consumer=consumer,
+            claim_id=claim_id or generate_key(),
+            projects=None if projects is None else list(projects),
+            wait_seconds=wait_seconds,
+            after_cursor=after_cursor,
+            epoch=epoch,
+            **_group_by_operation(settlements),
+        )
+        path, hold_seconds = self._path("inbox/claim"), wait_seconds or 0.0
+
+        def get_lease_start(response: Response) -> float:
+            # A long poll claims just before it responds. The end of the wait bounds that time,
+            # because the response may be read much later, after a suspend.
+            return min(response.received_at, response.sent_at + hold_seconds)
+
+        request = Request(method="POST", path=path, body=body, hold_seconds=hold_seconds)
+        parse_claim = build_parser(Claim, sent_at=get_lease_start, results=lambda _: ())
+
+        def parse(response: Response) -> Claim:
+            claim = parse_claim(response)
+            return replace(claim, results=decode_results(claim.raw.get("results") or []))
+
+        return Call(request, parse)
+
+    def claims(self, *, consumer: str | None = None) -> Call[ActiveClaims]:
+        """Return all active leases with their payloads, or only those of `consumer`."""
+        path, parse_page = (
+            self._path("inbox/claims"),
+            build_parser(ActiveClaims, sent_at=_get_sent_at),
+        )
+
+        def page_after(earlier: ActiveClaims | None) -> Call[ActiveClaims]:
+            def parse(response: Response) -> ActiveClaims:
+                page = parse_page(response)
+                if earlier is None:
+                    return page
+                raw = {**page.raw, "events": [*earlier.raw["events"], *page.raw["events"]]}
+                return replace(earlier, events=earlier.events + page.events, raw=raw)
+
+            token = earlier.raw["next_page_token"] if earlier else None
+            return Call(
+                build_get(path, consumer=consumer, page_token=token),
+                parse,
+                next_page=lambda held: (
+                    page_after(held) if held.raw.get("next_page_token") else None
+                ),
+            )
+
+        return page_after(None)
+
+    def release_all(self, *, consumer: str) -> Call[ReleaseAllResult]:
+        """Release all events that `consumer` holds, without counting the attempts."""
+        request = build_post(self._path("inbox/release"), consumer=consumer)
+        return Call(request, build_parser(ReleaseAllResult))
+
+    def ack(self, event_id: str, claim_generation: int, *, result: Any = None) -> Call[AckResult]:
+        """Complete an event. Repeating the call is safe and returns the first outcome.
+
+        `result` is any JSON value, dataclass or Pydantic model. None means no result.
+
+        Raises:
+            ValueError: The result cannot be serialized. Nothing was sent.
+            PayloadTooLarge: The result exceeds the limit of the server or a proxy. The lease is kept.
+            StaleClaim: The lease has ended.
+
+        """
+        request = self._lease_request(event_id, claim_generation, Ack(result))
+        return Call(request, build_parser(AckResult))
+
+    def release(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        delay_seconds: float | None = None,
+        error: Failure | None = None,
+    ) -> Call[ReleaseResult]:
+        """Return an event to the inbox (nack), claimable again after `delay_seconds`.
+
+        The attempt counts as failed only if `error` is given.
+
+        Raises:
+            StaleClaim: The lease has ended.
+
+        """
+        request = self._lease_request(event_id, claim_generation, Release(delay_seconds, error))
+        recover = _recover_if_stale("released", ReleaseResult(status="pending"))
+        return Call(request, build_parser(ReleaseResult), recover)
+
+    def reject(self, event_id: str, claim_generation: int, *, reason: str) -> Call[RejectResult]:
+        """Move an event to quarantine. Raises StaleClaim if the lease has ended."""
+        request = self._lease_request(event_id, claim_generation, Reject(reason))
+        recover = _recover_if_stale("quarantined", RejectResult())
+        return Call(request, build_parser(RejectResult), recover)
+
+    def renew(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        lease_seconds: int | None = None,
+        progress: Mapping[str, Any] | None = None,
+    ) -> Call[RenewResult]:
+        """Extend a lease, and optionally report `progress` (a JSON object of at most 4 KiB).
+
+        Raises:
+            StaleClaim: The lease has ended.
+
+        """
+        request = self._lease_request(event_id, claim_generation, Renew(lease_seconds, progress))
+        return Call(request, build_parser(RenewResult, sent_at=_get_sent_at))
+
+    def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[SettleResult, ...]]:
+        """Settle or renew up to 1,000 events. Each can fail alone, so check every result's `error`."""
+        request = build_post(self._path("inbox/settle"), **_group_by_operation(settlements))
+        return Call(request, _parse_settled)
+
+    def turn(
+        self,
+        settlements: Sequence[Settlement] = (),
+        *,
+        memory: Sequence[MemoryWrite] = (),
+        publish: Sequence[Publication] = (),
+        projects: Sequence[str] = (),
+        idempotency_key: str | None = None,
+    ) -> Call[TurnResult]:
+        """Settle events, write memory and publish in one transaction.
+
+        Args:
+            settlements: The acks, releases and rejects.
+            memory: The memory writes.
+            publish: The messages to publish.
+            projects: The projects of the settled events, to request a token with their scopes.
+            idempotency_key: A repeat with the same key returns the first response.
+
+        Raises:
+            TurnConflict: The server rejected a part, and applied nothing.
+
+        """
+        body = _group_by_operation(settlements)
+        publish = fill_in_cause(publish, get_handler_context().causation_id)
+        if memory:
+            body["memory"] = [write.as_json() for write in memory]
+        if publish:
+            body["publish"] = [publication.as_json() for publication in publish]
+        request = Request(
+            method="POST",
+            path=self._path("inbox/turn"),
+            body=body,
+            headers={"idempotency-key": idempotency_key or generate_key()},
+            scope=get_turn_scope(memory, publish, projects),
+            probe=self._probe_request(),
+        )
+
+        def in_project(project: str) -> Call[TurnResult]:
+            return self.turn(
+                settlements,
+                memory=memory,
+                publish=fill_in_project(publish, project),
+                projects=projects,
+                idempotency_key=idempotency_key,
+            )
+
+        parse = build_parser(TurnResult, replayed=is_replayed)
+        return Call(request, parse, in_project=in_project if lacks_project(publish) else None)
+
+    def _probe_request(self) -> Request:
+        """Return an empty settlement. Unlike a renewal, it cannot change the length of a lease."""
+        return build_post(self._path("inbox/settle"))
+
+    def _lease_request(
+        self, event_id: str, generation: int, action: Ack | Release | Reject | Renew
+    ) -> Request:
+        path = self._path(
+            f"inbox/{quote_segment(event_id, 'event_id')}/{_OPERATIONS[type(action)]}"
+        )
+        probe = self._probe_request() if isinstance(action, Ack) else None
+        return Request(
+            method="POST", path=path, body=_encode_action(generation, action), probe=probe
+        )
+
+
+def _encode_action(generation: int, action: Ack | Release | Reject | Renew) -> dict[str, Any]:
+    match action:
+        case Ack():
+            fields = build_body(result=to_json_value(action.result, "result"))
+        case Release():
+            fields = build_body(delay_seconds=action.delay_seconds)
+            if error := action.error:
+                outcome = str(error.outcome)
+                fields["error"] = {"code": error.code, "message": error.message, "outcome": outcome}
+        case Reject():
+            fields = build_body(reason=action.reason)
+        case Renew():
+            fields = build_body(lease_seconds=action.lease_seconds, progress=action.progress)
+    return {"claim_generation": generation, **fields}
+
+
+def _group_by_operation(settlements: Sequence[Settlement]) -> dict[str, Any]:
+    groups: dict[str, Any] = {}
+    for item in settlements:
+        fields = {"event_id": item.event_id, **_encode_action(item.claim_generation, item.action)}
+        groups.setdefault(_OPERATIONS[type(item.action)], []).append(fields)
+    return groups
+
+
+def _parse_settled(response: Response) -> tuple[SettleResult, ...]:
+    body = parse_json_body(response)
+    return decode_results(body.get("results") if isinstance(body, dict) else None)
+
+
+def decode_results(items: object) -> tuple[SettleResult, ...]:
+    """Decode the `results` of a batch of settlements, with each problem as an exception."""
+    if not isinstance(items, list):
+        raise UnexpectedResponse("The response has no 'results' list.")
+    results = []
+    for item in items:
+        result = decode(SettleResult, item)
+        if isinstance(problem := item.get("problem"), dict):
+            error = build_api_error(problem, status=int(problem.get("status") or 409))
+            result = replace(result, status=None, error=error)
+        results.append(result)
+    return tuple(results)
+
+
+def _recover_if_stale(reason: str, result: T) -> Callable[[ApiError], T | None]:
+    # Only the lease holder can end a lease for this reason, so the earlier attempt succeeded.
+    return lambda error: (
+        result if isinstance(error, StaleClaim) and error.reason == reason else None
+    )
+
+
+def _get_sent_at(response: Response) -> float:
+    return response.sent_at
