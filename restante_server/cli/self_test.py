@@ -31,7 +31,7 @@ from restante.operations.self_test import (
 from restante.storage.diagnostics import Finding, Severity
 from restante.storage.failures import Refusal, classify
 from restante.storage.transaction import Database
-from restante_server.app_root import import_app
+from restante_server.app_loader import import_app
 from restante_server.cli.proxy_check import NETWORK_ERRORS, send_request
 from restante_server.config import Settings
 

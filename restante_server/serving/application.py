@@ -36,7 +36,7 @@ os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(folder))
 # Import the application once, so that all workers share its modules. Each worker creates its own
 # objects after the fork.
 from restante_server import metrics
-from restante_server.app_root import import_app
+from restante_server.app_loader import import_app
 from restante_server.extensions import AppState
 from restante_server.fairness.lanes import LaneKind
 from restante_server.fairness.semaphore import ANONYMOUS

@@ -49,7 +49,7 @@ CHECK_PAGES = """
 import sys
 from pathlib import Path
 import restante, restante_agent
-from restante_server.app_root import import_app
+from restante_server.app_loader import import_app
 app = import_app()
 for module in (app, restante, restante_agent):
     assert Path(sys.prefix) in Path(module.__file__).parents, module.__file__
