@@ -27,7 +27,7 @@ from bench.scenarios.console_data import (
 from blueprints.api.auth import get_access
 from restante.permissions.roles import Role
 from restante.stats.samples import latest_samples
-from restante_server.jobs.stats import SamplerJob
+from restante_server.jobs.runtime import make_maintenance_jobs
 from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.resources import seed_resources
@@ -93,7 +93,8 @@ class Console:
         )
         self.ids["question_id"] = seed_questions(self.world, self._operators[0])
         del self.ids[DRAFT_VARIABLE]
-        self._sampler = SamplerJob(self.world.state.database)
+        jobs = make_maintenance_jobs(self.world.state.database)
+        self._sampler = next(job for job in jobs if job.name == "sampler")
         self._next_sample_at = self._next_sign_in_at = 0.0
         self.refresh()
 

@@ -119,7 +119,7 @@ class Relay:
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        self._database = database
+        self.database = database
         self._egress = egress
         self._secrets = secrets
         self._keys = keys
@@ -212,14 +212,14 @@ class Relay:
     def _challenge(self, tenant_id: bytes, callback_id: bytes) -> bool:
         """Challenge one callback, and return whether a challenge was sent."""
         try:
-            challenge = self._database.run(
+            challenge = self.database.run(
                 lambda s: restart_challenge(s, tenant_id, callback_id, self._secrets, agent_id=None)
             )
         except (RateLimited, NotFound, CallbackConflict):
             return False  # The challenge is due again in 15 minutes.
         result = self._challenger.post(challenge)
         with suppress(NotFound, CallbackConflict):
-            self._database.run(
+            self.database.run(
                 lambda s: record_challenge(s, tenant_id, challenge, result, audit=SERVER)
             )
         return True
@@ -267,7 +267,7 @@ class Relay:
 
     def _run(self, work: Callable[[Session], T]) -> T:
         with self._transaction_slots:
-            return self._database.run(work)
+            return self.database.run(work)
 
 
 def _take_due_challenges(session: Session, limit: int) -> list[tuple[bytes, bytes]]:

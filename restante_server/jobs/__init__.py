@@ -1,5 +1,5 @@
 """Background jobs.
 
-Start with `runtime.py`, which says which jobs run in which process. `base.py` has the loop, and
-`schedule.py` has the simple jobs and their intervals.
+Start with `runtime.py`, which lists the jobs of each process with their intervals. `base.py` has the
+loop, and `passes.py` has the work of the simple jobs.
 """

@@ -1,4 +1,4 @@
-"""The base class of background jobs, and a group that starts and stops several of them.
+"""The loop of a background job, and a group that starts and stops several of them.
 
 Jobs only schedule work. The rules are in the `restante` package, and any number of copies of a job
 can run at the same time.
@@ -7,16 +7,19 @@ can run at the same time.
 from __future__ import annotations
 
 import logging
+import math
 import random
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import Column
 from sqlalchemy.exc import SQLAlchemyError
 
 from restante.errors import DatabaseRewound, RestanteError
+from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.workers")
 
@@ -26,43 +29,66 @@ TRANSIENT_ERRORS = (RestanteError, SQLAlchemyError, OSError)
 """Errors caused by an unavailable or busy database. Any other error is a bug."""
 
 
-class BackgroundJob:
-    """A loop in its own thread that calls `run_once`, which subclasses implement.
+JobResult = Mapping[str, int]
+Pace = Callable[[float, float], float]
+"""Takes the duration of a pass and the usual pause, and returns the pause to make, all in seconds."""
+
+
+@dataclass(eq=False)
+class Job:
+    """A loop in its own thread that calls `run` on every pass.
+
+    As with `threading.Thread`, a subclass can override `run_once` instead of passing a function.
 
     Attributes:
+        database: The database that the job works on.
         name: The job's name in logs and in the output of `restante maintain`.
         pause_seconds: The interval between passes, with 20% jitter. It doubles after each failed
             pass, up to five seconds.
+        run: Takes the job and does one pass. See `run_once`.
+        on_stop: Takes the job and cleans up after the loop has ended.
         due_columns: Indexed timestamp columns, if the job has work only when a time in one of them
-            has passed. `DueWorkJob` then polls for it.
-        passes: The number of successful passes. Tests wait on it.
+            has passed. `DueWorkPoller` then polls for it.
+        pace: Adjusts the pause after a pass.
+        cursors: The ids after which the next pass continues, by a key that `run` chooses.
         failures: The number of consecutive failed passes.
-        on_pass: A callback for tests, which receives the result of each successful pass.
     """
 
-    name = "service"
-    pause_seconds = 1.0
+    database: Database
+    name: str
+    pause_seconds: float
+    run: Callable[[Job], JobResult] | None = None
+    on_stop: Callable[[Job], None] | None = None
     due_columns: Sequence[Column[Any]] = ()
+    pace: Pace | None = None
 
-    def __init__(self) -> None:
+    def __post_init__(self) -> None:
+        self.cursors: dict[bytes, bytes] = {}
+        self.failures = 0
         self._stopping = threading.Event()
         self._woken: threading.Event | None = None
         self._thread: threading.Thread | None = None
-        self.passes = 0
-        self.failures = 0
-        self.on_pass: Callable[[Mapping[str, int]], None] | None = None
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the job has been asked to stop."""
+        return self._stopping.is_set()
 
     @property
     def is_looping(self) -> bool:
         """Whether the job runs in its own thread, so that a pass may leave work for the next one."""
         return self._thread is not None
 
-    def run_once(self) -> Mapping[str, int]:
+    def run_once(self) -> JobResult:
         """Do a bounded amount of work and return counts. `"more": 1` skips the next pause."""
-        raise NotImplementedError
+        if self.run is None:
+            raise NotImplementedError
+        return self.run(self)
 
     def finish(self) -> None:
         """Clean up after the loop has ended."""
+        if self.on_stop is not None:
+            self.on_stop(self)
 
     def start(self) -> None:
         """Start the loop in a new thread."""
@@ -101,25 +127,14 @@ class BackgroundJob:
             except DatabaseRewound:  # It has been logged once.
                 pause = self.pause_seconds
                 continue
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 - Even a bug must not end the loop.
                 self.failures += 1
                 max_pause = max(self.pause_seconds, MAX_BACKOFF_SECONDS)
                 pause = min(self.pause_seconds * 2 ** min(self.failures, 10), max_pause)
-                log.warning(
-                    "A background job failed and will be retried.",
-                    extra={
-                        "verb": "service_failed",
-                        "name_": self.name,
-                        "error": type(error).__name__,
-                        "times": self.failures,
-                    },
-                    exc_info=not isinstance(error, TRANSIENT_ERRORS),
-                )
+                message = "A background job failed and will be retried."
+                log_failure(message, "service_failed", error, name_=self.name, times=self.failures)
                 continue
             self.failures = 0
-            self.passes += 1
-            if self.on_pass is not None:
-                self.on_pass(result)
             elapsed = time.monotonic() - started_at
             pause = 0.0 if result.get("more") else self.next_pause(elapsed)
 
@@ -128,18 +143,33 @@ class BackgroundJob:
         if not self._stopping.wait(pause_seconds) and pause_seconds and self._woken is not None:
             self._woken.wait()
             self._woken.clear()
-        return not self._stopping.is_set()
+        return not self.is_stopping
 
     def next_pause(self, took_seconds: float) -> float:
         """Return the seconds to wait after a pass that took `took_seconds`."""
         pause = max(self.pause_seconds - took_seconds, self.pause_seconds / 5)
-        return pause * random.uniform(0.8, 1.2)  # noqa: S311 - jitter
+        pause *= random.uniform(0.8, 1.2)  # noqa: S311 - jitter
+        return pause if self.pace is None else self.pace(took_seconds, pause)
+
+
+def pace_by_duration(factor: float, max_seconds: float = math.inf) -> Pace:
+    """Return a pace that extends a pause to `factor` times the pass's duration, up to a maximum."""
+    return lambda took_seconds, usual: max(usual, min(factor * took_seconds, max_seconds))
+
+
+def log_failure(message: str, verb: str, error: Exception, **fields: object) -> None:
+    """Log a warning with the type of the error, and with its traceback if it is a bug."""
+    log.warning(
+        message,
+        extra={"verb": verb, **fields, "error": type(error).__name__},
+        exc_info=None if isinstance(error, TRANSIENT_ERRORS) else error,
+    )
 
 
 class JobGroup:
     """A group of background jobs that start and stop together."""
 
-    def __init__(self, jobs: Sequence[BackgroundJob]) -> None:
+    def __init__(self, jobs: Sequence[Job]) -> None:
         self.jobs = tuple(jobs)
 
     def start(self) -> None:
@@ -154,6 +184,6 @@ class JobGroup:
         for job in reversed(self.jobs):
             job.stop()
 
-    def run_once(self) -> dict[str, Mapping[str, int]]:
+    def run_once(self) -> dict[str, JobResult]:
         """Run one pass of each job in order, and return the results by job name."""
         return {job.name: job.run_once() for job in self.jobs}

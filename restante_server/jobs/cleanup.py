@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from datetime import timedelta
 from functools import partial
 
@@ -58,10 +57,9 @@ from restante.storage.tables.webhooks import (
     callback_response,
     callback_secret,
 )
-from restante.storage.transaction import Database
 from restante.storage.types import TABLE_PREFIX
 from restante.webhooks.registration import prune_callbacks
-from restante_server.jobs.base import BackgroundJob
+from restante_server.jobs.base import Job, JobResult
 
 EXPIRY_COLUMNS = (
     (idempotency_key.c.expires_at, timedelta(0)),
@@ -120,44 +118,34 @@ _DUE = DueQuery(
 )
 
 
-class CleanupJob(BackgroundJob):
-    """A job that deletes one bounded batch from each table per pass."""
-
-    name = "pruner"
-    pause_seconds = 10.0
-
-    def __init__(self, database: Database) -> None:
-        super().__init__()
-        self._database = database
-        self._notification_pruner = NotificationPruner()
-
-    def run_once(self) -> Mapping[str, int]:
-        retention = timedelta(seconds=self._database.context.limits.retention_seconds)
-        ages = self._database.run(_DUE.run)
-        deleted: dict[str, int] = {}
-        for column, kept in (*EXPIRY_COLUMNS, *((c, retention) for c in EVENT_RETENTION_COLUMNS)):
-            name = column.table.name.removeprefix(TABLE_PREFIX)
-            deleted.setdefault(name, 0)
-            if column in ages and ages[column] >= kept:
-                deleted[name] += self._database.run(partial(prune, column=column, max_age=kept))
-        deleted["supersede_key"] = self._database.run(partial(supersede.prune, limit=BATCH_SIZE))
-        deleted["read_mark"] = self._database.run(prune_marks)
-        deleted["refresh_family"] = self._database.run(prune_families)
-        assignments = deleted["assignment"] = self._database.run(prune_assignments)
-        tasks = deleted["a2a_task"] = self._database.run(a2a_retention.prune_tasks)
-        for column, prune_rows in _WITH_DEPENDENT_ROWS.items():
-            is_due = column in ages and ages[column] >= retention
-            name = column.table.name.removeprefix(TABLE_PREFIX)
-            deleted[name] = self._database.run(prune_rows) if is_due else 0
-        has_old_jobs = ages.get(triage_job.c.finished_at, timedelta(0)) >= remaining.JOB_RETENTION
-        deleted["triage_job"] = self._database.run(remaining.prune_jobs) if has_old_jobs else 0
-        deleted["notification"] = self._database.run(self._notification_pruner.run)
-        deleted["self_test"] = self._database.run(prune_self_tests)
-        deleted["node"] = self._database.run(prune_nodes)
-        deleted["more"] = int(
-            max(deleted.values()) >= BATCH_SIZE
-            or assignments >= PRUNE_BATCH_SIZE
-            or deleted["triage_job"] >= remaining.PRUNE_BATCH_SIZE
-            or tasks >= a2a_retention.BATCH_SIZE
-        )
-        return deleted
+def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResult:
+    """Delete one bounded batch from each table."""
+    retention = timedelta(seconds=job.database.context.limits.retention_seconds)
+    ages = job.database.run(_DUE.run)
+    deleted: dict[str, int] = {}
+    for column, kept in (*EXPIRY_COLUMNS, *((c, retention) for c in EVENT_RETENTION_COLUMNS)):
+        name = column.table.name.removeprefix(TABLE_PREFIX)
+        deleted.setdefault(name, 0)
+        if column in ages and ages[column] >= kept:
+            deleted[name] += job.database.run(partial(prune, column=column, max_age=kept))
+    deleted["supersede_key"] = job.database.run(partial(supersede.prune, limit=BATCH_SIZE))
+    deleted["read_mark"] = job.database.run(prune_marks)
+    deleted["refresh_family"] = job.database.run(prune_families)
+    assignments = deleted["assignment"] = job.database.run(prune_assignments)
+    tasks = deleted["a2a_task"] = job.database.run(a2a_retention.prune_tasks)
+    for column, prune_rows in _WITH_DEPENDENT_ROWS.items():
+        is_due = column in ages and ages[column] >= retention
+        name = column.table.name.removeprefix(TABLE_PREFIX)
+        deleted[name] = job.database.run(prune_rows) if is_due else 0
+    has_old_jobs = ages.get(triage_job.c.finished_at, timedelta(0)) >= remaining.JOB_RETENTION
+    deleted["triage_job"] = job.database.run(remaining.prune_jobs) if has_old_jobs else 0
+    deleted["notification"] = job.database.run(notifications.run)
+    deleted["self_test"] = job.database.run(prune_self_tests)
+    deleted["node"] = job.database.run(prune_nodes)
+    deleted["more"] = int(
+        max(deleted.values()) >= BATCH_SIZE
+        or assignments >= PRUNE_BATCH_SIZE
+        or deleted["triage_job"] >= remaining.PRUNE_BATCH_SIZE
+        or tasks >= a2a_retention.BATCH_SIZE
+    )
+    return deleted

@@ -2,34 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from restante.storage.due import DueQuery
-from restante.storage.transaction import Database
-from restante_server.jobs.base import BackgroundJob
+from restante_server.jobs.base import Job, JobResult
 
 
-class DueWorkJob(BackgroundJob):
-    """A job that wakes other jobs when a time in one of their `due_columns` has passed.
+class DueWorkPoller:
+    """A poller that wakes jobs when a time in one of their `due_columns` has passed.
 
     It takes charge of those of `jobs` that have such columns. They then run only when it wakes them.
     """
 
-    name = "due_work"
-    pause_seconds = 0.5
-
-    def __init__(self, database: Database, jobs: Sequence[BackgroundJob]) -> None:
-        super().__init__()
-        self._database = database
+    def __init__(self, jobs: Sequence[Job]) -> None:
         self._jobs = [job for job in jobs if job.due_columns]
         self._query = DueQuery(column for job in self._jobs for column in job.due_columns)
         for job in self._jobs:
             job.run_only_when_woken()
 
-    def run_once(self) -> Mapping[str, int]:
+    def run(self, poller: Job) -> JobResult:
+        """Wake the jobs that have due work, with one query for all of them."""
         woken = self._jobs  # If the query fails, each job looks for its own work.
         try:
-            due = self._database.run(self._query.run)
+            due = poller.database.run(self._query.run)
             woken = [job for job in self._jobs if not due.keys().isdisjoint(job.due_columns)]
         finally:
             for job in woken:

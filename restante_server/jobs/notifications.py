@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from restante.notifications.hub import Deduplicator, Hub
 from restante.notifications.notify import Notification
 from restante.notifications.tailer import MAX_ROWS, Tailer
 from restante.storage.transaction import Database, Session
-from restante_server.jobs.base import BackgroundJob
+from restante_server.jobs.base import Job, JobResult
 from restante_server.run_dir import HostLock
 
 FAST_POLL_SECONDS = 0.025
@@ -38,15 +38,12 @@ class HostPolling:
     forward: Callable[[Sequence[Notification]], None]
 
 
-class NotificationPollJob(BackgroundJob):
+class NotificationPollJob(Job):
     """A job that delivers stored notifications which this process has not received directly.
 
     Without `host`, it polls once in every pass. SQLite needs that, because a transaction holds its
     only write lock.
     """
-
-    name = "tailing"
-    pause_seconds = 0.25
 
     def __init__(
         self,
@@ -58,8 +55,7 @@ class NotificationPollJob(BackgroundJob):
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        super().__init__()
-        self._database = database
+        super().__init__(database, "tailing", 0.25)
         self._hub = hub
         self._deduplicator = deduplicator
         self._host = host
@@ -69,22 +65,22 @@ class NotificationPollJob(BackgroundJob):
         self._is_fast = False
         self._fast_until = self._slow_poll_at = float("-inf")
 
-    def run_once(self) -> Mapping[str, int]:
+    def run_once(self) -> JobResult:
         if self._host is None:
-            return self._database.run(self._poll_once)
+            return self.database.run(self._poll_once)
         now = self._clock()
         if not self._hub.is_empty:
             self._fast_until = now + LINGER_SECONDS
         if now < self._fast_until and self._host.lock.try_acquire():
             try:
-                return self._database.run(self._poll_fast)
+                return self.database.run(self._poll_fast)
             except Exception:
                 self._stop_fast_polling()  # Another process may still reach the database.
                 raise
         self._stop_fast_polling()
         if now < self._slow_poll_at:
             return {}
-        result = self._database.run(self._poll_once)
+        result = self.database.run(self._poll_once)
         if not result["more"]:
             self._slow_poll_at = now + SLOW_POLL_SECONDS
         return result
@@ -97,13 +93,13 @@ class NotificationPollJob(BackgroundJob):
         if self._host is not None:
             self._host.lock.unlock()
 
-    def _poll_fast(self, session: Session) -> Mapping[str, int]:
+    def _poll_fast(self, session: Session) -> JobResult:
         totals: Counter[str] = Counter()
         for _ in range(FAST_POLLS_PER_PASS):
             result = self._poll_once(session, forward=True)
             totals["read"] += result["read"]
             totals["notified"] += result["notified"]
-            if self._stopping.is_set():
+            if self.is_stopping:
                 break
             if result["more"]:
                 continue
@@ -115,7 +111,7 @@ class NotificationPollJob(BackgroundJob):
             self._sleep(FAST_POLL_SECONDS)
         return {**totals, "more": 1}
 
-    def _poll_once(self, session: Session, *, forward: bool = False) -> Mapping[str, int]:
+    def _poll_once(self, session: Session, *, forward: bool = False) -> JobResult:
         rows = self._tailer.read(session)
         if self._tailer.skipped:
             self._tailer.skipped = False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 from sqlalchemy.exc import SQLAlchemyError
@@ -21,8 +21,7 @@ from restante.inbox.retention import (
     list_used_inboxes,
     prune_scheduled,
 )
-from restante.storage.transaction import Database
-from restante_server.jobs.base import BackgroundJob, log
+from restante_server.jobs.base import Job, JobResult, log_failure
 
 INBOXES_PER_PASS = 50
 """The number of inboxes that one pass examines."""
@@ -31,104 +30,91 @@ MAX_BATCHES_PER_INBOX = 20
 MAX_PRUNED_PER_PASS = MAX_BATCHES_PER_INBOX * BATCH_SIZE
 
 
-class RetentionJob(BackgroundJob):
-    """A job that cycles through all inboxes and applies retention.
+def apply_retention(job: Job) -> JobResult:
+    """Apply retention to the next inboxes, in a cycle through all of them.
 
     An inbox's oldest valid cursor is committed before the events below it are removed, so a reader
     gets an error instead of silently missing events.
     """
+    after = job.cursors.get(b"", b"")
+    recipients = job.database.run(partial(list_used_inboxes, after=after, limit=INBOXES_PER_PASS))
+    archived = failed = 0
+    # Archiving takes two transactions per inbox, so skip inboxes with nothing to archive.
+    due = job.database.run(lambda session: inboxes_due_for_retention(session, recipients))
+    for recipient_id in due:
+        try:
+            archived += _archive_inbox(job, recipient_id)
+        except (RestanteError, SQLAlchemyError) as error:
+            failed += 1
+            _log_failure(recipient_id, error)
+    pruned = _prune_archive(job, recipients)
+    pruned_keys = _prune_keys(job, recipients)
+    is_last_page = len(recipients) < INBOXES_PER_PASS
+    job.cursors[b""] = b"" if is_last_page else recipients[-1]
+    scheduled = job.database.run(prune_scheduled) if is_last_page else 0
+    deleted_tombstones = _delete_tombstones(job) if is_last_page else 0
+    return {
+        "inboxes": len(recipients),
+        "archived": archived,
+        "pruned": pruned,
+        "ordering_keys": pruned_keys,
+        "scheduled": scheduled,
+        "tombstones": deleted_tombstones,
+        "failed": failed,
+        "more": int(not is_last_page or max(pruned, pruned_keys) >= MAX_PRUNED_PER_PASS),
+    }
 
-    name = "retention"
-    pause_seconds = 5.0
 
-    def __init__(self, database: Database) -> None:
-        super().__init__()
-        self._database = database
-        self._after = b""
+def _prune_archive(job: Job, recipients: Sequence[bytes]) -> int:
+    total = 0
+    while recipients and total < MAX_PRUNED_PER_PASS:
+        deleted = job.database.run(partial(prune_archive, recipient_ids=recipients))
+        total += deleted
+        if deleted < BATCH_SIZE:
+            break
+    return total
 
-    def run_once(self) -> Mapping[str, int]:
-        recipients = self._database.run(
-            lambda session: list_used_inboxes(session, after=self._after, limit=INBOXES_PER_PASS)
-        )
-        archived = failed = 0
-        # Archiving takes two transactions per inbox, so skip inboxes with nothing to archive.
-        due = self._database.run(lambda session: inboxes_due_for_retention(session, recipients))
-        for recipient_id in due:
+
+def _prune_keys(job: Job, recipients: Sequence[bytes]) -> int:
+    total = 0
+    for _ in range(MAX_BATCHES_PER_INBOX if recipients else 0):
+        found = job.database.run(partial(find_idle_keys, recipient_ids=recipients))
+        for recipient_id, key_ids in found.items():
             try:
-                archived += self._archive_inbox(recipient_id)
+                total += job.database.run(
+                    partial(prune_keys, recipient_id=recipient_id, key_ids=key_ids)
+                )
             except (RestanteError, SQLAlchemyError) as error:
-                failed += 1
                 _log_failure(recipient_id, error)
-        pruned = self._prune_archive(recipients)
-        pruned_keys = self._prune_keys(recipients)
-        is_last_page = len(recipients) < INBOXES_PER_PASS
-        self._after = b"" if is_last_page else recipients[-1]
-        scheduled = self._database.run(prune_scheduled) if is_last_page else 0
-        deleted_tombstones = self._delete_tombstones() if is_last_page else 0
-        return {
-            "inboxes": len(recipients),
-            "archived": archived,
-            "pruned": pruned,
-            "ordering_keys": pruned_keys,
-            "scheduled": scheduled,
-            "tombstones": deleted_tombstones,
-            "failed": failed,
-            "more": int(not is_last_page or max(pruned, pruned_keys) >= MAX_PRUNED_PER_PASS),
-        }
+                return total
+        if sum(map(len, found.values())) < BATCH_SIZE:
+            break
+    return total
 
-    def _prune_archive(self, recipients: Sequence[bytes]) -> int:
-        total = 0
-        while recipients and total < MAX_PRUNED_PER_PASS:
-            deleted = self._database.run(partial(prune_archive, recipient_ids=recipients))
-            total += deleted
-            if deleted < BATCH_SIZE:
-                break
-        return total
 
-    def _prune_keys(self, recipients: Sequence[bytes]) -> int:
-        total = 0
-        for _ in range(MAX_BATCHES_PER_INBOX if recipients else 0):
-            found = self._database.run(partial(find_idle_keys, recipient_ids=recipients))
-            for recipient_id, key_ids in found.items():
-                try:
-                    total += self._database.run(
-                        partial(prune_keys, recipient_id=recipient_id, key_ids=key_ids)
-                    )
-                except (RestanteError, SQLAlchemyError) as error:
-                    _log_failure(recipient_id, error)
-                    return total
-            if sum(map(len, found.values())) < BATCH_SIZE:
-                break
-        return total
+def _delete_tombstones(job: Job) -> int:
+    """Delete the old tombstones of some agents, after committing their oldest valid cursor."""
+    agents = job.database.run(lambda s: agents_with_old_tombstones(s, limit=INBOXES_PER_PASS))
+    deleted_tombstones = 0
+    for agent_id in agents:
+        job.database.run(partial(advance_oldest_revision, agent_id=agent_id))
+        deleted_tombstones += job.database.run(partial(delete_tombstones, agent_id=agent_id))
+    return deleted_tombstones
 
-    def _delete_tombstones(self) -> int:
-        """Delete the old tombstones of some agents, after committing their oldest valid cursor."""
-        agents = self._database.run(lambda s: agents_with_old_tombstones(s, limit=INBOXES_PER_PASS))
-        deleted_tombstones = 0
-        for agent_id in agents:
-            self._database.run(partial(advance_oldest_revision, agent_id=agent_id))
-            deleted_tombstones += self._database.run(partial(delete_tombstones, agent_id=agent_id))
-        return deleted_tombstones
 
-    def _archive_inbox(self, recipient_id: bytes) -> int:
-        archived = 0
-        for _ in range(MAX_BATCHES_PER_INBOX):
-            oldest_cursor = self._database.run(
-                lambda session: advance_oldest_cursor(session, recipient_id)
-            )
-            moved = self._database.run(lambda session: archive(session, recipient_id))
-            archived += moved
-            if oldest_cursor is None and not moved:
-                break
-        return archived
+def _archive_inbox(job: Job, recipient_id: bytes) -> int:
+    archived = 0
+    for _ in range(MAX_BATCHES_PER_INBOX):
+        oldest_cursor = job.database.run(
+            lambda session: advance_oldest_cursor(session, recipient_id)
+        )
+        moved = job.database.run(lambda session: archive(session, recipient_id))
+        archived += moved
+        if oldest_cursor is None and not moved:
+            break
+    return archived
 
 
 def _log_failure(recipient_id: bytes, error: Exception) -> None:
-    log.warning(
-        "Could not apply retention to an inbox.",
-        extra={
-            "verb": "retention_failed",
-            "recipient": recipient_id.hex(),
-            "error": type(error).__name__,
-        },
-    )
+    message = "Could not apply retention to an inbox."
+    log_failure(message, "retention_failed", error, recipient=recipient_id.hex())

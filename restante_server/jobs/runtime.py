@@ -4,60 +4,57 @@
 timers, apply retention, deliver webhooks and sample metrics, even for inboxes that get no requests.
 Any number of copies can run. One web process per host runs them for as long as it lives, and
 `restante maintain` always runs them.
+
+To add a job, write a function that takes a `Job` and returns counts. List it in
+`make_maintenance_jobs` to run it once per host, or in `make_process_jobs` to run it in every web
+process. A pass does a bounded amount of work, and returns `"more": 1` to run again without a pause. A
+job with `due_columns` runs only when a time in one of them has passed, so it costs nothing while idle.
 """
 
 from __future__ import annotations
 
-import logging
 import os
 import signal
 import threading
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from types import FrameType
 
+from restante.inbox.timers import TIMER_COLUMNS
 from restante.instrumentation import combine_listeners
 from restante.notifications.hub import Deduplicator
 from restante.notifications.notify import Notification
 from restante.notifications.peers import LocalPeers
+from restante.notifications.tailer import NotificationPruner
+from restante.quotas.volume import MEASURE_SECONDS
 from restante.stats.counters import CounterBuffer
+from restante.stats.samples import SLOT_SECONDS
+from restante.stats.usage import UsageMeter
 from restante.storage.engine import make_engine
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
+from restante.storage.tables.accounts import principal
+from restante.storage.tables.coordination import assignment
+from restante.storage.tables.quarantine import triage_job
+from restante.storage.tables.schedules import schedule
 from restante.storage.transaction import Database
 from restante.webhooks.relay import Relay
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
 from restante_server.extensions import AppState, make_egress
-from restante_server.jobs.base import BackgroundJob, JobGroup
-from restante_server.jobs.cleanup import CleanupJob
-from restante_server.jobs.due_work import DueWorkJob
+from restante_server.jobs import passes, stats
+from restante_server.jobs.base import Job, JobGroup, JobResult, log
+from restante_server.jobs.cleanup import delete_expired_rows
+from restante_server.jobs.due_work import DueWorkPoller
 from restante_server.jobs.notifications import HostPolling, NotificationPollJob
-from restante_server.jobs.occurrences import OccurrenceJob
-from restante_server.jobs.retention import RetentionJob
-from restante_server.jobs.rewind import detect_rewinds
-from restante_server.jobs.schedule import (
-    ASSIGNMENTS_JOB,
-    AUDIT_JOB,
-    CHECKPOINT_JOB,
-    ESCALATIONS_JOB,
-    KEY_ROTATION_JOB,
-    PRESENCE_JOB,
-    READ_MARKS_JOB,
-    REFUSALS_JOB,
-    SWEEPER_JOB,
-    THROTTLES_JOB,
-    TIMERS_JOB,
-    TRIAGE_JOB,
-)
-from restante_server.jobs.search_index import SearchIndexJob
-from restante_server.jobs.stats import HistoryJob, MetricsJob, SamplerJob
+from restante_server.jobs.occurrences import publish_due_occurrences
+from restante_server.jobs.retention import apply_retention
+from restante_server.jobs.search_index import INDEX_SECONDS, SearchIndexer
 from restante_server.jobs.streams import (
     AgentHeartbeatJob,
     ConsoleFeedJob,
     ConsoleHeartbeatJob,
     StreamRegistryJob,
 )
-from restante_server.jobs.usage import UsageJob
 from restante_server.jobs.webhooks import WebhookJob, make_relay
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
@@ -67,30 +64,81 @@ LOCK_FILE = "maintenance.lock"
 LOADS_FILE = "tenant-loads"
 POLLING_LOCK_FILE = "polling.lock"
 LOCK_RETRY_SECONDS = 1.0
-log = logging.getLogger("restante.workers")
-
 READ_TIMEOUT_SECONDS = 10
 
 
-def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> list[BackgroundJob]:
+def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> list[Job]:
     """Create the maintenance jobs. Webhook delivery is included only if `relay` is given."""
-    jobs: list[BackgroundJob] = [
-        TIMERS_JOB.bind(database),
-        RetentionJob(database),
-        CleanupJob(database),
-        SamplerJob(database),
-        UsageJob(database),
-        KEY_ROTATION_JOB.bind(database),
-        TRIAGE_JOB.bind(database),
-        ASSIGNMENTS_JOB.bind(database),
-        OccurrenceJob(database),
-        THROTTLES_JOB.bind(database),
-        ESCALATIONS_JOB.bind(database),
-        SearchIndexJob(database),
+    job, indexer = partial(Job, database), SearchIndexer()
+    measure_usage = partial(stats.measure_usage, meter=UsageMeter(database))
+    jobs = [
+        job("timers", 1.0, passes.run_inbox_timers, due_columns=TIMER_COLUMNS),
+        job("retention", 5.0, apply_retention),
+        job("pruner", 10.0, partial(delete_expired_rows, notifications=NotificationPruner())),
+        job("sampler", SLOT_SECONDS / 3, stats.write_sample, pace=stats.SAMPLER_PACE),
+        job("quota_usage", MEASURE_SECONDS, measure_usage, pace=stats.USAGE_PACE),
+        job("key_rotation", 60.0, passes.rotate_server_keys),
+        job("triage", 0.5, passes.advance_triage_job, due_columns=[triage_job.c.due_at]),
+        job("assignments", 1.0, passes.reroute_assignments, due_columns=[assignment.c.due_at]),
+        job("schedules", 0.5, publish_due_occurrences, due_columns=[schedule.c.due_at]),
+        job("throttles", 1.0, passes.end_throttles, due_columns=[principal.c.claim_hour_ends_at]),
+        job("escalations", 5.0, passes.escalate_unread_events),
+        job("search_index", INDEX_SECONDS, indexer.run, pace=indexer.pace),
     ]
     if relay is not None:
         jobs.append(WebhookJob(relay))
-    return [*jobs, DueWorkJob(database, jobs)]
+    return [*jobs, job("due_work", 0.5, DueWorkPoller(jobs).run)]
+
+
+def make_process_jobs(database: Database, state: AppState) -> list[Job]:
+    """Create the jobs that every web process runs on its own buffers and counters."""
+    job = partial(Job, database)
+    databases = [state.database, database]
+    updater = stats.MetricsUpdater(state.metrics, databases, state.streams, state.tenant_limiter)
+    return [
+        job("sweeper", 0.5, partial(passes.sweep_streams, streams=state.streams)),
+        _make_history_job(database, state.counters),
+        job("presence", 1.0, partial(passes.save_presence, presence=state.presence)),
+        job(
+            "read_marks",
+            0.5,
+            partial(passes.save_read_marks, buffer=state.read_marks),
+            on_stop=partial(passes.flush_read_marks, buffer=state.read_marks),
+        ),
+        job(
+            "source_refusals",
+            1.0,
+            partial(passes.save_refusals, refusals=state.source_refusals),
+            on_stop=partial(passes.flush_refusals, refusals=state.source_refusals),
+        ),
+        job(
+            "audit_summaries",
+            5.0,
+            partial(passes.save_audit_summaries, repeats=state.audit_repeats),
+            on_stop=partial(passes.flush_audit_summaries, repeats=state.audit_repeats),
+        ),
+        job("watermark", 60.0, partial(passes.advance_checkpoint, settings=state.settings)),
+        _make_metrics_job(database, updater),
+    ]
+
+
+def _make_history_job(database: Database, counters: CounterBuffer) -> Job:
+    save = partial(stats.save_history, counters=counters)
+    flush = partial(stats.flush_history, counters=counters)
+    return Job(database, "history", SLOT_SECONDS, save, on_stop=flush, pace=stats.HISTORY_PACE)
+
+
+def _make_metrics_job(database: Database, updater: stats.MetricsUpdater) -> Job:
+    return Job(database, "stats", SLOT_SECONDS / stats.PASSES_PER_SAMPLE, updater.run)
+
+
+def _detect_rewinds(detector: RewindDetector, *databases: Database) -> list[Job]:
+    """Make a process's databases check for lost commits. Return the jobs to run on the first."""
+    for database in databases:
+        database.detect_rewinds(detector)
+    check = partial(passes.check_for_rewind, detector=detector)
+    is_sqlite = databases[0].engine.dialect.name == "sqlite"
+    return [] if is_sqlite else [Job(databases[0], "rewind_check", 0.5, check)]
 
 
 class HostMaintenance:
@@ -155,28 +203,13 @@ class Runtime:
             polling = HostPolling(HostLock(folder / POLLING_LOCK_FILE), self.peers.broadcast)
         self.jobs = JobGroup(
             [
-                *detect_rewinds(RewindDetector(mark), self.database, state.database),
+                *_detect_rewinds(RewindDetector(mark), self.database, state.database),
                 StreamRegistryJob(self.database, self.streams),
                 AgentHeartbeatJob(self.database, self.streams, state.presence),
-                SWEEPER_JOB.bind(self.database, self.streams),
                 NotificationPollJob(self.database, self.hub, self.deduplicator, polling),
                 ConsoleHeartbeatJob(self.database, state.console_streams),
                 ConsoleFeedJob(self.database, state.console_changes, state.console_streams),
-                HistoryJob(self.database, state.counters),
-                PRESENCE_JOB.bind(self.database, state.presence),
-                READ_MARKS_JOB.bind(self.database, state.read_marks),
-                REFUSALS_JOB.bind(self.database, state.source_refusals),
-                AUDIT_JOB.bind(self.database, state.audit_repeats),
-                CHECKPOINT_JOB.bind(
-                    self.database, state.settings.instance, state.settings.database_url
-                ),
-                MetricsJob(
-                    self.database,
-                    state.metrics,
-                    [state.database, self.database],
-                    self.streams,
-                    state.tenant_limiter,
-                ),
+                *make_process_jobs(self.database, state),
             ]
         )
         self.maintenance: HostMaintenance | None = None
@@ -212,7 +245,7 @@ class Runtime:
         self.hub.deliver(notifications)
 
 
-def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Mapping[str, int]]:
+def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, JobResult]:
     """Run the maintenance jobs until SIGTERM or SIGINT.
 
     Web processes on this host are notified directly, and others through the notification table.
@@ -237,13 +270,14 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Ma
     )
     tracer_provider = make_tracer_provider(os.environ)
     relay = make_relay(database, settings, make_egress(settings), tracer_provider)
-    jobs = [*make_maintenance_jobs(database, relay), HistoryJob(database, counters)]
-    checks = detect_rewinds(RewindDetector(), database)
+    jobs = [*make_maintenance_jobs(database, relay), _make_history_job(database, counters)]
+    checks = _detect_rewinds(RewindDetector(), database)
     peers.start()
     try:
         if once:
             return JobGroup(jobs).run_once()
-        _run_until_signal(JobGroup([*checks, *jobs, MetricsJob(database, metrics, [database])]))
+        updater = stats.MetricsUpdater(metrics, [database])
+        _run_until_signal(JobGroup([*checks, *jobs, _make_metrics_job(database, updater)]))
         return {}
     finally:
         peers.stop()
@@ -258,12 +292,8 @@ def _ignore_notifications(notifications: list[Notification]) -> None:
 
 def _run_until_signal(jobs: JobGroup) -> None:
     stop = threading.Event()
-
-    def handle_signal(signum: int, frame: FrameType | None) -> None:
-        stop.set()
-
     for signum in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(signum, handle_signal)
+        signal.signal(signum, lambda *_: stop.set())
     jobs.start()
     log.info(
         "Background maintenance started.",

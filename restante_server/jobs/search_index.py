@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Mapping
 from functools import partial
 
 from restante.inbox.search_index import (
@@ -15,8 +14,9 @@ from restante.inbox.search_index import (
     refresh_states,
 )
 from restante.storage.transaction import Database
-from restante_server.jobs.base import BackgroundJob
+from restante_server.jobs.base import Job, JobResult
 
+INDEX_SECONDS = 5.0
 BATCH_SIZE = 500
 MAX_INBOXES = 2_000
 """The number of inboxes that the job lists at once."""
@@ -29,19 +29,14 @@ BUSY_LOAD = 0.15
 """The processor load, measured while the job pauses, from which the process counts as busy."""
 
 
-class SearchIndexJob(BackgroundJob):
-    """A job that works in rounds: it indexes the new events, then checks the open ones.
+class SearchIndexer:
+    """An indexer that works in rounds: it indexes the new events, then checks the open ones.
 
     Searches also read unindexed events, so the job can give way to requests. It pauses after each
     batch, for longer if the process is busy.
     """
 
-    name = "search_index"
-    pause_seconds = 5.0
-
-    def __init__(self, database: Database) -> None:
-        super().__init__()
-        self._database = database
+    def __init__(self) -> None:
         self._queue: deque[UnindexedRange] = deque()
         self._cursor: RefreshCursor | None = None
         self._listed_at = 0.0
@@ -49,25 +44,27 @@ class SearchIndexJob(BackgroundJob):
         self._pause_started: tuple[float, float] | None = None
         self._is_busy = True
 
-    def run_once(self) -> Mapping[str, int]:
+    def run(self, job: Job) -> JobResult:
+        """Process one batch, or a whole round if the job does not loop."""
         self._measure_load()
         counts = {"indexed": 0, "updated": 0}
-        for _ in range(1 if self.is_looping else MAX_BATCHES):
-            self._run_batch(counts)
+        for _ in range(1 if job.is_looping else MAX_BATCHES):
+            self._run_batch(job.database, counts)
             if not self._has_more:
                 break
         return counts
 
-    def next_pause(self, took_seconds: float) -> float:
+    def pace(self, took_seconds: float, usual: float) -> float:
+        """Return the pause that keeps the job within its share of the time."""
         self._pause_started = time.monotonic(), time.process_time()
         # Checking a large backlog never ends, so only indexing may use an idle process.
         share = IDLE_SHARE if self._queue and not self._is_busy else BUSY_SHARE
-        pause = min(took_seconds * (1 / share - 1), 2 * self.pause_seconds)
-        return pause if self._has_more else max(pause, super().next_pause(took_seconds))
+        pause = min(took_seconds * (1 / share - 1), 2 * INDEX_SECONDS)
+        return pause if self._has_more else max(pause, usual)
 
-    def _run_batch(self, counts: dict[str, int]) -> None:
-        run = self._database.run
-        is_overdue = time.monotonic() - self._listed_at > self.pause_seconds
+    def _run_batch(self, database: Database, counts: dict[str, int]) -> None:
+        run = database.run
+        is_overdue = time.monotonic() - self._listed_at > INDEX_SECONDS
         if not self._queue and (self._cursor is None or is_overdue):
             self._queue.extend(run(partial(list_unindexed, limit=MAX_INBOXES)))
             self._listed_at = time.monotonic()

@@ -1,8 +1,8 @@
 """Sample inbox statistics and update the metrics of this process.
 
-`SamplerJob` stores the statistics in the database, so that Prometheus scrapes and console pages do
-not have to count events. `HistoryJob` adds this process's completions and failures to the history.
-`MetricsJob` publishes this process's counters and loads the last sample.
+`write_sample` stores the statistics in the database, so that Prometheus scrapes and console pages do
+not have to count events. `save_history` adds this process's completions and failures to the history.
+`MetricsUpdater` publishes this process's counters and loads the last sample.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from __future__ import annotations
 import heapq
 import time
 from collections import Counter, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
@@ -27,7 +28,6 @@ from restante.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths
 from restante.stats.inbox_history import write_depth_history, write_latest_depths
 from restante.stats.samples import (
     GLOBAL_SCOPE,
-    SLOT_SECONDS,
     Measure,
     SampleValues,
     latest_samples,
@@ -35,75 +35,64 @@ from restante.stats.samples import (
     write_samples,
 )
 from restante.stats.tenant_history import write_tenant_depths
-from restante.stats.usage import QuotaUse, list_measured_usage
+from restante.stats.usage import QuotaUse, UsageMeter, list_measured_usage
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.transaction import Database
 from restante_server import metrics
-from restante_server.jobs.base import TRANSIENT_ERRORS, BackgroundJob
+from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, pace_by_duration
 from restante_server.metrics import Metrics
 
 TOP_INBOXES = 20
 """The number of fullest inboxes that get their own depth metric."""
-MIN_PAUSE_FACTOR = 9
-"""The minimum pause after a pass, as a multiple of the pass's duration."""
-HISTORY_PAUSE_FACTOR = 49
-"""The same for `HistoryJob`. It runs in every web process, so it aims at 2% of the time."""
-MAX_HISTORY_PAUSE_SECONDS = 60.0
+SAMPLER_PACE = pace_by_duration(9)
+"""Limits sampling to a tenth of the time, because a pass over many inboxes can exceed a slot."""
+HISTORY_PACE = pace_by_duration(49, max_seconds=60.0)
+"""Aims at 2% of the time of each web process. Counts keep their minute, so they only show later."""
+USAGE_PACE = pace_by_duration(3)
+"""Limits `measure_usage` to a quarter of the time, however much data there is."""
 COUNTS_PER_BATCH = 200
 RATE_WINDOW_SECONDS = 60.0
 PASSES_PER_SAMPLE = 3
 
 
-class SamplerJob(BackgroundJob):
-    """A job that writes a sample every 15 seconds. The first process to take a time slot writes it."""
+def write_sample(job: Job) -> JobResult:
+    """Write a sample every 15 seconds. The first process to take a time slot writes it."""
+    slot = job.database.run(reserve_slot)
+    if slot is None:
+        return {"samples": 0}
+    inboxes = _load_depths(job)
+    now, oldest_timer = job.database.run(_load_now_and_oldest_timer)
+    record_arrivals(job)
+    written: list[InboxDepth] = []
+    for start in range(0, len(inboxes), INBOXES_PER_BATCH):
+        batch = inboxes[start : start + INBOXES_PER_BATCH]
+        written += job.database.run(partial(_write_batch, at=now, batch=batch))
+    values = _compute_sample(written, now, oldest_timer)
+    job.database.run(lambda session: write_samples(session, slot, values))
+    # Write the tenant totals last, because they mark the slot's inbox depths as complete.
+    tenants = job.database.run(lambda session: write_tenant_depths(session, now, written))
+    return {"samples": len(values), "tenants": tenants}
 
-    name = "sampler"
-    pause_seconds = SLOT_SECONDS / 3
 
-    def __init__(self, database: Database) -> None:
-        super().__init__()
-        self._database = database
+def record_arrivals(job: Job) -> None:
+    """Add the events that have arrived since the last pass to the history."""
+    after: bytes | None = b""
+    while after is not None and not job.is_stopping:
+        batch = job.database.run(partial(count_arrivals, after=after))
+        if batch.marks:
+            job.database.run(partial(save_arrivals, batch=batch))
+        after = batch.next_after
 
-    def next_pause(self, took_seconds: float) -> float:
-        """Limit the job to a tenth of the time, because a pass over many inboxes can exceed a slot."""
-        return max(super().next_pause(took_seconds), MIN_PAUSE_FACTOR * took_seconds)
 
-    def run_once(self) -> Mapping[str, int]:
-        slot = self._database.run(reserve_slot)
-        if slot is None:
-            return {"samples": 0}
-        inboxes = self._load_depths()
-        now, oldest_timer = self._database.run(_load_now_and_oldest_timer)
-        self.count_arrivals()
-        written: list[InboxDepth] = []
-        for start in range(0, len(inboxes), INBOXES_PER_BATCH):
-            batch = inboxes[start : start + INBOXES_PER_BATCH]
-            written += self._database.run(partial(_write_batch, at=now, batch=batch))
-        values = _compute_sample(written, now, oldest_timer)
-        self._database.run(lambda session: write_samples(session, slot, values))
-        # Write the tenant totals last, because they mark the slot's inbox depths as complete.
-        tenants = self._database.run(lambda session: write_tenant_depths(session, now, written))
-        return {"samples": len(values), "tenants": tenants}
-
-    def count_arrivals(self) -> None:
-        """Add the events that have arrived since the last pass to the history."""
-        after: bytes | None = b""
-        while after is not None and not self._stopping.is_set():
-            batch = self._database.run(partial(count_arrivals, after=after))
-            if batch.marks:
-                self._database.run(partial(save_arrivals, batch=batch))
-            after = batch.next_after
-
-    def _load_depths(self) -> list[InboxDepth]:
-        result: list[InboxDepth] = []
-        after: bytes | None = b""
-        while after is not None:
-            last = after
-            batch, after = self._database.run(lambda session: measure_depths(session, last))  # noqa: B023 - It is called immediately.
-            result += batch
-        return result
+def _load_depths(job: Job) -> list[InboxDepth]:
+    result: list[InboxDepth] = []
+    after: bytes | None = b""
+    while after is not None:
+        batch, after = job.database.run(partial(measure_depths, after=after))
+        result += batch
+    return result
 
 
 def _write_batch(session: Session, at: datetime, batch: list[InboxDepth]) -> list[InboxDepth]:
@@ -149,39 +138,30 @@ def _load_now_and_oldest_timer(session: Session) -> tuple[datetime, datetime | N
     return database_now(session), oldest_due(session)
 
 
-class HistoryJob(BackgroundJob):
-    """A job that writes the counts that this process has buffered, about every 15 seconds."""
+def save_history(job: Job, counters: CounterBuffer) -> JobResult:
+    """Write the counts that this process has buffered."""
+    counts = counters.drain()
+    keys = sorted(counts)
+    try:
+        for start in range(0, len(keys), COUNTS_PER_BATCH):
+            batch = {key: counts[key] for key in keys[start : start + COUNTS_PER_BATCH]}
+            job.database.run(partial(add_counts, counts=batch))
+            for key in batch:
+                del counts[key]
+    finally:
+        counters.restore(counts)
+    return {"inboxes": len({key.recipient_id for key in keys})}
 
-    name = "history"
-    pause_seconds = SLOT_SECONDS
 
-    def __init__(self, database: Database, counters: CounterBuffer) -> None:
-        super().__init__()
-        self._database = database
-        self._counters = counters
+def flush_history(job: Job, counters: CounterBuffer) -> None:
+    """Save the remaining counts at shutdown, if the database is available."""
+    with suppress(*TRANSIENT_ERRORS):
+        save_history(job, counters)
 
-    def next_pause(self, took_seconds: float) -> float:
-        """Wait longer if many inboxes are active. Counts keep their minute, so they only show later."""
-        paced = min(HISTORY_PAUSE_FACTOR * took_seconds, MAX_HISTORY_PAUSE_SECONDS)
-        return max(super().next_pause(took_seconds), paced)
 
-    def run_once(self) -> Mapping[str, int]:
-        counts = self._counters.drain()
-        keys = sorted(counts)
-        try:
-            for start in range(0, len(keys), COUNTS_PER_BATCH):
-                batch = {key: counts[key] for key in keys[start : start + COUNTS_PER_BATCH]}
-                self._database.run(partial(add_counts, counts=batch))
-                for key in batch:
-                    del counts[key]
-        finally:
-            self._counters.restore(counts)
-        return {"inboxes": len({key.recipient_id for key in keys})}
-
-    def finish(self) -> None:
-        """Save the remaining counts at shutdown, if the database is available."""
-        with suppress(*TRANSIENT_ERRORS):
-            self.run_once()
+def measure_usage(job: Job, meter: UsageMeter) -> JobResult:
+    """Store the usage against which publishing checks a tenant's quotas."""
+    return meter.measure(lambda: job.is_stopping)
 
 
 def _list_process_usage(limiter: TenantLimiter) -> list[QuotaUse]:
@@ -192,54 +172,45 @@ def _list_process_usage(limiter: TenantLimiter) -> list[QuotaUse]:
     ]
 
 
-class MetricsJob(BackgroundJob):
-    """A job that updates the metrics every 5 seconds, and loads the last sample every third pass."""
+@dataclass
+class MetricsUpdater:
+    """The objects whose counters a process publishes as metrics."""
 
-    name = "stats"
-    pause_seconds = SLOT_SECONDS / PASSES_PER_SAMPLE
+    process_metrics: Metrics
+    databases: list[Database]
+    streams: OpenStreams[Claims] | None = None
+    limiter: TenantLimiter | None = None
 
-    def __init__(
-        self,
-        database: Database,
-        process_metrics: Metrics,
-        databases: list[Database],
-        streams: OpenStreams[Claims] | None = None,
-        limiter: TenantLimiter | None = None,
-    ) -> None:
-        super().__init__()
-        self._metrics = process_metrics
-        self._database = database
-        self._databases = databases
-        self._streams = streams
-        self._limiter = limiter
+    def __post_init__(self) -> None:
         self._retries: Counter[str] = Counter()
         self._notification_count = 0
         self._pass_number = 0
         self._expiry_counts: deque[tuple[float, float]] = deque()
 
-    def run_once(self) -> Mapping[str, int]:
-        self._metrics.flush()
-        if self._streams is not None:
-            metrics.STREAMS.set(len(self._streams))
-            notifications = self._streams.hub.wake_count
+    def run(self, job: Job) -> JobResult:
+        """Update the metrics, and load the last sample on every third pass."""
+        self.process_metrics.flush()
+        if self.streams is not None:
+            metrics.STREAMS.set(len(self.streams))
+            notifications = self.streams.hub.wake_count
             metrics.NOTIFICATIONS.inc(notifications - self._notification_count)
             self._notification_count = notifications
-        retries: Counter[str] = sum((database.retries for database in self._databases), Counter())
+        retries: Counter[str] = sum((database.retries for database in self.databases), Counter())
         for statement, count in (retries - self._retries).items():
             metrics.RETRIES.labels(statement).inc(count)
         self._retries = retries
         metrics.LEASE_EXPIRY_RATE.set(self._lease_expiry_rate())
-        if self._limiter is not None:
-            self._metrics.set_process_usage(_list_process_usage(self._limiter))
+        if self.limiter is not None:
+            self.process_metrics.set_process_usage(_list_process_usage(self.limiter))
         if self._pass_number % PASSES_PER_SAMPLE == 0:
-            self._metrics.sample = self._database.run(latest_samples)
-            self._metrics.set_measured_usage(self._database.run(list_measured_usage))
+            self.process_metrics.sample = job.database.run(latest_samples)
+            self.process_metrics.set_measured_usage(job.database.run(list_measured_usage))
         self._pass_number += 1
-        return {"streams": len(self._streams or ())}
+        return {"streams": len(self.streams or ())}
 
     def _lease_expiry_rate(self) -> float:
         now = time.monotonic()
-        self._expiry_counts.append((now, self._metrics.expired_leases))
+        self._expiry_counts.append((now, self.process_metrics.expired_leases))
         while (
             len(self._expiry_counts) > 2 and self._expiry_counts[1][0] <= now - RATE_WINDOW_SECONDS
         ):

@@ -28,7 +28,7 @@ from restante.notifications.streams import EndReason, OpenStreams, Stream, Subsc
 from restante.stats.samples import SLOT_SECONDS
 from restante.storage.ids import new_id
 from restante.storage.transaction import Database, Session
-from restante_server.jobs.base import BackgroundJob
+from restante_server.jobs.base import Job, JobResult
 
 MAX_UNCHECKED_HEARTBEATS = 3
 """A stream ends when this many consecutive authorisation checks could not be run."""
@@ -48,15 +48,13 @@ FRAMES_PER_YIELD, YIELD_SECONDS = 20, 0.001
 LIVENESS_UPDATE_PASSES = 5
 
 
-class HeartbeatJob(BackgroundJob, Generic[SubscriberT]):
+class HeartbeatJob(Job, Generic[SubscriberT]):
     """A job that sends heartbeats, and ends streams that are too old or no longer authorised."""
 
     def __init__(self, database: Database, streams: OpenStreams[SubscriberT]) -> None:
-        super().__init__()
-        self._database = database
+        super().__init__(database, self.name, min(1.0, streams.heartbeat_seconds / 5) / SLICES)
         self._streams = streams
         self._pass_number = 0
-        self.pause_seconds = min(1.0, streams.heartbeat_seconds / 5) / SLICES
 
     def authorize(
         self, session: Session, subscribers: set[SubscriberT]
@@ -67,7 +65,7 @@ class HeartbeatJob(BackgroundJob, Generic[SubscriberT]):
     def on_authorized(self, stream: Stream[SubscriberT]) -> None:
         """Handle a stream that passed its check. Subclasses may override this."""
 
-    def run_once(self) -> Mapping[str, int]:
+    def run_once(self) -> JobResult:
         now = self._streams.clock()
         any_due = False
         streams = self._streams.all()
@@ -103,7 +101,7 @@ class HeartbeatJob(BackgroundJob, Generic[SubscriberT]):
     def _check_and_beat(self, streams: Sequence[Stream[SubscriberT]]) -> int:
         subscribers = {stream.subscriber for stream in streams}
         try:
-            allowed = self._database.run(lambda session: self.authorize(session, subscribers))
+            allowed = self.database.run(lambda session: self.authorize(session, subscribers))
         except (RestanteError, SQLAlchemyError):
             self._beat_unchecked(streams)
             return 0
@@ -169,27 +167,24 @@ class AgentHeartbeatJob(HeartbeatJob[Claims]):
         self._presence.record(stream.recipient_id)
 
 
-class StreamRegistryJob(BackgroundJob):
+class StreamRegistryJob(Job):
     """A job that records opened and closed streams in the database once per second.
 
     It also closes streams when an agent has more than eight.
     """
 
-    name = "registrar"
-
     def __init__(self, database: Database, streams: OpenStreams[Claims]) -> None:
-        super().__init__()
+        super().__init__(database, "registrar", 1.0)
         self.node_id = new_id()
-        self._database = database
         self._streams = streams
         self._registered: set[bytes] = set()
         self._needs_full_write = True
         self._pass_number = 0
 
-    def run_once(self) -> Mapping[str, int]:
+    def run_once(self) -> JobResult:
         closed_elsewhere = 0
         if self._pass_number % LIVENESS_UPDATE_PASSES == 0:
-            count = self._database.run(
+            count = self.database.run(
                 lambda session: registry.record_heartbeat(session, self.node_id)
             )
             if count is None:
@@ -217,13 +212,13 @@ class StreamRegistryJob(BackgroundJob):
     def finish(self) -> None:
         # If this fails, another process deletes the row once it is stale.
         with suppress(RestanteError, SQLAlchemyError):
-            self._database.run(lambda session: registry.remove_node(session, self.node_id))
+            self.database.run(lambda session: registry.remove_node(session, self.node_id))
 
     def _write(self, opened: list[Stream[Claims]], closed: list[bytes]) -> None:
         if not opened and not closed:
             return
         rows = self._build_rows(opened)
-        self._database.run(
+        self.database.run(
             lambda session: registry.write_changes(session, self.node_id, rows, closed)
         )
         self._registered.update(row.stream_id for row in rows)
@@ -231,7 +226,7 @@ class StreamRegistryJob(BackgroundJob):
 
     def _write_all(self) -> None:
         rows = self._build_rows(self._streams.all())
-        self._database.run(lambda session: registry.replace_streams(session, self.node_id, rows))
+        self.database.run(lambda session: registry.replace_streams(session, self.node_id, rows))
         self._registered = {row.stream_id for row in rows}
         self._needs_full_write = False
 
@@ -241,13 +236,13 @@ class StreamRegistryJob(BackgroundJob):
 
     def _close_surplus(self, opened: list[Stream[Claims]]) -> int:
         recipients = {stream.recipient_id for stream in opened}
-        surplus_ids = self._database.run(
+        surplus_ids = self.database.run(
             lambda session: registry.delete_excess_streams(session, recipients)
         )
         return self._end_as_replaced(surplus_ids)
 
     def _close_deleted(self) -> int:
-        remaining = self._database.run(
+        remaining = self.database.run(
             lambda session: registry.list_stream_ids(session, self.node_id)
         )
         return self._end_as_replaced(self._registered - remaining)
@@ -278,28 +273,24 @@ class ConsoleHeartbeatJob(HeartbeatJob[Watcher]):
         }
 
 
-class ConsoleFeedJob(BackgroundJob):
+class ConsoleFeedJob(Job):
     """A job that notifies console streams of this process's changes, and of each new sample.
 
     A pass uses one transaction, or none if nothing changed.
     """
 
-    name = "watching"
-    pause_seconds = 1.0
-
     def __init__(
         self, database: Database, changes: ChangedTopics, console_streams: OpenStreams[Watcher]
     ) -> None:
-        super().__init__()
-        self._database = database
+        super().__init__(database, "watching", 1.0)
         self._changes = changes
         self._console_streams = console_streams
         self._pass_number = 0
 
-    def run_once(self) -> Mapping[str, int]:
+    def run_once(self) -> JobResult:
         changes = self._changes.take()
         notified = (
-            self._database.run(lambda session: notify_consoles(session, changes)) if changes else 0
+            self.database.run(lambda session: notify_consoles(session, changes)) if changes else 0
         )
         self._console_streams.take_changes()  # Console streams are not registered, so discard their changes.
         self._pass_number = (self._pass_number + 1) % SLOT_SECONDS

@@ -7,9 +7,8 @@ tenants.
 
 from __future__ import annotations
 
-import logging
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -24,13 +23,12 @@ from restante.webhooks.relay import LeaseProgress, Relay
 from restante.webhooks.scheduler import MAX_LEASES, CallbackLease, Capacity
 from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
-from restante_server.jobs.base import TRANSIENT_ERRORS, BackgroundJob
+from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, log_failure
 from restante_server.tracing import make_delivery_tracing
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
 
-log = logging.getLogger("restante.workers")
 
 CHALLENGES_PER_PASS = 5
 
@@ -64,33 +62,25 @@ def deliver_in_parallel(
         return list(threads.map(work, deliveries))
 
 
-class WebhookJob(BackgroundJob):
+class WebhookJob(Job):
     """A job that leases as many due callbacks as it has free threads, and delivers their events.
 
     If the job was not started as a loop, `run_once` waits for the deliveries to finish.
     """
 
-    name = "webhooks"
-    pause_seconds = 0.5
-    due_columns = (callback.c.due_at, callback.c.challenge_due_at)
-
     def __init__(self, relay: Relay) -> None:
-        super().__init__()
+        due_columns = (callback.c.due_at, callback.c.challenge_due_at)
+        super().__init__(relay.database, "webhooks", 0.5, due_columns=due_columns)
         self._relay = relay
         # The extra thread sends the challenges.
         self._threads = ThreadPoolExecutor(MAX_LEASES + 1, thread_name_prefix="restante-webhook")
         self._running: dict[Future[int], CallbackLease] = {}
         self._challenge_lock = threading.Lock()
-        self._is_blocking = True
-
-    def start(self) -> None:
-        self._is_blocking = False
-        super().start()
 
     def finish(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
-    def run_once(self) -> Mapping[str, int]:
+    def run_once(self) -> JobResult:
         self._running = {
             future: lease for future, lease in self._running.items() if not future.done()
         }
@@ -101,7 +91,7 @@ class WebhookJob(BackgroundJob):
         leased = self._relay.acquire_leases(capacity)
         started = {self._threads.submit(self._deliver, lease): lease for lease in leased.leases}
         self._running |= started
-        if self._is_blocking:
+        if not self.is_looping:
             wait([*started, challenges])
             return {"turns": len(started), "sent": sum(future.result() for future in started)}
         return {"turns": len(started), "more": int(leased.has_more)}
@@ -109,20 +99,11 @@ class WebhookJob(BackgroundJob):
     def _deliver(self, lease: CallbackLease) -> int:
         try:
             return self._relay.run_lease(lease)
-        except Exception as error:
-            unexpected = not isinstance(error, TRANSIENT_ERRORS)
-            log.warning(
-                "Could not deliver a webhook.",
-                extra={
-                    "verb": "callback_turn_failed",
-                    "callback": lease.callback.public_id,
-                    "error": type(error).__name__,
-                },
-                exc_info=unexpected,
-            )
-            with suppress(
-                *TRANSIENT_ERRORS
-            ):  # Otherwise the callback is due again when its lease expires.
+        except Exception as error:  # noqa: BLE001 - Nothing else would report it.
+            message = "Could not deliver a webhook."
+            log_failure(message, "callback_turn_failed", error, callback=lease.callback.public_id)
+            # If this fails, the callback is due again when its lease expires.
+            with suppress(*TRANSIENT_ERRORS):
                 self._relay.abandon_lease(lease)
             return 0
 
@@ -133,13 +114,9 @@ class WebhookJob(BackgroundJob):
             return self._relay.challenge_due(limit=CHALLENGES_PER_PASS)
         except DatabaseRewound:  # It has been logged once.
             return 0
-        except Exception as error:
-            unexpected = not isinstance(error, TRANSIENT_ERRORS)
-            log.warning(
-                "Could not send the pending webhook verification requests.",
-                extra={"verb": "callback_challenges_failed", "error": type(error).__name__},
-                exc_info=unexpected,
-            )
+        except Exception as error:  # noqa: BLE001 - Nothing else would report it.
+            message = "Could not send the pending webhook verification requests."
+            log_failure(message, "callback_challenges_failed", error)
             return 0
         finally:
             self._challenge_lock.release()

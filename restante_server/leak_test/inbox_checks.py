@@ -10,9 +10,11 @@ from restante.errors import StaleClaim
 from restante.inbox import retention, timers
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.settle import Ack, Release
+from restante.notifications.tailer import NotificationPruner
 from restante.quarantine import redrive
-from restante_server.jobs.cleanup import CleanupJob
-from restante_server.jobs.retention import RetentionJob
+from restante_server.jobs.base import Job
+from restante_server.jobs.cleanup import delete_expired_rows
+from restante_server.jobs.retention import apply_retention
 from restante_server.leak_test.sandbox import Sandbox, SandboxEvent, SandboxInbox, expect
 
 TEST_FAILURE = Failure("leak_test", "The leak test failed this event on purpose.")
@@ -175,8 +177,9 @@ def check_quarantine_is_kept(sandbox: Sandbox) -> str:
     for _ in range(3):
         inbox.run(lambda session: retention.advance_oldest_cursor(session, inbox.agent.id))
         inbox.run(lambda session: retention.archive(session, inbox.agent.id))
-    for job in (RetentionJob(sandbox.database), CleanupJob(sandbox.database)):
-        job.run_once()
+    job = Job(sandbox.database, "leak_test", 0)
+    apply_retention(job)
+    delete_expired_rows(job, NotificationPruner())
     rows = inbox.rows()
     expect(
         [row.event_id for row in rows] == [poison],

@@ -22,7 +22,7 @@ from restante.storage.engine import make_engine
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 from restante_server.cli import main
-from restante_server.jobs.cleanup import CleanupJob
+from tests.support.jobs import make_job
 from tests.support.serving import RestanteCommand, Served
 
 # Each process that commits leaves a mark, which the cleanup job prunes later.
@@ -101,9 +101,9 @@ def test_rows_of_a_killed_doctor_are_hidden_and_expire(
     assert command.json("tenant", "list")["tenants"] == []
     assert command.json("audit", "verify")["ok"]
     assert installation.run(lambda session: measure_depths(session, b"")) == ([], None)
-    assert CleanupJob(installation).run_once()["self_test"] == 0
+    assert make_job("pruner", installation).run_once()["self_test"] == 0
     installation.clock_offset = LIFETIME + timedelta(seconds=2)
-    assert CleanupJob(installation).run_once()["self_test"] == 1
+    assert make_job("pruner", installation).run_once()["self_test"] == 1
     assert filled_tables(installation) == set()
 
 

@@ -16,8 +16,8 @@ from restante.storage.transaction import Database
 from restante_server.config import load_settings
 from restante_server.engine_context import limits_from_settings
 from restante_server.extensions import make_egress
-from restante_server.jobs.base import JobGroup
-from restante_server.jobs.schedule import TIMERS_JOB
+from restante_server.jobs.base import Job, JobGroup
+from restante_server.jobs.passes import run_inbox_timers
 from restante_server.jobs.webhooks import WebhookJob, make_relay
 
 
@@ -30,7 +30,7 @@ def main() -> None:
         context=EngineContext(limits=limits_from_settings(settings)),
     )
     relay = make_relay(database, settings, make_egress(settings))
-    JobGroup([TIMERS_JOB.bind(database), WebhookJob(relay)]).start()
+    JobGroup([Job(database, "timers", 1.0, run_inbox_timers), WebhookJob(relay)]).start()
     signal.pause()
 
 

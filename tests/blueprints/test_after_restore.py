@@ -12,7 +12,6 @@ from restante.operations.restore import SKIP_SIZE, restore_inboxes, restore_memo
 from restante.permissions.roles import Role
 from restante.stats.arrivals import count_arrivals
 from restante.stats.usage import UsageMeter
-from restante_server.jobs.schedule import ASSIGNMENTS_JOB, ESCALATIONS_JOB
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.a2a import settle
@@ -20,6 +19,7 @@ from tests.blueprints.support.quotas import measure
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ def test_unread_assignment_moves_on(world: World, alice: Caller, bob: Caller, bo
     first = boss.post("assignments", work | {"unread_timeout_seconds": 10}).json
     restore(world)
     world.pass_time(60)
-    ASSIGNMENTS_JOB.bind(world.state.database).run_once()
+    make_job("assignments", world.state.database).run_once()
     assert len((bob if first["agent_id"] == alice.id else alice).claim()) == 1
 
 
@@ -86,7 +86,7 @@ def test_unread_events_are_escalated(
 ) -> None:
     policy = {"unread_after_seconds": 60, "unread_escalate_to": bob.id}
     assert boss.call("PATCH", "admin/projects/main", json=policy).status_code == 200
-    job = ESCALATIONS_JOB.bind(world.state.database)
+    job = make_job("escalations", world.state.database)
     for _ in range(2):
         boss.publish(alice)
         restore(world)

@@ -18,8 +18,6 @@ from restante.stats import usage
 from restante.stats.usage import UsageMeter
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.inbox import archived_event
-from restante_server.jobs.cleanup import CleanupJob
-from restante_server.jobs.retention import RetentionJob
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.support.a2a import A2AClient, settle, turn_on_a2a
 from tests.blueprints.support.administration import step
@@ -27,6 +25,7 @@ from tests.blueprints.support.quotas import get_refusal, measure, set_quotas
 from tests.blueprints.support.route_requests import ALL_TENANT, LEAP_DAY, PUBLICATION
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 PAYLOAD = {"n": 1}
 SIZE = len('{"n": 1}')
@@ -177,14 +176,14 @@ def test_erased_and_pruned_data_is_noticed_in_the_next_pass(
     bob.post(f"rooms/{room['room_id']}/posts", {"content": PAYLOAD})
     alice.call("PUT", "A/memory/main/k", json={"value": 12345})
     world.pass_time(31 * 86_400)
-    RetentionJob(database).run_once()
+    make_job("retention", database).run_once()
     assert measure(world, meter)["stored_bytes"] == 3 * SIZE + 5
     boss.post(f"admin/events/{events[0]['event_id']}/erase", why)
     assert measure(world, meter)["stored_bytes"] == 2 * SIZE + 5
-    CleanupJob(database).run_once()
+    make_job("pruner", database).run_once()
     assert measure(world, meter)["stored_bytes"] == SIZE + 5
     world.pass_time(366 * 86_400)
-    RetentionJob(database).run_once()
+    make_job("retention", database).run_once()
     assert measure(world, meter)["stored_bytes"] == 5
     step(boss, alice, "remove")
     boss.post(f"admin/agents/{alice.id}/erase", why)

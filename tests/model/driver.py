@@ -45,8 +45,6 @@ from restante.storage.tables.search import search_entry
 from restante.storage.transaction import Database
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
-from restante_server.jobs.search_index import SearchIndexJob
-from restante_server.jobs.usage import UsageJob
 from tests.blueprints.support.a2a import build_message
 from tests.factories import make_tenant, pass_time
 from tests.model.messages import (
@@ -67,6 +65,7 @@ from tests.restante.a2a.support import ASK_FOR_INPUT
 from tests.restante.coordination import memory_helpers
 from tests.restante.quarantine.factories import admin_of, work_off
 from tests.support.databases import TestDatabase, empty_tables
+from tests.support.jobs import make_job
 from tests.support.serving import SECRET_KEY
 
 REASON = "test"
@@ -98,7 +97,7 @@ class Driver:
         self.tasks: dict[str, Task] = {}
         self.fences: dict[tuple[str, str, str], int] = {}
         self.arrival_order: list[str] = []
-        self.usage_job = UsageJob(self.database)
+        self.usage_job = make_job("quota_usage", self.database)
         self.room = self._run(
             rooms.create_room,
             self.agents["ann"],
@@ -396,7 +395,7 @@ class Driver:
         return usage["pending_events"]
 
     def update_search_index(self) -> dict[str, str]:
-        SearchIndexJob(self.database).run_once()
+        make_job("search_index", self.database).run_once()
         rows = self._run(lambda s: s.connection().execute(select(search_entry)).all())
         return {self.names[row.event_id]: STATUS_BY_STATE[row.state] for row in rows}
 

@@ -31,10 +31,9 @@ from restante.storage.tables.inbox import unread_mark
 from restante.storage.tables.webhooks import callback
 from restante_server.extensions import AppState
 from restante_server.jobs import notifications, streams
-from restante_server.jobs.base import BackgroundJob
+from restante_server.jobs.base import Job
 from restante_server.jobs.runtime import Runtime
-from restante_server.jobs.stats import SamplerJob
-from restante_server.jobs.usage import UsageJob
+from restante_server.jobs.stats import record_arrivals
 from tests.blueprints.support.world import World, open_world
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.query_plans.history import add_history
@@ -104,10 +103,10 @@ def measure_periodic_work(world: World, mail: Mailbox, folder: Path) -> dict[str
     give_jobs_work(state, mail.on(state.database))
     jobs = [*runtime.jobs.jobs, *runtime.maintenance.jobs.jobs]
     for job in jobs:
-        if isinstance(job, UsageJob):
+        if job.name == "quota_usage":
             job.run_once()  # It reads the history once, after the process has started.
-        if isinstance(job, SamplerJob):
-            job.count_arrivals()  # It reads each new event once.
+        if job.name == "sampler":
+            record_arrivals(job)  # It reads each new event once.
     actions: dict[str, Callable[[], object]] = {job.name: partial(run_twice, job) for job in jobs}
     assert len(actions) == len(jobs)
     actions |= {path: partial(world.client.get, path) for path in POLLED_ROUTES}
@@ -120,7 +119,7 @@ def measure_periodic_work(world: World, mail: Mailbox, folder: Path) -> dict[str
         runtime.database.engine.dispose()
 
 
-def run_twice(job: BackgroundJob) -> None:
+def run_twice(job: Job) -> None:
     """Run a job's first pass, which may only set things up, and a regular one."""
     for _ in range(2):
         assert not job.run_once().get("failed")

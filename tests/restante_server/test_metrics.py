@@ -13,10 +13,12 @@ from restante.stats import depths
 from restante.stats.depths import Depth, InboxDepth
 from restante.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante_server.jobs import stats
-from restante_server.jobs.stats import MIN_PAUSE_FACTOR, TOP_INBOXES, SamplerJob
+from restante_server.jobs.base import Job
+from restante_server.jobs.stats import TOP_INBOXES
 from restante_server.metrics import Metrics
 from tests.factories import Tenant, make_tenant, pass_time
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 AT = datetime(2031, 5, 1)
 
@@ -43,7 +45,7 @@ def test_metric_count_does_not_grow_with_inboxes() -> None:
     assert shown[0] == shown[1]
 
 
-def statements(database: TestDatabase, one: SamplerJob) -> list[str]:
+def statements(database: TestDatabase, one: Job) -> list[str]:
     seen: list[str] = []
 
     def note(connection: object, cursor: object, statement: str, *rest: object) -> None:
@@ -69,22 +71,22 @@ def test_sampler_runs_a_fixed_number_of_queries_per_batch(
         tenant.agent().publish()
     monkeypatch.setattr(depths, "INBOXES_PER_BATCH", 2)
     monkeypatch.setattr(depths, "_NEXT_INBOXES", depths._NEXT_INBOXES.limit(2))
-    seen = statements(database, SamplerJob(database))
+    seen = statements(database, make_job("sampler", database))
     kinds = Counter(statement.partition("recipient_id IN (")[0] for statement in seen)
     # Three depth queries per batch, three checks that the inboxes still exist, and the listing.
     assert sorted(kinds.values()) == [3, 3, 3, 3, 4]
 
 
 def test_slow_sampler_pauses_proportionally_longer(database: TestDatabase) -> None:
-    one = SamplerJob(database)
+    one = make_job("sampler", database)
     assert one.next_pause(0.01) < 2 * one.pause_seconds
-    assert one.next_pause(60.0) == MIN_PAUSE_FACTOR * 60.0
+    assert one.next_pause(60.0) == 9 * 60.0
 
 
 def test_sample_age_is_reported(database: TestDatabase, tenant: Tenant) -> None:
     assert b"\nsample_age_seconds " not in Metrics().render()
     tenant.agent().publish()
-    SamplerJob(database).run_once()
+    make_job("sampler", database).run_once()
     pass_time(database, 100)
     figures = database.run(latest_samples)
     assert 99 < figures[GLOBAL_SCOPE, Measure.SAMPLE_AGE] < 140

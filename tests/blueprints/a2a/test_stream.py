@@ -12,7 +12,6 @@ from blueprints.a2a import stream as task_stream
 from restante.errors import Overloaded
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
 from restante.notifications.tailer import Tailer
-from restante_server.jobs.schedule import TRIAGE_JOB
 from restante_server.jobs.streams import AgentHeartbeatJob
 from tests.blueprints.support.a2a import (
     ASK_FOR_INPUT,
@@ -27,6 +26,7 @@ from tests.blueprints.support.a2a import (
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.world import Caller, World, open_world
+from tests.support.jobs import make_job
 
 
 @pytest.fixture(autouse=True)
@@ -186,7 +186,7 @@ def test_caller_sees_its_task_end_when_the_agent_is_removed(
 ) -> None:
     frames = start_idle_stream(client, alice)
     step(administrator(world), alice, "remove")
-    TRIAGE_JOB.bind(world.state.database).run_once()
+    make_job("triage", world.state.database).run_once()
     assert list(map(describe, frames)) == ["CANCELED"]
     assert list(map(get_state, client.call("ListTasks")["tasks"])) == ["CANCELED"]
     assert client.post("SendMessage", message=build_message()).status_code == 404

@@ -15,9 +15,6 @@ from restante.quarantine.runner import BatchConflict, run_batch
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables import metadata
 from restante.storage.types import TABLE_PREFIX
-from restante_server.jobs.cleanup import CleanupJob
-from restante_server.jobs.retention import RetentionJob
-from restante_server.jobs.schedule import ESCALATIONS_JOB
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.support.a2a import A2AClient, get_state, settle, turn_on_a2a
 from tests.blueprints.support.administration import audited, change, faults, step
@@ -29,6 +26,7 @@ from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, LEAP_
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
 from tests.support.audit import verify
 from tests.support.databases import empty_tables
+from tests.support.jobs import make_job
 from tests.support.markers import dump_tables, find_marker
 
 MARKER = "m4rker"
@@ -168,7 +166,7 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
     assert admin.post("admin/quarantine/redrive", amend | WHY).status_code == 202
     change_project(admin, unread_after_seconds=1, unread_escalate_to=lead.id)
     world.pass_time(30)
-    assert ESCALATIONS_JOB.bind(world.state.database).run_once()["escalated"]
+    assert make_job("escalations", world.state.database).run_once()["escalated"]
     assert peer.get(f"events/{failed['event_id']}").json["last_error"]["message"] == marker
     return agent, peer, admin
 
@@ -388,8 +386,8 @@ def test_erasing_needs_its_own_scope_a_removed_agent_and_the_same_tenant(
 
 def apply_retention(world: World, *, after_days: int) -> None:
     world.pass_time(after_days * 86_400)
-    for job in (RetentionJob, CleanupJob):
-        job(world.state.database).run_once()
+    for name in ("retention", "pruner"):
+        make_job(name, world.state.database).run_once()
 
 
 def test_ordering_key_is_pruned_although_its_last_event_was_erased(

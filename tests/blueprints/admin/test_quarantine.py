@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from restante_server.jobs.schedule import TRIAGE_JOB
 from tests.blueprints.support.assignments import assign, settle
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.jobs import make_job
 
 ADMIN = "/api/v1/admin"
 
@@ -40,7 +40,7 @@ def rejected_work(world: World, agent: Caller) -> str:
 
 
 def run_triage_jobs(world: World) -> None:
-    while TRIAGE_JOB.bind(world.state.database).run_once().get("more"):
+    while make_job("triage", world.state.database).run_once().get("more"):
         pass
 
 

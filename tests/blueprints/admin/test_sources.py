@@ -12,7 +12,6 @@ from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
 from restante.sources.secrets import MAX_OLD_SECRETS
 from restante.storage.tables.sources import source, source_count, source_secret
 from restante_server.cli import doctor
-from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.support.administration import audited, faults
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.sources import (
@@ -26,6 +25,7 @@ from tests.blueprints.support.sources import (
 )
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 from tests.support.serving import SECRET_KEY
 
 pytestmark = pytest.mark.usefixtures("alice")
@@ -148,7 +148,7 @@ def test_secrets_are_encrypted_and_pruned(world: World) -> None:
     stored = read_rows(world, source) + read_rows(world, source_secret)
     assert "whsec_" not in repr([shown, [tuple(row) for row in stored]])
     world.pass_time(25 * 3600)
-    assert CleanupJob(world.state.database).run_once()["source_secret"] == 1
+    assert make_job("pruner", world.state.database).run_once()["source_secret"] == 1
     assert sender.deliver(build_body(), secret=OTHER_SECRET) == "accepted"
 
 

@@ -8,10 +8,10 @@ from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.webhooks.relay import Relay
 from restante.webhooks.scheduler import Capacity
 from restante.webhooks.secrets import CallbackSecrets
-from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.callbacks import Outside, decided, http, problem, registered
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.jobs import make_job
 from tests.support.serving import SECRET_KEY
 
 
@@ -59,7 +59,7 @@ def test_attempts_are_listed_newest_first_until_pruned(
     assert rest["next_page_token"] is None
     assert admin.get(paths[1]).json["attempts"] == reported
     assert "secret text" not in admin.get(paths[1]).text
-    pruner = CleanupJob(world.state.database)
+    pruner = make_job("pruner", world.state.database)
     assert pruner.run_once()["callback_attempt"] == 0
     world.pass_time(31 * 86400)
     assert pruner.run_once()["callback_attempt"] == 3

@@ -29,10 +29,10 @@ from restante_agent.memory import fetch_state, sync_view
 from restante_agent.protocol.calls import Calls
 from restante_agent.protocol.calls.base import Call
 from restante_agent.storage import Position
-from restante_server.jobs.retention import RetentionJob
 from tests.blueprints.support.sdk_transport import Process, SteppingClient, carry, copy, play
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import empty_tables
+from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.slow
 
@@ -64,7 +64,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
         session = Client("http://127.0.0.1:1", self.agent.id, self.agent.secret).session
         self.calls, self.client = Calls(session), SteppingClient(session)
         self.processes = [Process() for _ in range(3)]
-        self.retention = RetentionJob(self.world.state.database)
+        self.retention = make_job("retention", self.world.state.database)
         self.versions: set[int] = set()
         self.backup: Path | None = None
 

@@ -9,10 +9,10 @@ import pytest
 from werkzeug.test import TestResponse
 
 from restante.context import PAGE_BYTES
-from restante_server.jobs.retention import RetentionJob
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 LIMIT = 256 * 1024
 LARGEST = '"' + "x" * (LIMIT - 2) + '"'
@@ -75,7 +75,7 @@ def test_any_json_value_is_returned_exactly_also_from_the_archive(
 
     check()
     world.pass_time(31 * 86_400)
-    RetentionJob(world.state.database).run_once()
+    make_job("retention", world.state.database).run_once()
     assert alice.get("A/inbox").json["events"] == []
     check()
 

@@ -14,9 +14,9 @@ from werkzeug.test import TestResponse
 from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
 from restante.storage.tables.auth import revoked_token
 from restante.storage.tables.notifications import subscribe_ticket
-from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -219,7 +219,7 @@ def test_agents_get_tickets_only_for_their_own_inbox(
 
 def test_expired_tickets_are_deleted(world: World, alice: Caller) -> None:
     create_ticket(alice)
-    assert CleanupJob(world.state.database).run_once()["subscribe_ticket"] == 0
+    assert make_job("pruner", world.state.database).run_once()["subscribe_ticket"] == 0
     world.pass_time(31)
-    assert CleanupJob(world.state.database).run_once()["subscribe_ticket"] == 1
+    assert make_job("pruner", world.state.database).run_once()["subscribe_ticket"] == 1
     assert count_tickets(world) == 0

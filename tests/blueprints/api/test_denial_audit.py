@@ -13,14 +13,16 @@ from restante.audit.entries import Action
 from restante.audit.repeats import MAX_ANONYMOUS_ENTRIES
 from restante.errors import Overloaded
 from restante.storage.tables.audit import audit_entry
-from restante_server.jobs.schedule import AUDIT_JOB
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.audit import verify
+from tests.support.jobs import make_job
 
 
 def end_window(world: World) -> None:
-    AUDIT_JOB.bind(world.state.database, world.state.audit_repeats).finish()
+    make_job(
+        "audit_summaries", world.state.database, audit_repeats=world.state.audit_repeats
+    ).finish()
 
 
 def load_entries(world: World, action: Action = Action.REQUEST_REFUSE) -> list[Any]:
@@ -65,7 +67,7 @@ def test_denials_are_recorded_once_per_window_caller_and_cause(
     ]
     assert bob.get(f"/api/v1/agents/{alice.id}/inbox").status_code == 404
     assert load_entries(world)[2].actor_id == bob.id
-    job = AUDIT_JOB.bind(world.state.database, world.state.audit_repeats)
+    job = make_job("audit_summaries", world.state.database, audit_repeats=world.state.audit_repeats)
     assert job.run_once() == {"summaries": 0}
     monkeypatch.setattr("restante.audit.repeats.WINDOW_SECONDS", 0)
     assert job.run_once() == {"summaries": 1}

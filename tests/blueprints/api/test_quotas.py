@@ -10,7 +10,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from restante.auth.tenant_limiter import TenantLimiter
 from restante.quotas.limits import Quota
-from restante_server.jobs.stats import MetricsJob
+from restante_server.jobs.base import Job
+from restante_server.jobs.stats import MetricsUpdater
 from tests.blueprints.support.a2a import A2AClient, build_message, settle, turn_on_a2a
 from tests.blueprints.support.mcp import call_tool, send
 from tests.blueprints.support.quotas import get_refusal, measure, set_quotas
@@ -243,7 +244,8 @@ def test_metrics_show_usage_limits_and_refusals(world: World, boss: Caller) -> N
     boss.post("admin/agents", {"name": "extra"})
     state, alice = world.state, world.signed_in[0][0]
     with alice.get("A/subscribe"):
-        MetricsJob(state.database, state.metrics, [], None, state.tenant_limiter).run_once()
+        updater = MetricsUpdater(state.metrics, [], limiter=state.tenant_limiter)
+        Job(state.database, "stats", 0, updater.run).run_once()
     families = text_string_to_metric_families(state.metrics.render().decode())
     tenant = boss.get("admin/tenant").json["tenant_id"]
     values = {

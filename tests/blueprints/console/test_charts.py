@@ -12,16 +12,16 @@ from restante.notifications.presence import write_presence
 from restante.stats.drain import DrainEstimate, Trend
 from restante.stats.series import RANGES
 from restante.storage.ids import Prefix, decode_id
-from restante_server.jobs.stats import HistoryJob, SamplerJob
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import Caller, World
+from tests.support.jobs import make_job
 
 
 def sample(world: World, after_seconds: float = 0) -> None:
     world.pass_time(after_seconds)
-    HistoryJob(world.state.database, world.state.counters).run_once()
-    SamplerJob(world.state.database).run_once()
+    make_job("history", world.state.database, counters=world.state.counters).run_once()
+    make_job("sampler", world.state.database).run_once()
 
 
 def complete(agent: Caller, count: int) -> None:

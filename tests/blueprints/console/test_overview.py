@@ -14,10 +14,10 @@ from restante.quarantine.causes import SPIKE_THRESHOLD, SPIKE_WINDOW
 from restante.reporting.alerts import GROWTH_PERIOD, MIN_GROWTH, OFFLINE_WAIT
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import principal
-from restante_server.jobs.stats import SamplerJob
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.jobs import make_job
 
 
 def alert_titles(browser: Browser) -> list[str]:
@@ -102,12 +102,12 @@ def test_full_growing_and_abandoned_inboxes_raise_alerts(
     alice.publish(bob)
     world.pass_time(31)
     assert bob.get("A/inbox/stats").json["pending"] == 2
-    SamplerJob(database).run_once()
+    make_job("sampler", database).run_once()
     world.pass_time(GROWTH_PERIOD.total_seconds() + 5)
     assert bob.get("A/inbox/stats").json["claimable"] == 2
     body = {"recipients": [bob.id], "project": "main", "type": "note", "payload": {}}
     assert alice.post("events", {"events": [body] * MIN_GROWTH}).status_code == 201
-    SamplerJob(database).run_once()
+    make_job("sampler", database).run_once()
     browser = signed_in(world)
     browser.get("/overview")
     assert alert_titles(browser) == [
@@ -132,7 +132,7 @@ def test_grouped_alert_links_to_a_filtered_sorted_list(
     alice.publish(bob)
     for _ in range(2):
         bob.publish(alice)
-    SamplerJob(world.state.database).run_once()
+    make_job("sampler", world.state.database).run_once()
     world.pass_time(3_600)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for state, begins in (
@@ -251,7 +251,7 @@ def test_figures_follow_the_project_filter_and_link_to_lists(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     alice.publish(bob)
-    SamplerJob(world.state.database).run_once()
+    make_job("sampler", world.state.database).run_once()
     browser = signed_in(world)
     browser.get("/overview?project=other")
     assert figures(browser)["Pending"] == "0"

@@ -6,11 +6,11 @@ import pytest
 
 from restante.permissions.roles import Role
 from restante.reporting import key_scan
-from restante_server.jobs.search_index import SearchIndexJob
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.jobs import make_job
 
 
 def search(browser: Browser, text: str) -> dict[str, list[str]]:
@@ -28,7 +28,7 @@ def test_search_finds_parts_of_names_and_event_fields(
     quarantine_events(alice, bob, "E_SCHEMA: no currency")
     bob.publish(alice, type="invoice.reconcile", correlation_id="Order-77", ordering_key="acct/9")
     if is_indexed:
-        SearchIndexJob(world.state.database).run_once()
+        make_job("search_index", world.state.database).run_once()
     browser = signed_in(world)
     for text, expected in (
         ("üBERnight", {"Agents": ["Übernight-batch"]}),
@@ -102,7 +102,7 @@ def test_event_filter_matches_part_of_a_key_unless_it_is_a_whole_key(
     bob.publish(alice, type="7707")
     (later,) = bob.publish(alice, correlation_id="a-7707", delay_seconds=600)
     if is_indexed:
-        SearchIndexJob(world.state.database).run_once()
+        make_job("search_index", world.state.database).run_once()
     browser = signed_in(world)
     for query, expected in (
         ("correlation_id=7707-eu", [short]),
@@ -132,7 +132,7 @@ def test_key_scan_says_how_far_it_looked_and_continues(
     (event,) = bob.publish(alice, correlation_id="checkout-7707-eu")
     for _ in range(2):
         bob.publish(alice)
-    SearchIndexJob(world.state.database).run_once()
+    make_job("search_index", world.state.database).run_once()
     browser = signed_in(world)
     assert search(browser, "7707") == {}
     assert "of 2 events, back to" in browser.page.text

@@ -30,9 +30,9 @@ from werkzeug.test import TestResponse
 from restante.bridges.a2a_push import PushTokenCodec
 from restante.bridges.push_credentials import MAX_LIVE
 from restante.permissions import roles
-from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.jobs import make_job
 
 TOKEN_HEADER = "X-A2A-Notification-Token"
 PATH = "/api/v1/a2a/notifications"
@@ -328,5 +328,5 @@ def test_live_tokens_are_limited_and_expired_ones_are_pruned(
     assert push_credentials(admin, ci) == []
     kept = receiver(ci, alice, expires_in_seconds=7 * 86_400)
     world.pass_time(86_400)
-    assert CleanupJob(world.state.database).run_once()["credential"] == MAX_LIVE
+    assert make_job("pruner", world.state.database).run_once()["credential"] == MAX_LIVE
     assert notify(alice, kept["token"]).status_code == 204

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from restante_server.jobs.schedule import ASSIGNMENTS_JOB, TIMERS_JOB
 from tests.blueprints.support.assignments import assign, read, settle
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -119,7 +119,7 @@ def test_unread_timeout_moves_to_the_next_candidate(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
     created = assign(producer, one, two, unread_timeout_seconds=60)
-    worker = ASSIGNMENTS_JOB.bind(world.state.database)
+    worker = make_job("assignments", world.state.database)
     assert worker.run_once()["routed"] == 0
     world.pass_time(61)
     assert worker.run_once()["routed"] == 1
@@ -141,7 +141,7 @@ def test_assignment_unread_by_all_candidates_is_unroutable(
 ) -> None:
     created = assign(producer, one, unread_timeout_seconds=60)
     world.pass_time(61)
-    ASSIGNMENTS_JOB.bind(world.state.database).run_once()
+    make_job("assignments", world.state.database).run_once()
     reported = read(producer, created)
     assert (reported["state"], reported["routing"][1]["chosen"]) == ("unroutable", None)
     assert one.claim() == []
@@ -153,7 +153,7 @@ def test_unread_timeout_ignores_a_previously_claimed_event(
     created = assign(producer, one, two, unread_timeout_seconds=60)
     settle(one, "release", delay_seconds=300)
     world.pass_time(61)
-    worker = ASSIGNMENTS_JOB.bind(world.state.database)
+    worker = make_job("assignments", world.state.database)
     worker.run_once()
     worker.run_once()
     assert (read(producer, created)["agent_id"], two.claim()) == (one.id, [])
@@ -162,7 +162,7 @@ def test_unread_timeout_ignores_a_previously_claimed_event(
 def test_assignment_expires_after_its_deadline(world: World, one: Caller, producer: Caller) -> None:
     created = assign(producer, one, deadline_seconds=60)
     world.pass_time(61)
-    TIMERS_JOB.bind(world.state.database).run_once()
+    make_job("timers", world.state.database).run_once()
     assert read(producer, created)["state"] == "expired"
     assert one.claim() == []
 

@@ -14,9 +14,9 @@ from restante.storage.tables.coordination import (
     assignment_routing,
     assignment_sticky,
 )
-from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.support.assignments import assign, settle
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ def test_finished_assignment_is_pruned_after_event_retention(
     settle(one, "ack")
     for days, kept in ((29, 2), (2, 1)):
         world.pass_time(days * 86_400)
-        CleanupJob(world.state.database).run_once()
+        make_job("pruner", world.state.database).run_once()
         for table in (assignment, assignment_event, assignment_routing):
             assert count_rows(world, table) == kept
 
@@ -78,5 +78,5 @@ def test_sticky_key_is_pruned_after_90_days(world: World, one: Caller, producer:
     assign(producer, one, policy="sticky", sticky_key="acme/site")
     for days, kept in ((89, 1), (2, 0)):
         world.pass_time(days * 86_400)
-        CleanupJob(world.state.database).run_once()
+        make_job("pruner", world.state.database).run_once()
         assert count_rows(world, assignment_sticky) == kept

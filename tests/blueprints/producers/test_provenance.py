@@ -12,10 +12,10 @@ from restante.errors import ValidationFailed
 from restante.inbox import message, producer_of, publish
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
-from restante_server.jobs.retention import RetentionJob
 from tests.blueprints.api.test_validation import JSON, pointers
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 ONE = "application/cloudevents+json"
 CLOUD_EVENT = {"specversion": "1.0", "id": "1", "source": "/ci", "type": "t"}
@@ -122,7 +122,7 @@ def test_corrects_accepts_own_archived_pending_and_scheduled_events(
 ) -> None:
     own = bob.publish(alice)
     world.pass_time(31 * 86_400)
-    assert RetentionJob(world.state.database).run_once()["archived"] == 1
+    assert make_job("retention", world.state.database).run_once()["archived"] == 1
     own += bob.publish(alice) + bob.publish(alice, delay_seconds=60)
     for one in own:
         bob.publish(alice, corrects=one["event_id"])

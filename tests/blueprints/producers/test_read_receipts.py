@@ -9,9 +9,9 @@ import pytest
 
 from restante.inbox.read_marks import FLUSH_INTERVAL_SECONDS
 from restante.operations.restore import restore_inboxes
-from restante_server.jobs.schedule import READ_MARKS_JOB
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.jobs import make_job
 
 
 class Receipts:
@@ -21,7 +21,9 @@ class Receipts:
         self.now = 0.0
         self._producer = producer
         world.state.read_marks._clock = lambda: self.now
-        self.worker = READ_MARKS_JOB.bind(world.state.database, world.state.read_marks)
+        self.worker = make_job(
+            "read_marks", world.state.database, read_marks=world.state.read_marks
+        )
 
     def read_at(self, events: list[str]) -> list[str | None]:
         self.now += FLUSH_INTERVAL_SECONDS

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from restante.storage.tables.coordination import assignment
-from restante_server.jobs.schedule import ASSIGNMENTS_JOB
 from tests.blueprints.console.support.browser import audit_entries
 from tests.blueprints.producers.test_routing import set_agent
 from tests.blueprints.support.assignments import assign, read, settle
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -169,7 +169,7 @@ def test_reassign_restarts_the_unread_timeout(
     created = assign(boss, one, unread_timeout_seconds=60)
     world.pass_time(50)
     reassign(boss, created, agent_id=two.id)
-    worker = ASSIGNMENTS_JOB.bind(world.state.database)
+    worker = make_job("assignments", world.state.database)
     world.pass_time(50)
     assert (worker.run_once()["routed"], read(boss, created)["agent_id"]) == (0, two.id)
     world.pass_time(11)

@@ -9,9 +9,9 @@ import pytest
 from restante.operations.restore import restore_rooms
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import granted_scope
-from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.factories import set_rules
+from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -241,7 +241,7 @@ def test_posts_are_pruned_after_event_retention(world: World, alice: Caller, bob
     set_rules(world.state.database, retention_seconds=60)
     world.pass_time(50)
     alice.post(path, {"content": "young"})
-    pruner = CleanupJob(world.state.database)
+    pruner = make_job("pruner", world.state.database)
     assert pruner.run_once()["room_post"] == 0
     world.pass_time(20)
     assert pruner.run_once()["room_post"] == 1

@@ -16,7 +16,6 @@ from restante.accounts.projects import create_project
 from restante.permissions.roles import Role, role_allows
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
-from restante_server.jobs.search_index import SearchIndexJob
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.support.resources import seed_resources
@@ -24,6 +23,7 @@ from tests.blueprints.support import a2a, mcp
 from tests.blueprints.support.all_routes import RouteCase, iter_routes
 from tests.blueprints.support.route_requests import CALLS, LEAP_DAY, Route
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.jobs import make_job
 
 SIZE_BYTES = 250_000
 ROWS = 25
@@ -88,7 +88,7 @@ class AwkwardTenant:
         self._add_events()
         self._questions = self._add_questions()[: len(payloads)]
         self._add_other_content()
-        SearchIndexJob(world.state.database).run_once()
+        make_job("search_index", world.state.database).run_once()
 
     def iter_requests(self) -> Iterator[tuple[str, Request]]:
         """Yield named requests for all routes. Send each one before taking the next."""

@@ -66,7 +66,7 @@ def expire_without_recheck(timers: Any) -> None:
 def late_oldest_cursor(retention: Any) -> None:
     """Archive rows first and advance the oldest cursor afterwards."""
 
-    def eat(self: Any, recipient_id: bytes) -> int:
+    def eat(job: Any, recipient_id: bytes) -> int:
         from sqlalchemy import select, update  # noqa: PLC0415 - not before the server wants it
 
         from restante.storage.tables.inbox import inbox  # noqa: PLC0415 - likewise
@@ -84,13 +84,13 @@ def late_oldest_cursor(retention: Any) -> None:
         def raise_late(session: Any) -> None:
             session.connection().execute(update(inbox).where(of_it).values(oldest_cursor=floor))
 
-        floor, moved = self._database.run(purge)
+        floor, moved = job.database.run(purge)
         if floor is not None:
             time.sleep(WINDOW_SECONDS)
-            self._database.run(raise_late)
+            job.database.run(raise_late)
         return int(moved)
 
-    retention.RetentionJob._archive_inbox = eat
+    retention._archive_inbox = eat
 
 
 def stale_ordering_keys(requests: Any) -> None:

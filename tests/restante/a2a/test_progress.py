@@ -20,11 +20,11 @@ from restante.lifecycle import State
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
 from restante.storage.tables.inbox import ordering_key
-from restante_server.jobs.retention import RetentionJob
 from tests.blueprints.support.a2a import get_state, get_text
 from tests.factories import Mailbox, make_tenant, pass_time, set_rules
 from tests.restante.a2a.support import ASK_FOR_INPUT, A2ATasks
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 Ending = Callable[[Mailbox, bytes], object]
 
@@ -274,7 +274,7 @@ def test_ordering_key_is_pruned_with_the_archive(mail: Mailbox, tasks: A2ATasks)
     pass_time(mail.database, days=1)
     assert mail.run(prune_tasks) == 1
     pass_time(mail.database, days=365)
-    RetentionJob(mail.database).run_once()
+    make_job("retention", mail.database).run_once()
     assert list_key_hashes(mail) == set()
 
 
@@ -289,5 +289,5 @@ def test_ordering_key_is_kept_while_the_inbox_has_an_event_with_it(
     mail.publish(ordering_key=shared.public_id)
     assert mail.run(prune_tasks) == 2
     pass_time(mail.database, days=366)
-    RetentionJob(mail.database).run_once()
+    make_job("retention", mail.database).run_once()
     assert list_key_hashes(mail) == {hash_key(rejected.public_id), hash_key(shared.public_id)}

@@ -30,11 +30,9 @@ from restante.storage.clock import database_now
 from restante.storage.tables.accounts import server_key
 from restante.storage.tables.audit import audit_entry
 from restante_server.jobs.base import JobGroup
-from restante_server.jobs.cleanup import CleanupJob
-from restante_server.jobs.runtime import make_maintenance_jobs
-from restante_server.jobs.schedule import KEY_ROTATION_JOB
 from tests.factories import pass_time
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 SECRETS = ["s" * 20 + "ecret-of-tests-1"]
 OTHERS = ["o" * 20 + "ther-of-tests-12"]
@@ -97,7 +95,7 @@ def test_key_is_published_before_and_after_its_signing_period(
 
 def test_expired_keys_are_pruned(database: TestDatabase, keys: TokenKeys) -> None:
     (new,) = rotate(database).created
-    pruner = CleanupJob(database)
+    pruner = make_job("pruner", database)
     pass_time(database, AFTER_PUBLICATION)
     assert pruner.run_once()["server_key"] == 0
     pass_time(database, VERIFY_GRACE.total_seconds())
@@ -210,9 +208,7 @@ def test_concurrent_scheduled_rotations_create_one_key(
 
 def test_maintenance_rotates_keys_on_schedule(database: TestDatabase, keys: TokenKeys) -> None:
     database.context.key_schedule = SCHEDULE
-    services = JobGroup(
-        [s for s in make_maintenance_jobs(database) if s.name == KEY_ROTATION_JOB.name]
-    )
+    services = JobGroup([make_job("key_rotation", database)])
     assert services.run_once() == {"key_rotation": {"created": 0}}
     pass_time(database, days=30)
     assert services.run_once() == {"key_rotation": {"created": 1}}

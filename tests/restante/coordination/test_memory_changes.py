@@ -11,7 +11,6 @@ from restante.errors import CursorGone, InsufficientScope
 from restante.operations.restore import SKIP_SIZE, restore_memory
 from restante.permissions.scopes import ScopeAction
 from restante.storage.tables.coordination import agent_memory
-from restante_server.jobs.retention import RetentionJob
 from tests.factories import Mailbox, Tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
@@ -22,6 +21,7 @@ from tests.restante.coordination.memory_helpers import (
     put,
     since,
 )
+from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -165,7 +165,7 @@ def test_retention_job_prunes_tombstones_of_every_agent(mail: Mailbox, tenant: T
     for agent in agents:
         put(agent, "a")
         delete(agent, "a")
-    retention = RetentionJob(mail.database)
+    retention = make_job("retention", mail.database)
     assert retention.run_once()["tombstones"] == 0
     pass_time(mail.database, 61)
     assert retention.run_once()["tombstones"] == 2

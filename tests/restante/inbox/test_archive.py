@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from restante.inbox.archive import find_idle_keys, prune_keys
-from restante_server.jobs.retention import RetentionJob
 from tests.factories import Event, Mailbox, pass_time, set_rules
+from tests.support.jobs import make_job
 
 
 def run_retention(mail: Mailbox, *, after_days: float) -> Mapping[str, int]:
     pass_time(mail.database, days=after_days)
-    return RetentionJob(mail.database).run_once()
+    return make_job("retention", mail.database).run_once()
 
 
 def complete(mail: Mailbox, *, failures: int = 0) -> Event:

@@ -13,9 +13,9 @@ from restante.reporting import escalations
 from restante.reporting.escalations import Escalation
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import granted_scope, principal, project
-from restante_server.jobs.schedule import ESCALATIONS_JOB, READ_MARKS_JOB
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import unchanged
+from tests.support.jobs import make_job
 
 NO_ESCALATIONS = {"escalated": 0, "failed": 0, "more": 0}
 
@@ -37,7 +37,7 @@ def set_policy(
 
 
 def run_escalations(tenant: Tenant) -> dict[str, int]:
-    return dict(ESCALATIONS_JOB.bind(tenant.database).run_once())
+    return dict(make_job("escalations", tenant.database).run_once())
 
 
 def load_escalations(tenant: Tenant, **members: Any) -> list[Escalation]:
@@ -234,7 +234,7 @@ def test_event_whose_read_mark_is_still_buffered_is_not_escalated(
     def advance_and_flush(by: float) -> None:
         seconds[0] += by
         pass_time(mail.database, by)
-        READ_MARKS_JOB.bind(mail.database, buffer).run_once()
+        make_job("read_marks", mail.database, read_marks=buffer).run_once()
 
     set_policy(tenant, None, seconds=3)
     slug = "q" if first_read == "q" else "p"

@@ -11,10 +11,10 @@ from restante.errors import Overloaded
 from restante.inbox.publishing.receipts import get_receipt
 from restante.inbox.read_marks import ReadBuffer, prune_marks, write_marks
 from restante.storage.tables.inbox import read_mark
-from restante_server.jobs.schedule import READ_MARKS_JOB
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player
 from tests.restante.inbox.test_escalation import load_escalations, run_escalations, set_policy
+from tests.support.jobs import make_job
 
 
 def read_at(mail: Mailbox, event_id: bytes) -> Any:
@@ -71,9 +71,9 @@ def test_marks_survive_a_failed_write(mail: Mailbox, monkeypatch: pytest.MonkeyP
     event = mail.publish().event_id
     buffer = ReadBuffer()
     buffer.add(mail.id, mail.page().marks)
-    worker = READ_MARKS_JOB.bind(mail.database, buffer)
+    worker = make_job("read_marks", mail.database, read_marks=buffer)
     with monkeypatch.context() as patch:
-        patch.setattr("restante_server.jobs.schedule.write_marks", fail)
+        patch.setattr("restante_server.jobs.passes.write_marks", fail)
         with pytest.raises(Overloaded):
             worker.run_once()
     worker.run_once()

@@ -19,8 +19,8 @@ from restante.storage.tables.accounts import tenant
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.policies import POLICIES, Owner
 from restante.storage.transaction import Database
-from restante_server.jobs.search_index import SearchIndexJob
 from tests.factories import Mailbox, make_tenant, pass_time
+from tests.support.jobs import make_job
 
 SECRET = b"do-not-export"
 BIG_NUMBERS = b"[123456789012345678901234567890,\n0.10000000000000000000001, 1e999]"
@@ -177,7 +177,7 @@ def _add_events(full: FullTenant) -> None:
     mail.publish(ordering_key=marker, payload=BIG_NUMBERS)
     mail.publish(type="expiring", expires_in_seconds=3_600, **fields)
     scheduled = mail.publish(delay_seconds=3_600, **fields)
-    SearchIndexJob(full.database).run_once()
+    make_job("search_index", full.database).run_once()
     for name, column, value in (
         ("tenant", "tenant_id", full.id),
         ("project", "project_id", mail.tenant.projects["p"].id),

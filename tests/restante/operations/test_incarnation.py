@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import stat
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from restante.operations import incarnation
 from restante.operations.incarnation import DatabaseOlderThanSeen, Incarnation
-from restante_server.jobs.schedule import CHECKPOINT_JOB
 from tests.factories import pass_time
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 URL = "mysql://restante:hidden@db.example:3307/mail"
 
@@ -84,7 +85,7 @@ def test_checkpoint_file_is_private_and_has_no_password(
 def test_server_advances_checkpoint_and_stops_on_older_database(
     database: TestDatabase, tmp_path: Path
 ) -> None:
-    watermark = CHECKPOINT_JOB.bind(database, tmp_path, URL)
+    watermark = make_job("watermark", database, settings=Mock(instance=tmp_path, database_url=URL))
     marks = [watermark.run_once()["checkpoint"] for _ in range(2)]
     assert marks == [1, 2]
     (file,) = tmp_path.iterdir()

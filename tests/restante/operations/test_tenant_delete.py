@@ -22,10 +22,12 @@ from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.policies import POLICIES
 from restante.storage.tables.quarantine import event_history
 from restante_server.jobs import stats
+from restante_server.jobs.base import Job
 from tests.factories import make_tenant
 from tests.restante.operations.full_tenant import Dump, FullTenant, dump, make_full_tenant
 from tests.support.audit import verify
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 
 class Killed(BaseException):
@@ -112,14 +114,14 @@ def test_rows_that_are_written_during_or_after_the_deletion_do_not_stay(
             row |= {"kind": "released", "at": sqlite_database.run(database_now)}
             sqlite_database.run(lambda s: s.connection().execute(insert(event_history), row))
 
-    def delete_after_measuring() -> Any:
-        depths = measure()
+    def delete_after_measuring(job: Job) -> Any:
+        depths = measure(job)
         delete(full, write_late)
         return depths
 
-    sampler = stats.SamplerJob(sqlite_database)
-    measure = sampler._load_depths
-    monkeypatch.setattr(sampler, "_load_depths", delete_after_measuring)
+    sampler = make_job("sampler", sqlite_database)
+    measure = stats._load_depths
+    monkeypatch.setattr(stats, "_load_depths", delete_after_measuring)
     sampler.run_once()
     sqlite_database.run(lambda session: record_entry(session, refusal))
     left = {table.name for table, rows in dump_tenants(sqlite_database).items() if rows}

@@ -9,8 +9,8 @@ from restante.permissions.scopes import TenantScope
 from restante.quarantine import jobs
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.selection import FailureFilter
-from restante_server.jobs.schedule import TRIAGE_JOB
 from tests.factories import Mailbox, Tenant
+from tests.support.jobs import make_job
 
 BOTH = frozenset({TenantScope.QUARANTINE_READ, TenantScope.QUARANTINE_WRITE})
 EVERYTHING = FailureFilter()
@@ -44,7 +44,7 @@ def read(mail: Mailbox, job_id: bytes) -> jobs.TriageJob:
 
 def work_off(mail: Mailbox) -> int:
     """Run triage jobs until none is due."""
-    worker, did = TRIAGE_JOB.bind(mail.database), 0
+    worker, did = make_job("triage", mail.database), 0
     while (done := worker.run_once()).get("more"):
         did += done["events"]
     return did

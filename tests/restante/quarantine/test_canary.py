@@ -13,7 +13,6 @@ from restante.quarantine import jobs, remaining
 from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.runner import CANARY_TIMEOUT, IDLE_POLL_INTERVAL, tenants_with_due_jobs
 from restante.storage.tables.quarantine import triage_item, triage_job
-from restante_server.jobs.cleanup import CleanupJob
 from tests.factories import Mailbox, pass_time
 from tests.restante.quarantine.factories import (
     EVERYTHING,
@@ -24,6 +23,7 @@ from tests.restante.quarantine.factories import (
     start,
     work_off,
 )
+from tests.support.jobs import make_job
 
 
 def start_canary_job(mail: Mailbox, count: int = 3) -> tuple[bytes, list[bytes]]:
@@ -215,6 +215,6 @@ def test_old_job_is_pruned_with_its_remaining_events(mail: Mailbox) -> None:
     stop_canary_job(mail)
     for days, expected in ((29, 0), (2, 1)):
         pass_time(mail.database, days=days)
-        assert CleanupJob(mail.database).run_once()["triage_job"] == expected
+        assert make_job("pruner", mail.database).run_once()["triage_job"] == expected
     for table in (triage_job, triage_item):
         assert mail.run(lambda s, table=table: s.connection().execute(select(table)).all()) == []

@@ -17,7 +17,8 @@ from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.runner import JOB_BATCH_SIZE, lease_job, run_batch
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante_server.jobs.schedule import BATCH_SIZE, TRIAGE_JOB, PeriodicJob
+from restante_server.jobs.base import Job
+from restante_server.jobs.passes import BATCH_SIZE
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import (
     EVERYTHING,
@@ -29,6 +30,7 @@ from tests.restante.quarantine.factories import (
     work_off,
 )
 from tests.restante.snapshot import unchanged
+from tests.support.jobs import make_job
 
 
 def test_a_dry_run_counts_and_changes_nothing(mail: Mailbox) -> None:
@@ -111,7 +113,7 @@ def test_another_worker_resumes_job_after_crash(mail: Mailbox) -> None:
 def test_job_continues_across_bounded_passes(mail: Mailbox) -> None:
     poison(mail, BATCH_SIZE + 5)
     job_id = start(mail, order(EVERYTHING))
-    assert TRIAGE_JOB.bind(mail.database).run_once() == {"events": BATCH_SIZE, "more": 1}
+    assert make_job("triage", mail.database).run_once() == {"events": BATCH_SIZE, "more": 1}
     work_off(mail)
     assert (read(mail, job_id).done, read(mail, job_id).state) == (
         BATCH_SIZE + 5,
@@ -122,14 +124,14 @@ def test_job_continues_across_bounded_passes(mail: Mailbox) -> None:
 def test_slow_job_lets_a_removal_start_after_one_batch(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante_server.jobs.schedule.TURN_SECONDS", 0)
-    monkeypatch.setattr(PeriodicJob, "is_looping", True)
+    monkeypatch.setattr("restante_server.jobs.passes.TURN_SECONDS", 0)
+    monkeypatch.setattr(Job, "is_looping", True)
     poison(mail, JOB_BATCH_SIZE + 1)
     job_id = start(mail, order(EVERYTHING))
     removed = mail.tenant.agent()
     event_id = removed.publish().event_id
     removed.run(removed.removing())
-    worker = TRIAGE_JOB.bind(mail.database)
+    worker = make_job("triage", mail.database)
     worker.run_once()
     worker.run_once()
     assert (read(mail, job_id).done, removed.state(event_id)) == (JOB_BATCH_SIZE, State.CANCELLED)

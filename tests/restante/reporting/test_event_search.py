@@ -22,9 +22,9 @@ from restante.reporting.search_terms import find_event_values
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.search import search_entry, search_term
 from restante_server.jobs import search_index
-from restante_server.jobs.search_index import SearchIndexJob
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ def test_indexed_and_new_events_are_each_listed_once(database: TestDatabase, mai
     ids = [each.publish(type="rare", correlation_id="C").event_id for each in inboxes]
     make_tenant(database).agent().publish(type="rare", correlation_id="C")
     mail.publish(type="common", correlation_id="c")
-    assert SearchIndexJob(database).run_once()["indexed"] == 37
+    assert make_job("search_index", database).run_once()["indexed"] == 37
     ids += [each.publish(type="rare", correlation_id="C").event_id for each in inboxes[:9]]
     for filters in ({"type": "rare"}, {"correlation_id": "C", "status": Status.PENDING}):
         assert find(mail, **filters) == ids[::-1]
@@ -76,7 +76,7 @@ def test_status_filter_sees_changes_after_indexing(
     statuses = (Status.COMPLETED, Status.QUARANTINED, Status.CLAIMED, Status.CANCELLED)
     expected = {status: [mail.publish().event_id] for status in (*statuses, Status.PENDING)}
     expected[Status.EXPIRED] = [mail.publish(expires_in_seconds=60).event_id]
-    SearchIndexJob(database).run_once()
+    make_job("search_index", database).run_once()
     pass_time(database, 61)
     mail.ack(mail.take_one())
     mail.reject(mail.take_one())
@@ -84,7 +84,7 @@ def test_status_filter_sees_changes_after_indexing(
     mail.cancel(expected[Status.CANCELLED][0])
     assert {status: find(mail, status=status) for status in expected} == expected
     mail.run_due()
-    assert SearchIndexJob(database).run_once() == {"indexed": 0, "updated": 2}
+    assert make_job("search_index", database).run_once() == {"indexed": 0, "updated": 2}
     monkeypatch.setattr(event_search, "RECENT_CHANGES", 0)
     monkeypatch.setattr(event_search, "RECENT_FAILURES", 0)
     assert {status: find(mail, status=status) for status in expected} == expected
@@ -97,7 +97,7 @@ def test_rare_transitions_reach_the_index_without_the_job(
     monkeypatch.setattr(event_search, "RECENT_FAILURES", 0)
     rejected, cancelled = (mail.publish().event_id for _ in range(2))
     expired = mail.publish(expires_in_seconds=60).event_id
-    SearchIndexJob(database).run_once()
+    make_job("search_index", database).run_once()
     pass_time(database, 61)
     mail.run_due()
     mail.reject(mail.take_one())
@@ -114,7 +114,7 @@ def test_completions_in_a_large_backlog_are_found_or_announced(
 ) -> None:
     monkeypatch.setattr(event_search, "RECENT_CHANGES", 2)
     oldest, rare, *_ = (mail.publish(type=name).event_id for name in ("a", "rare", "a", "a"))
-    SearchIndexJob(database).run_once()
+    make_job("search_index", database).run_once()
     for _ in range(2):
         mail.ack(mail.take_one())
     assert find(mail, status=Status.COMPLETED, type="rare") == [rare]
@@ -123,7 +123,7 @@ def test_completions_in_a_large_backlog_are_found_or_announced(
     completed = EventFilter(status=Status.COMPLETED)
     search = partial(event_search.list_tenant_events, administrator=administrator, limit=7)
     assert mail.run(partial(search, filters=completed)).may_lag
-    SearchIndexJob(database).run_once()
+    make_job("search_index", database).run_once()
     assert find(mail, status=Status.COMPLETED) == [rare, oldest]
     assert not mail.run(partial(search, filters=completed)).may_lag
 
@@ -136,7 +136,7 @@ def test_combined_filters_skip_a_backlog(
     ids = [mail.publish().event_id for _ in range(5)]
     for _ in range(2):
         mail.ack(mail.take_one())
-    SearchIndexJob(database).run_once()
+    make_job("search_index", database).run_once()
     administrator = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     filters = EventFilter(recipient_id=mail.id, status=Status.COMPLETED)
     page = mail.run(lambda s: event_search.list_tenant_events(s, administrator, filters, limit=7))
@@ -155,12 +155,12 @@ def test_values_of_scheduled_events_are_found(database: TestDatabase, mail: Mail
 def test_erasing_and_archiving_clear_the_index(database: TestDatabase, mail: Mailbox) -> None:
     keys = {"correlation_id": "person", "ordering_key": "person"}
     erased = mail.publish(type="old", **keys).event_id
-    SearchIndexJob(database).run_once()
+    make_job("search_index", database).run_once()
     mail.run(lambda s: erase(s, mail.tenant.id, "test", event_ids=[erased]))
     assert [read_column(mail, search_entry.c[name]) for name in keys] == [[None], [None]]
     pass_time(database, days=31)
     kept = mail.publish(type="new").event_id
-    SearchIndexJob(database).run_once()
+    make_job("search_index", database).run_once()
     mail.retain()
     assert read_column(mail, search_entry.c.event_id) == [kept]
     assert set(read_column(mail, search_term.c.value)) & {"old", "new"} == {"new"}
@@ -171,5 +171,5 @@ def test_events_on_both_sides_of_a_restore_are_found(database: TestDatabase, mai
     mail.run(lambda session: restore_inboxes(session, b""))
     after = mail.publish().event_id
     assert find(mail) == [after, before]
-    assert SearchIndexJob(database).run_once()["indexed"] == 2
+    assert make_job("search_index", database).run_once()["indexed"] == 2
     assert find(mail) == [after, before]

@@ -26,9 +26,9 @@ from restante.reporting.inboxes import list_inboxes, read_inbox
 from restante.stats.inbox_history import MAX_SAMPLE_AGE
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
-from restante_server.jobs.stats import SamplerJob
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
+from tests.support.jobs import make_job
 
 BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
 
@@ -92,7 +92,7 @@ def test_deep_inbox_count_comes_from_fresh_sample(
 
     mail.publish_many([mail.publication()] * 4)
     assert told() == (4, 0)  # no sample exists yet
-    SamplerJob(mail.database).run_once()
+    make_job("sampler", mail.database).run_once()
     mail.publish_many([mail.publication()] * 2)
     mail.take_one()
     assert told() == (4, 1)

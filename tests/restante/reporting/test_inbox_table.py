@@ -16,22 +16,16 @@ from restante.reporting.alerts import (
     load_alerts,
 )
 from restante.reporting.inboxes import InboxCategory, InboxOverviewPage, InboxSort, list_inboxes
-from restante.stats.inbox_history import (
-    SLOT,
-    SLOTS,
-    load_pending_history,
-    write_depth_history,
-)
+from restante.stats.inbox_history import SLOT, SLOTS, load_pending_history, write_depth_history
 from restante.stats.slots import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import presence
 from restante.storage.tables.stats import inbox_history
-from restante_server.jobs.cleanup import CleanupJob
-from restante_server.jobs.stats import SamplerJob
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import poison
 from tests.restante.reporting.test_inbox_list import operator
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 
 def table(mail: Mailbox, **asked) -> InboxOverviewPage:
@@ -68,7 +62,7 @@ def five(mail: Mailbox) -> list[Mailbox]:
     second.take_one()
     seen(third, timedelta(hours=1))
     seen(first, timedelta(days=1))
-    SamplerJob(mail.database).run_once()
+    make_job("sampler", mail.database).run_once()
     return agents
 
 
@@ -148,7 +142,7 @@ def test_nearly_full_counts_current_and_scheduled_events(
     fourth.set_limits(max_pending=2)
     first.set_limits(max_pending=3)
     pass_time(first.database, 15)
-    SamplerJob(first.database).run_once()
+    make_job("sampler", first.database).run_once()
     found = first.run(lambda s: list_nearly_full_inboxes(s, who))
     assert [(item.agent.id, item.unsettled, item.limit) for item in found] == [
         (fourth.id, 2, 2),
@@ -164,7 +158,7 @@ def test_alerts_pick_deepest_inboxes_not_busiest(mail: Mailbox) -> None:
         for event in other.take(limit=2):
             other.ack(event)
     mail.publish_many([mail.publication()] * 2)
-    SamplerJob(mail.database).run_once()
+    make_job("sampler", mail.database).run_once()
     found = mail.run(lambda s: load_alerts(s, operator(mail.tenant.id)))
     assert found.inboxes[0].agent.id == mail.id
 
@@ -193,7 +187,7 @@ def test_expired_leases_are_reported_until_reclaimed(mail: Mailbox) -> None:
 
 
 def test_inbox_history_covers_a_day_in_half_hours(mail: Mailbox, database: TestDatabase) -> None:
-    quiet, sampler = mail.tenant.agent(), SamplerJob(database)
+    quiet, sampler = mail.tenant.agent(), make_job("sampler", database)
     both = [mail.id, quiet.id]
 
     def trail(agent: Mailbox) -> list[int | None]:
@@ -220,7 +214,7 @@ def test_inbox_history_covers_a_day_in_half_hours(mail: Mailbox, database: TestD
     }
     pass_time(database, max(RETENTION_BY_SPAN.values()).total_seconds() + 1)
     assert trail(mail)[-1] is None, "nobody is there to tell"
-    while CleanupJob(database).run_once()["inbox_history"]:
+    while make_job("pruner", database).run_once()["inbox_history"]:
         pass
     assert mail.run(lambda s: s.connection().execute(rows).all()) == []
     assert mail.run(lambda s: write_depth_history(s, database_now(s), [])) == 0

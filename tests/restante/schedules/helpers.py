@@ -13,8 +13,8 @@ from restante.permissions.principal import Principal
 from restante.schedules.manage import Schedule, create_schedule, get_schedule
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
-from restante_server.jobs.occurrences import OccurrenceJob
 from tests.factories import Mailbox
+from tests.support.jobs import make_job
 
 HOURLY = "0 * * * *"
 START = datetime(2031, 1, 1, 0, 30)
@@ -47,7 +47,7 @@ def load_schedule(mail: Mailbox, schedule_id: bytes) -> Schedule:
 
 def run_job(database: Database) -> Mapping[str, int]:
     """Run one pass of the job."""
-    return OccurrenceJob(database).run_once()
+    return make_job("schedules", database).run_once()
 
 
 def list_origins(mail: Mailbox) -> list[tuple[str, str]]:

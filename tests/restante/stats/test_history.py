@@ -26,12 +26,12 @@ from restante.stats.series import (
 from restante.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot_start
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_history, tenant_history
-from restante_server.jobs.cleanup import CleanupJob
-from restante_server.jobs.stats import HistoryJob, SamplerJob
+from restante_server.jobs.stats import record_arrivals
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.reporting.test_inbox_list import operator
 from tests.restante.stats.support import find_agent, load_points
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def mail(database: TestDatabase) -> Mailbox:
 
 def sample(mail: Mailbox, after_seconds: float = 60) -> None:
     pass_time(mail.database, after_seconds)
-    SamplerJob(mail.database).run_once()
+    make_job("sampler", mail.database).run_once()
 
 
 def publish(mail: Mailbox, count: int, project: str = "p") -> None:
@@ -55,7 +55,7 @@ def start_worker(database: TestDatabase) -> Callable[[], object]:
     """Count into a new buffer, as another process would. Return the function that flushes it."""
     counters = CounterBuffer()
     database.context.on_metrics = counters.observe
-    return HistoryJob(database, counters).run_once
+    return make_job("history", database, counters=counters).run_once
 
 
 def totals(points: list[ChartPoint]) -> tuple[int, ...]:
@@ -182,7 +182,7 @@ def test_arrivals_beyond_one_batch_are_all_counted(
 def test_late_arrivals_are_not_written_to_expired_slots(mail: Mailbox) -> None:
     publish(mail, 1)
     pass_time(mail.database, days=2)
-    SamplerJob(mail.database).count_arrivals()
+    record_arrivals(make_job("sampler", mail.database))
     spans = select(inbox_history.c.span_seconds)
     assert mail.run(lambda s: s.connection().scalars(spans).all()) == [TWO_HOURS]
 
@@ -221,6 +221,6 @@ def test_each_resolution_is_pruned_after_its_retention(mail: Mailbox) -> None:
         (timedelta(days=31), 0),
     ):
         pass_time(mail.database, age.total_seconds())
-        CleanupJob(mail.database).run_once()
+        make_job("pruner", mail.database).run_once()
         counts = [count_rows(mail, span) for span in (MINUTE, QUARTER_HOUR, TWO_HOURS)]
         assert counts == [(0, 0)] * (3 - remaining) + [(1, 2)] * remaining

@@ -19,10 +19,10 @@ from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
 from restante.stats.depths import Depth, measure_depths
 from restante.stats.inbox_history import write_latest_depths
 from restante.storage.tables.stats import inbox_depth
-from restante_server.jobs.stats import SamplerJob
 from tests.factories import Mailbox, make_tenant, pass_time, set_rules
 from tests.restante.reporting.test_inbox_list import operator
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 LYING = (InboxSort.PENDING, InboxSort.OLDEST, InboxSort.CLAIMED, InboxSort.QUARANTINED)
 
@@ -48,7 +48,7 @@ def stored_depths(mail: Mailbox) -> dict[bytes, tuple[int, ...]]:
 
 def sample(mail: Mailbox) -> None:
     pass_time(mail.database, 15)
-    SamplerJob(mail.database).run_once()
+    make_job("sampler", mail.database).run_once()
 
 
 @pytest.fixture

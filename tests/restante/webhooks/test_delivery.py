@@ -20,13 +20,13 @@ from restante.webhooks import registration
 from restante.webhooks.callbacks import CallbackMode, CallbackTransition
 from restante.webhooks.delivery import LeaseEnded, prepare_batch
 from restante.webhooks.scheduler import Capacity
-from restante_server.jobs.stats import HistoryJob
 from tests.blueprints.support.callbacks import http
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.stats.support import load_points
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -68,7 +68,7 @@ def test_deliveries_are_counted_in_the_history(hooks: Hooks, mail: Mailbox) -> N
         mail.publish(ordering_key="k")
     hooks.active(mail)
     hooks.pass_once()
-    HistoryJob(hooks.database, counters).run_once()
+    make_job("history", hooks.database, counters=counters).run_once()
     counts = sum_counts(load_points(mail, mail.id, "p"))
     assert (counts.completed, counts.webhook_errors) == (1, 1)
 

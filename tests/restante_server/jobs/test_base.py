@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
+from unittest.mock import Mock
 
-from restante_server.jobs.base import MAX_BACKOFF_SECONDS, BackgroundJob, JobGroup
+import pytest
+
+from restante_server.jobs.base import (
+    MAX_BACKOFF_SECONDS,
+    Job,
+    JobGroup,
+    log_failure,
+    pace_by_duration,
+)
 from tests.support.waiting import wait_until
 
 
-class CountingJob(BackgroundJob):
-    name = "counting"
-    pause_seconds = 0.001
-
+class CountingJob(Job):
     def __init__(self, *, fails: int = 0, more: int = 0) -> None:
-        super().__init__()
+        super().__init__(Mock(), "counting", 0.001)
         self.fails = fails
         self.more = more
         self.runs = 0
@@ -38,21 +44,18 @@ def test_job_repeats_until_stopped() -> None:
     service.start()
     assert service.done.wait(30)
     service.stop()
-    runs = service.runs
     assert service.finished
-    assert service.passes == runs
+    assert service.runs >= 5
     assert service._thread is not None
     assert not service._thread.is_alive()
 
 
-def test_a_failed_pass_is_tried_again() -> None:
+def test_a_failed_pass_is_tried_again(caplog: pytest.LogCaptureFixture) -> None:
     service = CountingJob(fails=2)
-    reported: list[Mapping[str, int]] = []
-    service.on_pass = reported.append
     service.start()
     assert service.done.wait(30)
     service.stop()
-    assert reported[0]["runs"] == 3
+    assert [record.__dict__["times"] for record in caplog.records] == [1, 2]
     assert service.failures == 0
 
 
@@ -100,7 +103,7 @@ def test_job_that_waits_to_be_woken_runs_once_per_wake() -> None:
     job.start()
     for count in (1, 2):
         job.wake()
-        wait_until(lambda count=count: job.passes >= count, "the pass after the wake")
+        wait_until(lambda count=count: job.runs >= count, "the pass after the wake")
     job.stop()
     assert job.runs == 2
     assert job._thread is not None
@@ -115,3 +118,24 @@ def test_woken_job_continues_while_work_remains() -> None:
     assert job.done.wait(30)
     job.stop()
     assert job.runs == 5
+
+
+def test_job_passes_itself_to_its_functions() -> None:
+    run, on_stop = Mock(return_value={"rows": 2}), Mock()
+    job = Job(Mock(), "example", 1.0, run, on_stop=on_stop)
+    assert job.run_once() == {"rows": 2}
+    job.stop()
+    run.assert_called_once_with(job)
+    on_stop.assert_called_once_with(job)
+
+
+def test_pace_extends_the_pause_after_a_slow_pass_up_to_its_maximum() -> None:
+    job = Job(Mock(), "example", 1.0, pace=pace_by_duration(9, max_seconds=60))
+    assert 0.8 <= job.next_pause(0) <= 1.2
+    assert (job.next_pause(2), job.next_pause(100)) == (18, 60)
+
+
+def test_only_a_bug_is_logged_with_its_traceback(caplog: pytest.LogCaptureFixture) -> None:
+    for error in (OSError(), KeyError()):
+        log_failure("The pass failed.", "example_failed", error)
+    assert [bool(record.exc_info) for record in caplog.records] == [False, True]

@@ -13,9 +13,10 @@ from restante.storage.ids import new_id
 from restante.storage.tables import metadata
 from restante.storage.tables.accounts import credential
 from restante.storage.tables.auth import refresh_family
-from restante_server.jobs.cleanup import EXPIRY_COLUMNS, CleanupJob
+from restante_server.jobs.cleanup import EXPIRY_COLUMNS
 from tests.factories import pass_time
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 ROWS: dict[str, dict[str, Any]] = {
     "restante_refresh_token": {"token_hash": bytes(32), "family_id": bytes(16)},
@@ -83,7 +84,7 @@ def put(database: TestDatabase, table: Table, row: dict[str, Any]) -> None:
 def test_expired_row_is_deleted(database: TestDatabase, name: str) -> None:
     table = metadata.tables[name]
     put(database, table, ROWS[name])
-    cleanup = CleanupJob(database)
+    cleanup = make_job("pruner", database)
     pass_time(database, 3500)
     cleanup.run_once()
     assert count(database, table) == 1
@@ -107,7 +108,7 @@ def test_expired_refresh_family_deletes_only_its_own_credential(database: TestDa
     database.run(lambda s: s.connection().execute(insert(credential), rows))
     reported = {"family_id": family, "principal_id": bytes(16), "tenant_id": bytes(16)}
     put(database, refresh_family, reported | {"client": "restante-agent", "scopes": ""})
-    cleanup = CleanupJob(database)
+    cleanup = make_job("pruner", database)
     cleanup.run_once()
     assert (count(database, refresh_family), count(database, credential)) == (1, 2)
     pass_time(database, days=8)

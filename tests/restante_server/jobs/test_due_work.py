@@ -7,18 +7,22 @@ from unittest.mock import Mock
 import pytest
 
 from restante.errors import Overloaded
-from restante_server.jobs.due_work import DueWorkJob
-from restante_server.jobs.schedule import TIMERS_JOB, TRIAGE_JOB
+from restante.inbox.timers import TIMER_COLUMNS
+from restante_server.jobs.base import Job
+from restante_server.jobs.due_work import DueWorkPoller
 from tests.factories import Mailbox, pass_time
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 
 @pytest.mark.parametrize("timer", ["delay", "lease"])
 def test_only_jobs_with_due_rows_are_woken(
     database: TestDatabase, mail: Mailbox, timer: str
 ) -> None:
-    timers, triage = (Mock(due_columns=job.due_columns) for job in (TIMERS_JOB, TRIAGE_JOB))
-    due_work = DueWorkJob(database, [timers, triage])
+    timers, triage = (
+        Mock(due_columns=make_job(name, database).due_columns) for name in ("timers", "triage")
+    )
+    due_work = Job(database, "due_work", 0, DueWorkPoller([timers, triage]).run)
     if timer == "delay":
         mail.publish(delay_seconds=600)
     else:
@@ -31,8 +35,10 @@ def test_only_jobs_with_due_rows_are_woken(
 
 
 def test_failed_query_wakes_every_job() -> None:
-    timers = Mock(due_columns=TIMERS_JOB.due_columns)
-    due_work = DueWorkJob(Mock(run=Mock(side_effect=Overloaded)), [timers])
+    timers = Mock(due_columns=TIMER_COLUMNS)
+    due_work = Job(
+        Mock(run=Mock(side_effect=Overloaded)), "due_work", 0, DueWorkPoller([timers]).run
+    )
     with pytest.raises(Overloaded):
         due_work.run_once()
     timers.wake.assert_called_once()

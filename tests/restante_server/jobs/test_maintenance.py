@@ -18,15 +18,13 @@ from restante.storage.prune import BATCH_SIZE, prune
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import claim_record, unread_escalation
 from restante_server.jobs.base import JobGroup
-from restante_server.jobs.cleanup import CleanupJob
-from restante_server.jobs.retention import RetentionJob
 from restante_server.jobs.runtime import LOCK_FILE, HostMaintenance, make_maintenance_jobs
-from restante_server.jobs.schedule import ESCALATIONS_JOB, TIMERS_JOB
-from restante_server.jobs.stats import TOP_INBOXES, SamplerJob
+from restante_server.jobs.stats import TOP_INBOXES
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
 from tests.factories import Mailbox, Tenant, pass_time, set_rules
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 from tests.support.waiting import wait_until
 
 
@@ -38,7 +36,7 @@ def test_timers_job_runs_all_kinds_of_timer(database: TestDatabase, tenant: Tena
     delayed.release(delayed.take_one(), delay=10)
     third = expiring.publish(expires_in_seconds=10.0)
     fourth = scheduled.publish(delay_seconds=10.0)
-    timers = TIMERS_JOB.bind(database)
+    timers = make_job("timers", database)
     assert timers.run_once() == {"inboxes": 0, "moved": 0, "failed": 0, "more": 0}
     pass_time(database, 11)
     assert timers.run_once() == {"inboxes": 4, "moved": 4, "failed": 0, "more": 0}
@@ -58,7 +56,7 @@ def test_concurrent_timer_jobs_move_each_event_once(database: TestDatabase, tena
     moved: list[int] = []
 
     def maintain() -> None:
-        copy = TIMERS_JOB.bind(database)
+        copy = make_job("timers", database)
         while (counts := copy.run_once())["inboxes"]:
             moved.append(counts["moved"])
 
@@ -79,7 +77,7 @@ def test_retention_covers_all_inboxes(database: TestDatabase, tenant: Tenant) ->
     for agent in agents:
         agent.publish()
         agent.ack(agent.take_one())
-    retention = RetentionJob(database)
+    retention = make_job("retention", database)
     assert retention.run_once()["archived"] == 0
     pass_time(database, 61)
     counts = retention.run_once()
@@ -95,7 +93,7 @@ def test_old_records_are_deleted_in_bounded_batches(database: TestDatabase) -> N
     ]
 
     database.run(lambda session: session.connection().execute(insert(claim_record), rows))
-    cleanup = CleanupJob(database)
+    cleanup = make_job("pruner", database)
     assert cleanup.run_once()["claim_record"] == 0
     pass_time(database, days=2.1)
     assert cleanup.run_once()["claim_record"] >= BATCH_SIZE
@@ -131,7 +129,7 @@ def test_a_sample_is_taken_once_a_slot(database: TestDatabase, tenant: Tenant) -
     pass_time(database, 30)
     # Start at a slot boundary, so that both samplers run in the same slot.
     pass_time(database, SLOT_SECONDS - database.run(database_now).second % SLOT_SECONDS)
-    sampler, other = SamplerJob(database), SamplerJob(database)
+    sampler, other = make_job("sampler", database), make_job("sampler", database)
     assert sampler.run_once()["samples"] > 0
     assert other.run_once() == {"samples": 0}
     figures = database.run(latest_samples)
@@ -153,7 +151,7 @@ def test_sample_names_the_deepest_inboxes_and_sums_the_rest(
     first = agents[0]
     first.publish_many([first.publication(recipients=tuple(a.id for a in agents))])
     first.publish()
-    SamplerJob(database).run_once()
+    make_job("sampler", database).run_once()
     figures = database.run(latest_samples)
     named = {scope for scope, _ in figures if scope != GLOBAL_SCOPE}
     assert len(named) == TOP_INBOXES
@@ -222,10 +220,10 @@ def test_job_group_runs_every_maintenance_job(database: TestDatabase, mail: Mail
 def test_busy_inboxes_do_not_starve_the_timers_of_others(
     database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante_server.jobs.schedule.BATCH_SIZE", 2)
+    monkeypatch.setattr("restante_server.jobs.passes.BATCH_SIZE", 2)
     *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda mail: mail.id)
     event = last.publish(delay_seconds=5.0)
-    timers = TIMERS_JOB.bind(database)
+    timers = make_job("timers", database)
     for _ in range(2):
         for mail in busy:
             mail.publish(delay_seconds=5.0)
@@ -237,11 +235,11 @@ def test_busy_inboxes_do_not_starve_the_timers_of_others(
 def test_busy_inboxes_do_not_starve_the_escalations_of_others(
     database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante_server.jobs.schedule.BATCH_SIZE", 2)
+    monkeypatch.setattr("restante_server.jobs.passes.BATCH_SIZE", 2)
     database.run(lambda s: s.connection().execute(update(project).values(unread_after_seconds=60)))
     *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda mail: mail.id)
     event = last.publish()
-    escalations = ESCALATIONS_JOB.bind(database)
+    escalations = make_job("escalations", database)
     for _ in range(2):
         for mail in busy:
             mail.publish()

@@ -11,12 +11,12 @@ from restante.auth.access_tokens import Claims
 from restante.notifications.hub import Deduplicator
 from restante.notifications.notify import Notification
 from restante.notifications.streams import OpenStreams, Stream
-from restante_server.jobs import schedule
+from restante_server.jobs import passes
 from restante_server.jobs.notifications import NotificationPollJob
-from restante_server.jobs.schedule import SWEEPER_JOB
 from tests.factories import Mailbox, pass_time
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 Subscribe = Callable[[Mailbox], Stream[Claims]]
 
@@ -39,7 +39,7 @@ def test_commit_before_the_first_poll_is_not_missed(
 ) -> None:
     """A worker accepts subscribers before its first poll finds the end of the table."""
     tailing = NotificationPollJob(database, streams.hub, Deduplicator())
-    sweeper = SWEEPER_JOB.bind(database, streams)
+    sweeper = make_job("sweeper", database, streams=streams)
     stream, idle = subscribe(mail), subscribe(mail.tenant.agent())
     held = streams.hub.subscribe(mail.id, stream.project_ids)  # a long poll, which is never swept
     mail.publish()  # as another host would, after both have subscribed
@@ -56,7 +56,7 @@ def test_commit_before_a_table_reset_is_not_missed(
     database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
 ) -> None:
     tailing = NotificationPollJob(database, streams.hub, Deduplicator())
-    sweeper = SWEEPER_JOB.bind(database, streams)
+    sweeper = make_job("sweeper", database, streams=streams)
     mail.publish()
     tailing.run_once()
     tailing._tailer._last_id = 2**60
@@ -78,7 +78,7 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stream = subscribe(mail)
-    looked = schedule.sweep_inboxes
+    looked = passes.sweep_inboxes
 
     def interrupted(*given: Any) -> Any:
         found = looked(*given)
@@ -86,11 +86,19 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
         return found
 
     clock.now += 2
-    monkeypatch.setattr(schedule, "sweep_inboxes", interrupted)
-    assert SWEEPER_JOB.bind(database, streams).run_once() == {"swept": 1, "notified": 0, "more": 0}
-    monkeypatch.setattr(schedule, "sweep_inboxes", looked)
+    monkeypatch.setattr(passes, "sweep_inboxes", interrupted)
+    assert make_job("sweeper", database, streams=streams).run_once() == {
+        "swept": 1,
+        "notified": 0,
+        "more": 0,
+    }
+    monkeypatch.setattr(passes, "sweep_inboxes", looked)
     mail.publish()
-    assert SWEEPER_JOB.bind(database, streams).run_once() == {"swept": 1, "notified": 1, "more": 0}
+    assert make_job("sweeper", database, streams=streams).run_once() == {
+        "swept": 1,
+        "notified": 1,
+        "more": 0,
+    }
     assert stream.consume()
 
 
@@ -116,7 +124,7 @@ def test_sweep_repeats_with_backoff_until_the_event_is_claimed(
     mail: Mailbox,
     clock: Clock,
 ) -> None:
-    sweeper = SWEEPER_JOB.bind(database, streams)
+    sweeper = make_job("sweeper", database, streams=streams)
     stream = subscribe(mail)
     mail.publish()
     streams.hub.publish([Notification(mail.id, mail.tenant.projects["p"].id, 1)])
@@ -140,7 +148,7 @@ def test_lost_notification_is_recovered_within_a_minute(
     mail: Mailbox,
     clock: Clock,
 ) -> None:
-    sweeper = SWEEPER_JOB.bind(database, streams)
+    sweeper = make_job("sweeper", database, streams=streams)
     stream = subscribe(mail)
     for _ in range(120):
         clock.now += 1
@@ -162,7 +170,7 @@ def test_overdue_timer_notifies_the_stream(
     mail: Mailbox,
     clock: Clock,
 ) -> None:
-    sweeper = SWEEPER_JOB.bind(database, streams)
+    sweeper = make_job("sweeper", database, streams=streams)
     mail.publish()
     mail.take_one(lease_seconds=30)
     stream = subscribe(mail)

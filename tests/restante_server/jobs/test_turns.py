@@ -7,10 +7,11 @@ from collections.abc import Sequence
 import pytest
 
 from restante.lifecycle import State
-from restante_server.jobs import schedule
+from restante_server.jobs import passes
 from restante_server.jobs.turns import TURN_SECONDS, Turns
 from tests.factories import Tenant, make_tenant, pass_time
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 
 DUE = {"a1": b"a", "a2": b"a", "a3": b"a", "a4": b"a", "b1": b"b", "b2": b"b"}
 
@@ -38,11 +39,11 @@ def test_slow_tenant_is_left_for_the_next_pass() -> None:
 def test_timers_of_another_tenant_run_in_the_first_pass(
     database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(schedule, "BATCH_SIZE", 2)
+    monkeypatch.setattr(passes, "BATCH_SIZE", 2)
     for _ in range(5):
         tenant.agent().publish(delay_seconds=1.0)
     other = make_tenant(database, *tenant.projects).agent()
     event = other.publish(delay_seconds=5.0)
     pass_time(database, 6)
-    assert schedule.TIMERS_JOB.bind(database).run_once()["moved"] == 3
+    assert make_job("timers", database).run_once()["moved"] == 3
     assert other.state(event.event_id) is State.CLAIMABLE

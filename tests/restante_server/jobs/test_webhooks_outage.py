@@ -15,6 +15,8 @@ from restante_server.jobs.webhooks import WebhookJob
 class Failing:
     """A relay with nothing to deliver, whose challenges fail."""
 
+    database = None
+
     def __init__(self, error: Exception) -> None:
         self.error = error
 

@@ -10,7 +10,6 @@ from sqlalchemy import select
 from restante.egress.errors import FailureCause
 from restante.storage.tables.webhooks import callback_response
 from restante.webhooks.excerpts import build_excerpt
-from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.agents.test_callback_attempts import run_relay_once
 from tests.blueprints.console.support.browser import audit_entries, signed_in
@@ -18,6 +17,7 @@ from tests.blueprints.console.support.callbacks import CallbackSetup, make_callb
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.callbacks import call_out_to, http
 from tests.blueprints.support.world import World
+from tests.support.jobs import make_job
 
 BODY = b"<script>alert(1)</script> cannot book DE89 \xff\x00"
 
@@ -110,7 +110,7 @@ def test_excerpt_is_not_stored_if_the_event_is_erased_during_the_request(
 def test_excerpt_is_pruned_after_three_days(setup: CallbackSetup) -> None:
     fail_delivery(setup)
     setup.world.pass_time(3 * 86_400 + 1)
-    assert CleanupJob(setup.world.state.database).run_once()["callback_response"] == 1
+    assert make_job("pruner", setup.world.state.database).run_once()["callback_response"] == 1
 
 
 def test_excerpt_is_bounded_and_hides_internal_addresses() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from restante.permissions.roles import Role
-from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.admin.test_erasure import MARKER, fill_every_column
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.console.support.browser import actions, signed_in
@@ -11,6 +10,7 @@ from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.administration import administrator, step
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.world import Caller, World
+from tests.support.jobs import make_job
 from tests.support.markers import dump_tables, find_marker
 
 
@@ -118,5 +118,5 @@ def test_kept_payload_is_shown_only_to_operators_until_it_expires(
     assert (
         MARKER not in operator.post(f"/events/{event_id}/payload", form, follow_redirects=True).text
     )
-    CleanupJob(world.state.database).run_once()
+    make_job("pruner", world.state.database).run_once()
     assert not find_marker(world.state.database, MARKER)

@@ -9,10 +9,10 @@ from restante.inbox.escalation import escalate
 from restante.permissions.roles import Role
 from restante.reporting import event_search, unindexed_events
 from restante.storage.ids import Prefix, decode_id
-from restante_server.jobs.search_index import SearchIndexJob
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import Caller, World
+from tests.support.jobs import make_job
 
 
 def list_event_ids(browser: Browser, path: str = "/events") -> list[str]:
@@ -119,7 +119,7 @@ def test_page_reports_when_scan_limit_is_reached(
     for _ in range(3):
         bob.publish(bob, type="a")
         bob.publish(alice, type="b")
-    SearchIndexJob(world.state.database).run_once()
+    make_job("search_index", world.state.database).run_once()
     browser = signed_in(world)
     assert list_event_ids(browser, "/events?type=a&inbox=alice") == []
     assert "events, back to" in browser.page.text
@@ -174,6 +174,6 @@ def test_list_reports_when_the_index_is_far_behind(
     browser = signed_in(world)
     assert list_event_ids(browser) == ids[:0:-1]
     assert "some recent events may be missing" in browser.page.text
-    SearchIndexJob(world.state.database).run_once()
+    make_job("search_index", world.state.database).run_once()
     assert list_event_ids(browser) == ids[::-1]
     assert "may be missing" not in browser.page.text

@@ -6,11 +6,10 @@ import pytest
 
 from restante.operations.restore import restore_inboxes
 from restante.permissions.roles import Role
-from restante_server.jobs.schedule import READ_MARKS_JOB
-from restante_server.jobs.stats import SamplerJob
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.jobs import make_job
 
 ACTIONS = ("pause", "resume", "disable", "enable")
 
@@ -93,7 +92,7 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
     world.agent("acme", "carol", verbs("main"))
     quarantine_events(bob, alice, "x")
     alice.publish(bob)
-    SamplerJob(world.state.database).run_once()
+    make_job("sampler", world.state.database).run_once()
     browser = signed_in(world)
     browser.get("/inboxes?state=active")
     assert set(sort_headers(browser)) == {
@@ -131,7 +130,7 @@ def test_pagination_keeps_the_sort_order(world: World, bob: Caller) -> None:
     for number, agent in enumerate(agents):
         for _ in range(number % 3):
             bob.publish(agent)
-    SamplerJob(world.state.database).run_once()
+    make_job("sampler", world.state.database).run_once()
     browser = signed_in(world)
     browser.get("/inboxes?name=agent-&sort=pending")
     assert "25 agents. Updated every 15 s." in browser.page.text
@@ -155,7 +154,7 @@ def test_sparkline_has_an_accessible_summary(world: World, alice: Caller, bob: C
     assert "until statistics are collected" in browser.page.text
     for _ in range(2):
         alice.publish(bob)
-    SamplerJob(world.state.database).run_once()
+    make_job("sampler", world.state.database).run_once()
     browser.get("/inboxes")
     actual = {
         row.all("th")[0].text: row.one("svg", **{"class": "spark"}).attributes["aria-label"]
@@ -201,7 +200,7 @@ def test_sequence_gap_from_restore_is_not_counted_as_unread(
     for _ in range(3):
         bob.publish(alice)
     alice.get("A/inbox?limit=1")
-    READ_MARKS_JOB.bind(world.state.database, world.state.read_marks).run_once()
+    make_job("read_marks", world.state.database, read_marks=world.state.read_marks).run_once()
     browser = signed_in(world)
     browser.get(f"/inboxes/{alice.id}")
     read = browser.page.one("section", id="read").text

@@ -15,7 +15,6 @@ from restante.auth.login.passkeys import MAX_PASSKEYS, Passkey, list_passkeys
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import tenant
-from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
@@ -35,6 +34,7 @@ from tests.blueprints.console.support.passkeys import (
 )
 from tests.blueprints.console.test_csrf import dump_tables
 from tests.blueprints.support.world import World
+from tests.support.jobs import make_job
 
 NEW, CONFIRM = "/account/passkeys/new", "/sign-in/again"
 FORGERIES: list[dict[str, Any]] = [
@@ -162,7 +162,7 @@ def test_saved_form_resumes_after_an_idle_hour(
 ) -> None:
     browser.get("/members/invite")
     world.pass_time(3600)
-    CleanupJob(world.state.database).run_once()
+    make_job("pruner", world.state.database).run_once()
     location = browser.send("/members/invite", email="new@example.com").headers["Location"]
     present(browser, key, location)
     browser.follow()

@@ -11,9 +11,9 @@ from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
 from restante.sources.manage import create_source
 from restante.sources.schemes import Scheme
-from restante_server.jobs.occurrences import OccurrenceJob
 from tests.blueprints.support.sources import SECRET, sign
 from tests.blueprints.support.world import Caller, World
+from tests.support.jobs import make_job
 
 
 def make_source(world: World, recipient: Caller, tenant: str = "acme", **settings: Any) -> str:
@@ -48,4 +48,4 @@ def make_schedule(
 
 def publish_due_occurrences(world: World) -> None:
     """Run the maintenance job for schedules once."""
-    OccurrenceJob(world.state.database).run_once()
+    make_job("schedules", world.state.database).run_once()

@@ -9,8 +9,6 @@ from base64 import b64encode
 import pytest
 
 from restante.inbox.provenance import SERVER_TYPES
-from restante_server.jobs.cleanup import CleanupJob
-from restante_server.jobs.schedule import TRIAGE_JOB
 from tests.blueprints.agents.test_callback_attempts import run_relay_once
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.callbacks import Outside, decided, http, problem, registered
@@ -18,6 +16,7 @@ from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.sources import SCHEMES, SECRET, build_body, create_sender
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("alice")
 BODY = build_body()
@@ -75,7 +74,7 @@ def test_replay_under_another_github_type_publishes_nothing(
 
 
 def test_key_lasts_as_long_as_an_idempotency_key(world: World) -> None:
-    sender, cleanup = create_sender(world), CleanupJob(world.state.database)
+    sender, cleanup = create_sender(world), make_job("pruner", world.state.database)
     assert sender.deliver(BODY) == "accepted"
     for days, outcome in ((59, "duplicate"), (2, "accepted")):
         world.pass_time(days * 86_400)
@@ -113,7 +112,7 @@ def test_events_keep_their_producer_after_the_source_is_gone(world: World, alice
         assert (page.status_code, "hooks" in page.text) == (200, True), path
     redrive = {"event_ids": [event_id], "reason": "fixed"}
     assert boss.post("admin/quarantine/redrive", redrive).status_code == 202
-    TRIAGE_JOB.bind(world.state.database).run_once()
+    make_job("triage", world.state.database).run_once()
     assert f"source {sender.source_id} (signed request)" in json.dumps(call_tool(alice, "claim"))
 
 

@@ -9,12 +9,12 @@ import pytest
 
 from restante.errors import Overloaded
 from restante.sources import refusals
-from restante_server.jobs.schedule import REFUSALS_JOB
 from tests.blueprints.api.test_body_limits import send
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.sources import OTHER_SECRET, build_body, create_sender
 from tests.blueprints.support.world import Caller, World
+from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("alice")
 BODY = build_body()
@@ -92,7 +92,7 @@ def test_flood_of_forgeries_causes_few_writes_and_blocks_no_delivery(
     assert sender.send(b"[]").status_code == 400
     expected = {"accepted": 1, "malformed": 1}
     assert sender.counts() == expected | {"bad_signature": refusals.BURST_WRITES}
-    job = REFUSALS_JOB.bind(state.database, state.source_refusals)
+    job = make_job("source_refusals", state.database, source_refusals=state.source_refusals)
     assert [job.run_once(), job.run_once()] == [{"counts": 1}, {"counts": 0}]
     assert sender.counts() == expected | {"bad_signature": 60}
 
@@ -108,7 +108,7 @@ def test_refusal_is_counted_later_if_its_write_fails(
         patch.setattr(refusals, "add_count", fail)
         assert sender.post(BODY, {}).status_code == 401
     assert sender.counts() == {}
-    REFUSALS_JOB.bind(state.database, state.source_refusals).finish()
+    make_job("source_refusals", state.database, source_refusals=state.source_refusals).finish()
     assert sender.counts() == {"bad_signature": 1}
 
 

@@ -10,11 +10,11 @@ from restante.inbox.stats import load_stats
 from restante.inbox.summary import MAX_POLL_MS, load_initial_state
 from restante.notifications.notify import Notification
 from restante.notifications.tailer import sweep_inboxes
-from restante_server.jobs.schedule import THROTTLES_JOB
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player
 from tests.races.verbs import claiming, ids
 from tests.support.groups import exchange_request, run_group
+from tests.support.jobs import make_job
 
 CLAIM_ID = "c" * 16
 
@@ -106,7 +106,7 @@ def test_end_of_the_hour_notifies_once(mail: Mailbox) -> None:
     mail.take(lease_seconds=43_200)
     notifications: list[Notification] = []
     mail.database.context.on_notify = notifications.extend
-    job = THROTTLES_JOB.bind(mail.database)
+    job = make_job("throttles", mail.database)
     assert job.run_once()["agents"] == 0
     pass_time(mail.database, 3601)
     assert [job.run_once()["agents"] for _ in range(2)] == [1, 0]
