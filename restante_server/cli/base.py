@@ -1,79 +1,53 @@
-"""Helpers that all `restante` commands share: database access, output and error handling."""
+"""The class of all `restante` commands, and the options that several commands share.
+
+Example:
+    @source.command("delete", examples=["restante source delete --tenant acme src_…"])
+    @tenant_option
+    @click.argument("source_id")
+    def delete(tenant: str, source_id: str) -> None:
+        run_as_admin(tenant, delete_source, source_id)
+        print_result({"source_id": source_id}, "Deleted the source.")
+"""
 
 from __future__ import annotations
 
-import functools
-import getpass
-import json
 import re
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import Any, TypeVar
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import click
-from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
 
 from restante.accounts.grants import MAX_REASON_LENGTH
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
-from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.errors import RestanteError, ValidationFailed
-from restante.operations import incarnation
-from restante.operations.instance_dir import make_database_file
-from restante.storage import migrate
-from restante.storage.diagnostics import check_server
-from restante.storage.engine import make_engine
-from restante.storage.transaction import Database
-from restante.storage.url import check_database_url
-from restante_server.app_root import MIGRATIONS
-from restante_server.config import Settings, SettingsError, load_settings
-from restante_server.engine_context import build_engine_context
+from restante_server.cli.output import JSON_KEY
+from restante_server.config import SettingsError
 from restante_server.logs import escape_unprintable
 
-COMMAND_READ_TIMEOUT_SECONDS = 3600
-BUSY_TIMEOUT_SECONDS = 10
+MAX_PAGE_SIZE = 1000
 
-Command = TypeVar("Command", bound=Callable[..., Any])
-json_option = click.option(
-    "--json", "as_json", is_flag=True, help="Print the result as a JSON object."
-)
-tenant_option = click.option(
-    "--tenant", required=True, metavar="TENANT", help="The tenant's ID or name."
-)
+Callback = Callable[..., None]
+Decorator = Callable[[Callback], Callback]
 
 
-def format_examples(*commands: str) -> str:
-    """Format shell commands as a help epilog that click does not rewrap."""
-    heading = "Example:" if len(commands) == 1 else "Examples:"
-    return "\n  ".join([f"\b\n{heading}", *(text.replace("\n", " \\\n    ") for text in commands)])
+class Command(click.Command):
+    """A command that has a `--json` option, and that exits with code 1 after an expected error.
 
+    Args:
+        examples: Shell commands to show at the end of the help.
+    """
 
-def check_reason(_: click.Context, __: click.Parameter, text: str | None) -> str | None:
-    """Validate a `--reason` option as the API validates a reason. This is a click callback."""
-    if text is not None and len(text) > MAX_REASON_LENGTH:
-        raise click.BadParameter(f"It must have at most {MAX_REASON_LENGTH} characters.")
-    if text is not None and not re.fullmatch(REASON_PATTERN, text):
-        raise click.BadParameter(f"It {REASON_MESSAGE}.")
-    return text
+    def __init__(self, name: str, *, examples: Sequence[str] = (), **options: Any) -> None:
+        super().__init__(name, epilog=format_examples(*examples) if examples else None, **options)
+        if all(parameter.name != "json" for parameter in self.params):
+            json_option(self)
 
-
-def _name_parameter(pointer: str) -> str:
-    """Return the option or argument behind a JSON pointer: `--grant` for `/grants/0`."""
-    field = pointer.lstrip("/").partition("/")[0]
-    for parameter in click.get_current_context().command.params:
-        if parameter.name == field:
-            is_argument = isinstance(parameter, click.Argument) and parameter.metavar
-            return str(parameter.metavar).strip("[].") if is_argument else parameter.opts[0]
-    return field
-
-
-def handle_errors(command: Command) -> Command:
-    """Decorate a command so that expected errors print a message and exit with code 1."""
-
-    @functools.wraps(command)
-    def run(*args: Any, **kwargs: Any) -> Any:
+    def invoke(self, ctx: click.Context) -> Any:
+        ctx.meta[JSON_KEY] = ctx.params.pop("json")
         try:
-            return command(*args, **kwargs)
+            return super().invoke(ctx)
         except SettingsError as error:
             raise click.ClickException("\n       ".join(error.errors)) from None
         except ValidationFailed as error:
@@ -100,60 +74,88 @@ def handle_errors(command: Command) -> Command:
                 "database."
             ) from None
 
-    return run  # type: ignore[return-value]  # The wrapper has the command's signature.
+
+class Group(click.Group):
+    """A group whose `command` decorator creates a `Command`."""
+
+    command_class = Command
 
 
-@contextmanager
-def open_database(settings: Settings | None = None) -> Iterator[Database]:
-    """Open the configured database, check its schema, and close its connections afterwards."""
-    settings = settings or load_settings()
-    engine = open_engine(settings)
-    try:
-        migrate.check(engine, MIGRATIONS)
-        database = Database(engine, context=build_engine_context(settings), marks_commits=True)
-        database.run(incarnation.current)  # Raises if the database is an unfinished copy.
-        yield database
-    finally:
-        engine.dispose()
+def command(name: str | None = None, **options: Any) -> Callable[[Callback], Command]:
+    """Create a `Command` for a group that another module defines."""
+    return click.command(name, cls=Command, **options)
 
 
-def open_engine(settings: Settings) -> Engine:
-    """Open an engine on the configured database. For SQLite, create its folder if necessary."""
-    if settings.embedded:
-        make_database_file(settings.database_file)
-    return _open_checked_engine(settings.database_url)
+def _name_parameter(pointer: str) -> str:
+    """Return the option or argument behind a JSON pointer: `--grant` for `/grants/0`."""
+    field = pointer.lstrip("/").partition("/")[0]
+    for parameter in click.get_current_context().command.params:
+        if parameter.name == field:
+            is_argument = isinstance(parameter, click.Argument) and parameter.metavar
+            return str(parameter.metavar).strip("[].") if is_argument else parameter.opts[0]
+    return field
 
 
-def open_engine_on(url: str, option: str) -> Engine:
-    """Open an engine on `url`, ignoring the settings. Errors name the command's `option`."""
-    try:
-        return _open_checked_engine(check_database_url(url))
-    except ValueError as error:
-        raise click.ClickException(f"{option} {error}.") from None
+def format_examples(*commands: str) -> str:
+    """Format shell commands as a help epilog that click does not rewrap."""
+    heading = "Example:" if len(commands) == 1 else "Examples:"
+    return "\n  ".join([f"\b\n{heading}", *(text.replace("\n", " \\\n    ") for text in commands)])
 
 
-def _open_checked_engine(url: str) -> Engine:
-    # Commands wait longer than the server does, for a busy `serve` or for a long migration.
-    engine = make_engine(
-        url, read_timeout_seconds=COMMAND_READ_TIMEOUT_SECONDS, busy_seconds=BUSY_TIMEOUT_SECONDS
-    )
-    check_server(engine).require_supported()
-    return engine
+def _check_reason(_: click.Context, __: click.Parameter, text: str | None) -> str | None:
+    """Validate a `--reason` option as the API validates a reason. This is a click callback."""
+    if text is not None and len(text) > MAX_REASON_LENGTH:
+        raise click.BadParameter(f"It must have at most {MAX_REASON_LENGTH} characters.")
+    if text is not None and not re.fullmatch(REASON_PATTERN, text):
+        raise click.BadParameter(f"It {REASON_MESSAGE}.")
+    return text
 
 
-def command_audit_context() -> AuditContext:
-    """Return the audit context of this command, with the local user name if there is one."""
-    try:
-        return AuditContext(Actor(ActorKind.COMMAND, getpass.getuser()))
-    except (ImportError, KeyError, OSError):  # The uid has no name, or this is Windows.
-        return AuditContext(Actor(ActorKind.COMMAND))
+def confirm_in_terminal(question: str, *, yes: bool) -> None:
+    """Abort unless the user agrees. Do not ask after `--yes`, or without a terminal."""
+    if not yes and sys.stdin.isatty():
+        click.confirm(question, abort=True, err=True)
 
 
-def format_result(data: dict[str, Any], text: str, *, as_json: bool) -> str:
-    """Return `data` as JSON if `json_option` is set, and `text` otherwise."""
-    return json.dumps(data) if as_json else escape_unprintable(text, keep="\n")
+def select_given(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the options for which the user gave a value."""
+    return {name: value for name, value in options.items() if value not in (None, ())}
 
 
-def print_result(data: dict[str, Any], text: str, *, as_json: bool) -> None:
-    """Print `data` as JSON if `json_option` is set, and `text` otherwise."""
-    click.echo(format_result(data, text, as_json=as_json))
+def combine_options(*options: Decorator) -> Decorator:
+    """Return a decorator that adds several options, in this order."""
+
+    def decorate(callback: Callback) -> Callback:
+        for option in reversed(options):
+            callback = option(callback)
+        return callback
+
+    return decorate
+
+
+def reason_option(text: str = "An explanation for the audit log.", **options: Any) -> Decorator:
+    """Return a `--reason` option with this help text."""
+    return click.option("--reason", metavar="TEXT", callback=_check_reason, help=text, **options)
+
+
+json_option = click.option("--json", is_flag=True, help="Print the result as a JSON object.")
+"""Every command gets this as its last option, unless the command places it elsewhere."""
+tenant_option = click.option(
+    "--tenant", required=True, metavar="TENANT", help="The tenant's ID or name."
+)
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation in a terminal.")
+pagination_options = combine_options(
+    click.option(
+        "--limit",
+        type=click.IntRange(1, MAX_PAGE_SIZE),
+        default=100,
+        show_default=True,
+        help="The maximum number of rows to print.",
+    ),
+    click.option(
+        "--page-token",
+        "token",
+        metavar="TOKEN",
+        help="Show the next page. Pass the token that was printed after the previous page.",
+    ),
+)

@@ -15,33 +15,27 @@ from restante.auth.oauth.public_clients import (
     list_registered_clients,
     register_client,
 )
-from restante_server.cli.accounts import Page, pagination_options, print_page
-from restante_server.cli.base import (
-    command_audit_context,
-    format_examples,
-    handle_errors,
-    json_option,
-    open_database,
-    print_result,
-)
+from restante_server.cli.base import Group, pagination_options
 from restante_server.cli.if_missing import (
     describe_creation,
     find_or_create,
     if_missing_option,
     print_creation,
 )
+from restante_server.cli.output import print_page, print_result, serialize_fields
+from restante_server.cli.transactions import command_audit_context, run
 
 
-@click.group()
+@click.group(cls=Group)
 def client() -> None:
     """Manage the OAuth clients that log in to /mcp through a browser."""
 
 
 @client.command(
     "create",
-    epilog=format_examples(
+    examples=[
         'restante client create --name "Claude Code"\n--redirect-uri http://localhost/callback'
-    ),
+    ],
 )
 @click.option("--name", required=True, help="The name that the consent page shows.")
 @click.option(
@@ -54,9 +48,7 @@ def client() -> None:
     "127.0.0.1 or [::1], where any port matches. Repeat the option for more URLs.",
 )
 @if_missing_option
-@json_option
-@handle_errors
-def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool, as_json: bool) -> None:
+def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool) -> None:
     """Register a client and print its ID.
 
     The client has no secret and belongs to no tenant. It gets access only when a tenant admin
@@ -73,42 +65,25 @@ def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool, as_js
         if_missing=if_missing,
     )
     text = describe_creation("client", name, found.client_id, is_new=is_new)
-    print_creation(_serialize(found), text, is_new=is_new, as_json=as_json)
+    print_creation(_serialize(found), text, is_new=is_new)
 
 
 @client.command("list")
 @pagination_options
-@json_option
-@handle_errors
-def list_clients(*, limit: int, token: str | None, as_json: bool) -> None:
+def list_clients(**paging: Any) -> None:
     """List the registered clients, oldest first."""
-
-    def work(session: Session) -> Page:
-        clients, next_token = list_registered_clients(session, limit=limit, token=token)
-        return list(map(_serialize, clients)), next_token
-
-    print_page("clients", work, ("client_id", "name", "redirect_uris"), as_json=as_json)
+    page = run(list_registered_clients, **paging)
+    print_page("clients", page.map(_serialize), ("client_id", "name", "redirect_uris"))
 
 
-@client.command(
-    "delete", epilog=format_examples("restante client delete cli_0198c5a1f3da7b28a0b2c4d6e8f01234")
-)
+@client.command("delete", examples=["restante client delete cli_0198c5a1f3da7b28a0b2c4d6e8f01234"])
 @click.argument("client_id")
-@json_option
-@handle_errors
-def delete(client_id: str, *, as_json: bool) -> None:
+def delete(client_id: str) -> None:
     """Delete the client CLIENT_ID and revoke its logins in all tenants."""
-    with open_database() as database:
-        revoked = database.run(
-            lambda s: delete_registered_client(s, client_id, audit=command_audit_context())
-        )
+    revoked = run(delete_registered_client, client_id, audit=command_audit_context())
     text = f"Deleted client {client_id}. Logins revoked: {revoked}."
-    print_result({"client_id": client_id, "revoked_logins": revoked}, text, as_json=as_json)
+    print_result({"client_id": client_id, "revoked_logins": revoked}, text)
 
 
 def _serialize(registered: PublicClient) -> dict[str, Any]:
-    return {
-        "client_id": registered.client_id,
-        "name": registered.name,
-        "redirect_uris": list(registered.redirect_uris),
-    }
+    return serialize_fields(registered, "client_id", "name", "redirect_uris")

@@ -20,19 +20,15 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, encode_id
 from restante_server.cli.accounts import A2A_HELP, build_a2a_urls
-from restante_server.cli.base import (
-    command_audit_context,
-    format_examples,
-    handle_errors,
-    json_option,
-    tenant_option,
-)
+from restante_server.cli.base import command, tenant_option
 from restante_server.cli.if_missing import (
     describe_creation,
     find_or_create,
     if_missing_option,
     print_creation,
 )
+from restante_server.cli.output import print_notice
+from restante_server.cli.transactions import command_audit_context
 
 GRANT_HELP = (
     "A scope that the agent may request, as agent:PROJECT:ACTION. Use * for all projects. The "
@@ -46,7 +42,7 @@ SCOPE_HELP = (
 )
 
 
-@click.command("create", epilog=format_examples("restante tenant create acme"))
+@command("create", examples=["restante tenant create acme"])
 @click.argument("name")
 @click.option(
     "--unsigned-ok",
@@ -54,9 +50,7 @@ SCOPE_HELP = (
     help="Allow this tenant's agents to call the API without HTTP message signatures (RFC 9421).",
 )
 @if_missing_option
-@json_option
-@handle_errors
-def tenant_create(name: str, *, unsigned_ok: bool, if_missing: bool, as_json: bool) -> None:
+def tenant_create(name: str, *, unsigned_ok: bool, if_missing: bool) -> None:
     """Create a tenant called NAME."""
     found, is_new = find_or_create(
         lambda s: lookup_tenant(s, check_name(name)),
@@ -67,16 +61,14 @@ def tenant_create(name: str, *, unsigned_ok: bool, if_missing: bool, as_json: bo
     )
     tenant_id = encode_id(Prefix.TENANT, found.id)
     text = describe_creation("tenant", name, tenant_id, is_new=is_new)
-    print_creation({"tenant_id": tenant_id}, text, is_new=is_new, as_json=as_json)
+    print_creation({"tenant_id": tenant_id}, text, is_new=is_new)
 
 
-@click.command("create", epilog=format_examples("restante project create --tenant acme shop"))
+@command("create", examples=["restante project create --tenant acme shop"])
 @tenant_option
 @click.argument("slug")
 @if_missing_option
-@json_option
-@handle_errors
-def project_create(tenant: str, slug: str, *, if_missing: bool, as_json: bool) -> None:
+def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
     """Create a project in a tenant.
 
     SLUG is the project's name in scopes and events. It can have up to 64 letters, digits, hyphens
@@ -89,15 +81,17 @@ def project_create(tenant: str, slug: str, *, if_missing: bool, as_json: bool) -
     )
     project_id = encode_id(Prefix.PROJECT, found.id)
     text = describe_creation("project", slug, project_id, is_new=is_new)
-    print_creation({"project_id": project_id}, text, is_new=is_new, as_json=as_json)
+    print_creation({"project_id": project_id}, text, is_new=is_new)
 
 
-@click.command(
+@command(
     "create",
-    epilog=format_examples(
-        "restante agent create --tenant acme --name packer\n"
-        "--grant agent:shop:read --grant agent:shop:claim"
-    ),
+    examples=[
+        (
+            "restante agent create --tenant acme --name packer\n"
+            "--grant agent:shop:read --grant agent:shop:claim"
+        )
+    ],
 )
 @tenant_option
 @click.option(
@@ -119,11 +113,7 @@ def project_create(tenant: str, slug: str, *, if_missing: bool, as_json: bool) -
 )
 @click.option("--a2a", is_flag=True, help=A2A_HELP)
 @if_missing_option
-@json_option
-@handle_errors
-def agent_create(
-    tenant: str, name: str, *, if_missing: bool, as_json: bool, **options: Any
-) -> None:
+def agent_create(tenant: str, name: str, *, if_missing: bool, **options: Any) -> None:
     """Create an agent and print its credentials.
 
     The client secret is shown only once.
@@ -137,20 +127,17 @@ def agent_create(
         _build_finder(tenant, PrincipalKind.AGENT, name), create, if_missing=if_missing
     )
     a2a = found.a2a if isinstance(found, Client) else options["a2a"]
-    _print_client(found, as_json=as_json, **(build_a2a_urls(found.public_id) if a2a else {}))
+    _print_client(found, **(build_a2a_urls(found.public_id) if a2a else {}))
     if is_new and not options["grants"]:
-        click.echo(
+        print_notice(
             "Warning: the agent has no scopes, so it cannot read or publish events. Grant scopes "
-            "with `restante agent grant`.",
-            err=True,
+            "with `restante agent grant`."
         )
 
 
-@click.command(
+@command(
     "create",
-    epilog=format_examples(
-        "restante service create --tenant acme --name checkout\n--scope agent:shop:publish"
-    ),
+    examples=["restante service create --tenant acme --name checkout\n--scope agent:shop:publish"],
 )
 @tenant_option
 @click.option(
@@ -158,11 +145,7 @@ def agent_create(
 )
 @click.option("--scope", "scopes", multiple=True, required=True, metavar="SCOPE", help=SCOPE_HELP)
 @if_missing_option
-@json_option
-@handle_errors
-def service_create(
-    tenant: str, name: str, *, scopes: tuple[str, ...], if_missing: bool, as_json: bool
-) -> None:
+def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], if_missing: bool) -> None:
     """Create a service and print its credentials.
 
     The client secret is shown only once.
@@ -174,7 +157,7 @@ def service_create(
         ),
         if_missing=if_missing,
     )
-    _print_client(found, as_json=as_json)
+    _print_client(found)
 
 
 def _build_finder(
@@ -192,14 +175,14 @@ def _build_finder(
     return find
 
 
-def _print_client(found: Client | EnrolledClient, *, as_json: bool, **urls: str) -> None:
+def _print_client(found: Client | EnrolledClient, **urls: str) -> None:
     data = {f"{found.kind}_id": found.public_id, **urls, "client_id": found.public_id}
     if isinstance(found, Client):
         text = describe_creation(found.kind, found.name, found.public_id, is_new=False)
-        print_creation(data, text, is_new=False, as_json=as_json)
+        print_creation(data, text, is_new=False)
         return
     data["client_secret"] = found.client_secret
-    print_creation(data, format_credentials(data), is_new=True, as_json=as_json)
+    print_creation(data, format_credentials(data), is_new=True)
 
 
 def format_credentials(fields: dict[str, str]) -> str:

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action
-from restante.audit.verify import VerificationProgress, verify_batch
+from restante.audit.verify import VerificationProgress
 from restante.notifications.registry import count_live_nodes
 from restante.operations import copy, incarnation, sqlite_files
 from restante.operations.copy import CopyError
@@ -37,38 +37,34 @@ from restante.operations.restore import (
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from restante.storage.url import check_database_url, parse_database_url
+from restante.storage.url import parse_database_url
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
-from restante_server.cli.base import (
+from restante_server.cli.audit import describe_verification, verify_audit_log
+from restante_server.cli.base import Group
+from restante_server.cli.output import print_notice, print_result
+from restante_server.cli.progress import Progress
+from restante_server.cli.transactions import (
     COMMAND_READ_TIMEOUT_SECONDS,
+    check_url_option,
     command_audit_context,
-    format_examples,
-    handle_errors,
-    json_option,
     open_database,
     open_engine,
-    print_result,
 )
-from restante_server.cli.progress import Progress
 from restante_server.config import BackupSettings, Settings, load_settings
 from restante_server.logs import escape_unprintable
 
 
-@click.group()
+@click.group(cls=Group)
 def db() -> None:
     """Upgrade, back up, restore or copy the database."""
 
 
 @db.command(
     "upgrade",
-    epilog=format_examples(
-        "RESTANTE_DATABASE_URL=mysql://user:password@host/restante\nrestante db upgrade"
-    ),
+    examples=["RESTANTE_DATABASE_URL=mysql://user:password@host/restante\nrestante db upgrade"],
 )
-@json_option
-@handle_errors
-def db_upgrade(*, as_json: bool) -> None:
+def db_upgrade() -> None:
     """Create or upgrade Restante's tables.
 
     If the upgrade is interrupted, run the command again to resume it.
@@ -78,18 +74,14 @@ def db_upgrade(*, as_json: bool) -> None:
     revision = _upgrade_schema(settings)
     with open_database():  # Raises if the database is an unfinished copy.
         pass
-    result = {"revision": revision, "database": settings.redacted_database_url}
-    text = (
-        f"The database {settings.redacted_database_url} is up to date (schema revision {revision})."
-    )
-    print_result(result, text, as_json=as_json)
+    url = settings.redacted_database_url
+    text = f"The database {url} is up to date (schema revision {revision})."
+    print_result({"revision": revision, "database": url}, text)
 
 
-@db.command("backup", epilog=format_examples("restante db backup ~/restante-backups/monday.db"))
+@db.command("backup", examples=["restante db backup ~/restante-backups/monday.db"])
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@json_option
-@handle_errors
-def db_backup(file: Path, *, as_json: bool) -> None:
+def db_backup(file: Path) -> None:
     """Save a SQLite database to the new file FILE.
 
     The server can keep running. The backup does not contain the secret key, which a restore needs.
@@ -104,16 +96,13 @@ def db_backup(file: Path, *, as_json: bool) -> None:
         f"Backed up {database_file} to {file}.\nTenants: {_format_names(tenants)}.\nA restore also "
         "needs the secret key. Keep a copy of RESTANTE_SECRET_KEY, or if that is not set, of "
         f"{settings.instance / SECRET_FILE}.",
-        as_json=as_json,
     )
 
 
-@db.command("restore", epilog=format_examples("restante db restore ~/restante-backups/monday.db"))
+@db.command("restore", examples=["restante db restore ~/restante-backups/monday.db"])
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @click.option("--yes", is_flag=True, help="Replace an existing database without asking.")
-@json_option
-@handle_errors
-def db_restore(file: Path, *, yes: bool, as_json: bool) -> None:
+def db_restore(file: Path, *, yes: bool) -> None:
     """Replace a SQLite database with the backup FILE.
 
     Stop the server first. The command checks the file and the secret key before it changes
@@ -136,13 +125,11 @@ def db_restore(file: Path, *, yes: bool, as_json: bool) -> None:
     text = f"Restored {database_file} from {file}.\nTenants: {_format_names(tenants)}.\n"
     if kept:
         text += f"The previous database is now {kept}. Delete it when you no longer need it.\n"
-    print_result(result, text + effects, as_json=as_json)
+    print_result(result, text + effects)
 
 
 @db.command("restored")
-@json_option
-@handle_errors
-def db_restored(*, as_json: bool) -> None:
+def db_restored() -> None:
     """Recover after a manual restore or a lossy failover.
 
     Run this command once. It changes the epoch (the ID of the history) of every inbox, so that
@@ -158,12 +145,10 @@ def db_restored(*, as_json: bool) -> None:
         lock_for_serving(settings.database_file)  # Held until the command exits.
     result, effects = _recover(settings)
     url = settings.redacted_database_url
-    print_result(result | {"database": url}, f"Recovered {url}.\n{effects}", as_json=as_json)
+    print_result(result | {"database": url}, f"Recovered {url}.\n{effects}")
 
 
-@db.command(
-    "copy", epilog=format_examples("restante db copy --to mysql://user:password@host/restante")
-)
+@db.command("copy", examples=["restante db copy --to mysql://user:password@host/restante"])
 @click.option(
     "--to",
     "url",
@@ -172,9 +157,7 @@ def db_restored(*, as_json: bool) -> None:
     help="The URL of the target database. The database must be empty. Run `restante db upgrade` on "
     "it first.",
 )
-@json_option
-@handle_errors
-def db_copy(url: str, *, as_json: bool) -> None:
+def db_copy(url: str) -> None:
     """Copy all data to another database.
 
     Use this command to move from SQLite to MySQL or MariaDB. Stop all other Restante processes
@@ -182,10 +165,7 @@ def db_copy(url: str, *, as_json: bool) -> None:
     copy is interrupted, run the command again to resume it.
     """
     settings = load_settings()
-    try:
-        target_settings = settings.model_copy(update={"database_url": check_database_url(url)})
-    except ValueError as error:
-        raise click.ClickException(f"--to {error}.") from None
+    target_settings = settings.model_copy(update={"database_url": check_url_option("--to", url)})
     if _database_identity(settings) == _database_identity(target_settings):
         raise CopyError(
             "The source and the target are the same database. Pass a different URL to --to."
@@ -203,7 +183,7 @@ def db_copy(url: str, *, as_json: bool) -> None:
                 "Restante processes, empty the target, run `restante db upgrade` on it, and copy "
                 "again."
             )
-        chains = _verify_audit_log(target, progress)
+        chains = _require_intact_audit_log(target, progress)
         target.run(lambda session: copy.finish(session, source_state[0]))
         target.run(lambda s: record(s, None, command_audit_context(), Action.DATABASE_COPIED))
     result = {
@@ -219,21 +199,17 @@ def db_copy(url: str, *, as_json: bool) -> None:
         "RESTANTE_SECRET_KEY. If you used SQLite without that variable, the key is in secret.key "
         "in the instance folder.\nDo not start a server on the source database again."
     )
-    print_result(result, text, as_json=as_json)
+    print_result(result, text)
 
 
 def warn_if_default_database(settings: Settings) -> None:
     """Print a warning if the default database is used, in case another one was intended."""
     if settings.uses_default_database:
-        suffix = (
-            ""
-            if settings.database_file.exists()
-            else " The file does not exist yet and will be created."
-        )
-        click.echo(
+        is_new = not settings.database_file.exists()
+        suffix = " The file does not exist yet and will be created." if is_new else ""
+        print_notice(
             f"Using the default database, {settings.redacted_database_url}.{suffix} Set "
-            "RESTANTE_DATABASE_URL to use a different one.",
-            err=True,
+            "RESTANTE_DATABASE_URL to use a different one."
         )
 
 
@@ -243,8 +219,7 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
 
     `label` is "source" or "target", for error messages.
     """
-    engine = open_engine(settings)
-    try:
+    with open_engine(settings) as engine:
         revision, newest = schema.revision(engine), schema.newest(MIGRATIONS)
         if revision != newest:
             raise CopyError(
@@ -254,14 +229,12 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
             )
         if settings.embedded:
             lock_for_serving(settings.database_file)  # Held until the command exits.
+            database = Database(engine)
         else:
             # Read all tables from one snapshot, however long the copy takes.
-            engine = engine.execution_options(isolation_level="REPEATABLE READ")
-        database = Database(engine)
+            database = Database(engine.execution_options(isolation_level="REPEATABLE READ"))
         _require_idle(database, label)
         yield database
-    finally:
-        engine.dispose()
 
 
 def _upgrade_schema(settings: Settings) -> str | None:
@@ -388,17 +361,13 @@ def _copy_tables(source: Session, target: Database, progress: Progress) -> Any:
     return copy.copy(source, target, progress.print_line, progress.advance), source_state
 
 
-def _verify_audit_log(database: Database, display: Progress) -> VerificationProgress:
+def _require_intact_audit_log(database: Database, display: Progress) -> VerificationProgress:
     """Verify the audit log's hash chains, and raise an error if one is broken."""
     display.start_step("Verifying the audit log", unit="entries")
-    progress = VerificationProgress()
-    while not progress.finished:
-        progress = database.run(functools.partial(verify_batch, progress=progress))
-        display.update(progress.entries)
-    if (broken := progress.broken) is not None:
+    progress = verify_audit_log(database, display)
+    if progress.broken is not None:
         raise CopyError(
-            f"The audit log of {broken.tenant_id or 'the platform'} is broken at entry "
-            f"{broken.number}: {broken.problem}. The source database has the same problem. Run "
+            f"{describe_verification(progress)} The source database has the same problem. Run "
             "`restante audit verify` on it."
         )
     return progress

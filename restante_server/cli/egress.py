@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
 
 import click
 
@@ -13,21 +14,20 @@ from restante.egress.explain import (
     explain_url,
 )
 from restante.egress.policy import Purpose
-from restante_server.cli.base import format_examples, handle_errors, json_option, print_result
+from restante_server.cli.base import Group
+from restante_server.cli.output import print_result
 from restante_server.config import load_settings
 
 DNS_TIMEOUT_SECONDS = 5.0
 MAX_LISTED_ADDRESSES = 10
 
 
-@click.group()
+@click.group(cls=Group)
 def egress() -> None:
     """Check the rules for outbound requests, such as webhooks."""
 
 
-@egress.command(
-    "check", epilog=format_examples("restante egress check https://hooks.example.com/restante")
-)
+@egress.command("check", examples=["restante egress check https://hooks.example.com/restante"])
 @click.argument("url")
 @click.option(
     "--oidc",
@@ -37,12 +37,7 @@ def egress() -> None:
 @click.option(
     "--connect", is_flag=True, help="Also connect to the host and verify its TLS certificate."
 )
-@json_option
-@click.pass_context
-@handle_errors
-def egress_check(
-    context: click.Context, url: str, *, oidc: bool, connect: bool, as_json: bool
-) -> None:
+def egress_check(url: str, *, oidc: bool, connect: bool) -> None:
     """Explain whether the server may send requests to URL.
 
     The command resolves the host name but sends no request. It exits with status 1 if the URL is
@@ -65,8 +60,8 @@ def egress_check(
         result["connection"] = dataclasses.asdict(finding)
         text += f"\n{_format_connection(finding)}"
         succeeded = finding.failure is None
-    print_result(result, text, as_json=as_json)
-    context.exit(0 if succeeded else 1)
+    print_result(result, text)
+    sys.exit(0 if succeeded else 1)
 
 
 def _format_connection(finding: ConnectionFinding) -> str:

@@ -9,97 +9,82 @@ from typing import Any
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import ClientStatus, lookup_client
+from restante.accounts.clients import ClientStatus
+from restante.accounts.operators import Administrator
 from restante.erasure import agents, events
 from restante.errors import NotFound, ValidationFailed
-from restante.permissions.principal import PrincipalKind
 from restante.quarantine import jobs
 from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRequest
 from restante.quarantine.waiting_events import WaitingFilter, check_names
 from restante.storage.ids import Prefix, decode_id
-from restante_server.cli.accounts import get_administrator
+from restante_server.cli.accounts import find_agent
 from restante_server.cli.base import (
-    check_reason,
-    format_examples,
-    handle_errors,
-    json_option,
-    open_database,
-    print_result,
+    Group,
+    command,
+    confirm_in_terminal,
+    reason_option,
     tenant_option,
+    yes_option,
 )
 from restante_server.cli.jobs import finish_job
+from restante_server.cli.output import print_result, serialize_fields
 from restante_server.cli.progress import Progress
+from restante_server.cli.transactions import get_administrator, open_database, run_as_admin
 
-reason_option = click.option(
-    "--reason",
-    metavar="TEXT",
+erasure_reason_option = reason_option(
+    "An explanation for the audit log, which is never erased.",
     default="Requested on the command line.",
-    callback=check_reason,
-    help="An explanation for the audit log, which is never erased.",
 )
-yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation in a terminal.")
 
 
-@click.group()
+@click.group(cls=Group)
 def event() -> None:
     """Cancel events in bulk, or erase an event."""
 
 
 @event.command(
-    "erase",
-    epilog=format_examples('restante event erase --tenant acme evt_… --reason "Request 4711"'),
+    "erase", examples=['restante event erase --tenant acme evt_… --reason "Request 4711"']
 )
 @tenant_option
 @click.argument("event_id")
-@reason_option
+@erasure_reason_option
 @yes_option
-@json_option
-@handle_errors
-def erase_event(tenant: str, event_id: str, *, reason: str, yes: bool, as_json: bool) -> None:
+def erase_event(tenant: str, event_id: str, *, reason: str, yes: bool) -> None:
     """Permanently erase an event's content and its copies.
 
     An event that is not final is cancelled, even if it is claimed. IDs, names and audit entries stay.
     """
-    _confirm(f"Permanently erase the event {event_id!r}?", yes=yes)
+    confirm_in_terminal(f"Permanently erase the event {event_id!r}?", yes=yes)
 
-    def work(session: Session) -> events.ErasedEvent:
-        admin = get_administrator(session, tenant)
+    def work(session: Session, admin: Administrator) -> events.ErasedEvent:
         try:
             return events.erase_event(session, admin, decode_id(Prefix.EVENT, event_id), reason)
         except NotFound:
             raise NotFound(f"No event in this tenant has the ID {event_id!r}.") from None
 
-    with open_database() as database:
-        erased = database.run(work)
+    erased = run_as_admin(tenant, work)
     lines = [f"Erased {erased.event_id}. Its status is {erased.status}."]
     lines += [f"Erased its copy {copy}." for copy in erased.copies]
-    print_result(asdict(erased), "\n".join(lines), as_json=as_json)
+    print_result(asdict(erased), *lines)
 
 
-@click.command(
-    "erase",
-    epilog=format_examples('restante agent erase --tenant acme packer --reason "Request 4711"'),
-)
+@command("erase", examples=['restante agent erase --tenant acme packer --reason "Request 4711"'])
 @tenant_option
 @click.argument("agent")
-@reason_option
+@erasure_reason_option
 @yes_option
-@json_option
-@handle_errors
-def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool, as_json: bool) -> None:
+def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool) -> None:
     """Permanently erase the data of a removed agent.
 
     AGENT is the agent's name or ID. This erases every event that the agent received or published,
     and deletes its memory, room posts and schedules. If the command is interrupted, run it again.
     """
-    _confirm(f"Permanently erase the data of the agent {agent!r}?", yes=yes)
+    confirm_in_terminal(f"Permanently erase the data of the agent {agent!r}?", yes=yes)
     with open_database() as database, Progress("Erasing", unit="events") as progress:
         admin = database.run(lambda session: get_administrator(session, tenant))
 
         def start(session: Session) -> bytes:
-            found = lookup_client(session, admin.tenant_id, PrincipalKind.AGENT, agent)
-            if found is None:
-                raise NotFound(f"No agent in this tenant has the ID or name {agent!r}.")
+            found = find_agent(session, admin, agent)
             if found.status is not ClientStatus.REMOVED:
                 raise ValidationFailed(
                     f"The agent {agent!r} is {found.status}. Run `restante agent remove` first."
@@ -108,15 +93,15 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool, as_json: boo
 
         job = finish_job(database, admin, database.run(start), progress)
     text = f"Erased the data of {agent}. Events erased: {job.done}."
-    _print_job(job, text, as_json=as_json)
+    _print_job(job, text)
 
 
 @event.command(
     "cancel",
-    epilog=format_examples(
+    examples=[
         "restante event cancel --tenant acme --producer ci --dry-run",
         'restante event cancel --tenant acme --producer ci\n--reason "A faulty release"',
-    ),
+    ],
 )
 @tenant_option
 @click.option("--recipient", metavar="AGENT", help="Only events for this agent (name or ID).")
@@ -127,13 +112,9 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool, as_json: boo
 )
 @click.option("--project", metavar="SLUG", help="Only events in this project.")
 @click.option("--type", metavar="TYPE", help="Only events of exactly this type.")
-@reason_option
+@erasure_reason_option
 @click.option("--dry-run", is_flag=True, help="Count the events, but change nothing.")
-@json_option
-@handle_errors
-def cancel_events(
-    tenant: str, *, reason: str, dry_run: bool, as_json: bool, **filters: Any
-) -> None:
+def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) -> None:
     """Cancel the pending and scheduled events that match.
 
     Give at least one filter. Claimed and quarantined events are not affected, and neither are events
@@ -164,26 +145,21 @@ def cancel_events(
         text += f"\nSkipped because they were no longer pending or scheduled: {job.skipped}."
     if job.capped:
         text += "\nMore events match than one job can take. Run the command again for the rest."
-    _print_job(job, text, as_json=as_json)
+    _print_job(job, text)
 
 
-def _confirm(question: str, *, yes: bool) -> None:
-    if not yes and sys.stdin.isatty():
-        click.confirm(question, abort=True, err=True)
-
-
-def _print_job(job: TriageJob, text: str, *, as_json: bool) -> None:
+def _print_job(job: TriageJob, text: str) -> None:
     """Print a job's result. Exit with code 1 if it was stopped before its end."""
     data: dict[str, Any] = {
         "job_id": job.public_id,
         "action": job.action,
         "state": job.state or "dry_run",
         "agent_id": job.agent_public_id,
-        **{name: getattr(job, name) for name in ("matched", "capped", "total", "done", "skipped")},
+        **serialize_fields(job, "matched", "capped", "total", "done", "skipped"),
     }
     is_stopped = job.state is JobState.CANCELLED
     if is_stopped:
         text = f"The job was stopped after {job.done} events. Run the command again to finish."
-    print_result(data, text, as_json=as_json)
+    print_result(data, text)
     if is_stopped:
-        raise click.exceptions.Exit(1)
+        sys.exit(1)

@@ -11,7 +11,8 @@ from sqlalchemy.orm import Session
 from restante.accounts.tenants import find_tenant
 from restante.errors import ValidationFailed
 from restante.storage.tenant_status import TenantStatus
-from restante_server.cli.base import open_database, print_result
+from restante_server.cli.output import print_notice, print_result
+from restante_server.cli.transactions import open_database
 
 Existing = TypeVar("Existing")
 New = TypeVar("New")
@@ -58,10 +59,9 @@ def find_or_create(
             # Another command may have committed between `find` and the uniqueness check of `create`.
             found, is_new, is_suspended = database.run(work)
     if is_suspended:
-        click.echo(
+        print_notice(
             f"Warning: the tenant {tenant!r} is suspended, so nothing in it works until you run "
-            "`restante tenant resume`.",
-            err=True,
+            "`restante tenant resume`."
         )
     return found, is_new
 
@@ -73,8 +73,8 @@ def describe_creation(noun: str, name: str, public_id: str, *, is_new: bool) -> 
     return f"{noun.capitalize()} {name} already exists and was not changed: {public_id}"
 
 
-def print_creation(data: dict[str, Any], text: str, *, is_new: bool, as_json: bool) -> None:
+def print_creation(data: dict[str, Any], text: str, *, is_new: bool) -> None:
     """Print the result of a command. With `--if-missing`, its JSON has the field `created`."""
     if click.get_current_context().params.get("if_missing"):
         data = {**data, "created": is_new}
-    print_result(data, text, as_json=as_json)
+    print_result(data, text)

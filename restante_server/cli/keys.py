@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from functools import partial
 from typing import Any
 
@@ -9,22 +10,17 @@ import click
 
 from restante.audit.chain import record
 from restante.audit.entries import Action
-from restante.auth.server_keys import RotationResult, ServerKey, remove_server_key, rotate_keys
+from restante.auth.server_keys import RotationResult, remove_server_key, rotate_keys
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, EncryptedColumn, reencrypt_batch
 from restante.storage.transaction import Database
-from restante_server.cli.base import (
-    command_audit_context,
-    format_examples,
-    handle_errors,
-    json_option,
-    open_database,
-    print_result,
-)
+from restante_server.cli.base import Group
+from restante_server.cli.output import print_result, serialize_fields
 from restante_server.cli.progress import Progress
+from restante_server.cli.transactions import command_audit_context, open_database, run
 from restante_server.config import load_settings
 
 
-@click.group()
+@click.group(cls=Group)
 def keys() -> None:
     """Manage the keys that sign access tokens and webhooks."""
 
@@ -36,45 +32,24 @@ def keys() -> None:
     help="Remove the key with this ID immediately, for example after a leak. Everything that the "
     "key signed becomes invalid.",
 )
-@json_option
-@handle_errors
-def keys_rotate(emergency: str | None, *, as_json: bool) -> None:
+def keys_rotate(emergency: str | None) -> None:
     """Replace the signing keys.
 
     The server starts to sign with the new keys after five and a half minutes. The old keys remain
     valid for verification until everything they signed has expired.
     """
-    secret_keys = load_settings().secret_keys
-    with open_database() as database:
-        if emergency is None:
-            rotation = database.run(
-                lambda s: rotate_keys(s, secret_keys, audit=command_audit_context())
-            )
-        else:
-            rotation = database.run(
-                lambda s: remove_server_key(
-                    s, emergency, secret_keys, audit=command_audit_context()
-                )
-            )
-    serialized = [_serialize_key(key) for key in rotation.keys]
+    secret_keys, audit = load_settings().secret_keys, command_audit_context()
+    if emergency is None:
+        rotation = run(rotate_keys, secret_keys, audit=audit)
+    else:
+        rotation = run(remove_server_key, emergency, secret_keys, audit=audit)
+    names = ("kid", "purpose", "created_at", "signs_until", "verifies_until")
     result = {
         "created": list(rotation.created),
         "removed": [emergency] if emergency else [],
-        "keys": serialized,
+        "keys": [serialize_fields(key, *names) for key in rotation.keys],
     }
-    print_result(result, "\n".join(_describe_rotation(rotation, emergency)), as_json=as_json)
-
-
-def _serialize_key(key: ServerKey) -> dict[str, Any]:
-    instants = {
-        name: None if at is None else f"{at.isoformat(timespec='microseconds')}Z"
-        for name, at in (
-            ("created_at", key.created_at),
-            ("signs_until", key.signs_until),
-            ("verifies_until", key.verifies_until),
-        )
-    }
-    return {"kid": key.kid, "purpose": key.purpose.value, **instants}
+    print_result(result, *_describe_rotation(rotation, emergency))
 
 
 def _describe_rotation(rotation: RotationResult, removed: str | None) -> list[str]:
@@ -97,21 +72,18 @@ def _describe_rotation(rotation: RotationResult, removed: str | None) -> list[st
     return lines
 
 
-@click.group()
+@click.group(cls=Group)
 def secrets() -> None:
     """Manage data that is encrypted with RESTANTE_SECRET_KEY."""
 
 
 @secrets.command(
     "rotate",
-    epilog=format_examples(
+    examples=[
         'RESTANTE_SECRET_KEY="$NEW_KEY" RESTANTE_SECRET_KEY_PREVIOUS="$OLD_KEY"\nrestante secrets rotate'
-    ),
+    ],
 )
-@json_option
-@click.pass_context
-@handle_errors
-def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
+def secrets_rotate() -> None:
     """Re-encrypt stored secrets with a new secret key.
 
     Put the new key in RESTANTE_SECRET_KEY and the old key in RESTANTE_SECRET_KEY_PREVIOUS. If the
@@ -127,7 +99,8 @@ def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
         reencrypted = sum(counts["reencrypted"] for counts in columns.values())
         unchanged = sum(counts["already_current"] for counts in columns.values())
         undecryptable = [
-            f"{name} in row {row}"
+            f"Cannot decrypt {name} in row {row} with RESTANTE_SECRET_KEY or "
+            "RESTANTE_SECRET_KEY_PREVIOUS."
             for name, counts in columns.items()
             for row in counts["undecryptable"]
         ]
@@ -140,18 +113,9 @@ def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
         "already_current": unchanged,
         "columns": columns,
     }
-    lines = [
-        (
-            f"Values re-encrypted: {reencrypted}. Values that already used the current key: "
-            f"{unchanged}."
-        ),
-        *(
-            f"Cannot decrypt {value} with RESTANTE_SECRET_KEY or RESTANTE_SECRET_KEY_PREVIOUS."
-            for value in undecryptable
-        ),
-    ]
-    print_result(result, "\n".join(lines), as_json=as_json)
-    context.exit(1 if undecryptable else 0)
+    summary = f"Values re-encrypted: {reencrypted}. Values that already used the current key: {unchanged}."
+    print_result(result, summary, *undecryptable)
+    sys.exit(1 if undecryptable else 0)
 
 
 def _reencrypt_column(

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
 
 import click
 from sqlalchemy.orm import Session
@@ -23,26 +25,24 @@ from restante.accounts.operators import (
 )
 from restante.accounts.tenants import find_tenant
 from restante.audit.chain import lock_platform_chain
+from restante.audit.entries import AuditContext
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import Role
 from restante.storage.clock import format_timestamp
 from restante_server.cli.accounts import list_operators
-from restante_server.cli.base import (
-    command_audit_context,
-    format_examples,
-    handle_errors,
-    json_option,
-    open_database,
-    print_result,
-)
+from restante_server.cli.base import Group
 from restante_server.cli.if_missing import (
     describe_creation,
     find_or_create,
     if_missing_option,
     print_creation,
 )
+from restante_server.cli.output import print_notice, print_result, serialize_fields
 from restante_server.cli.public_url import find_public_url
+from restante_server.cli.transactions import command_audit_context, run
 from restante_server.config import DEFAULT_PUBLIC_URL
+
+T = TypeVar("T")
 
 _tenant_option = click.option(
     "--tenant",
@@ -55,7 +55,7 @@ _email_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=Group)
 def operator() -> None:
     """Manage operators: the people who sign in to the console."""
 
@@ -65,9 +65,9 @@ operator.add_command(list_operators)
 
 @operator.command(
     "invite",
-    epilog=format_examples(
+    examples=[
         "restante operator invite --tenant acme --email ada@example.com\n--role tenant_admin"
-    ),
+    ],
 )
 @click.option(
     "--tenant",
@@ -83,11 +83,7 @@ operator.add_command(list_operators)
     "also manages access, and a platform_admin creates and manages tenants.",
 )
 @if_missing_option
-@json_option
-@handle_errors
-def operator_invite(
-    tenant: str | None, email: str, role: str, *, if_missing: bool, as_json: bool
-) -> None:
+def operator_invite(tenant: str | None, email: str, role: str, *, if_missing: bool) -> None:
     """Add an operator and print a sign-in link.
 
     The link works once and is valid for three days. A platform_admin belongs to no tenant, even if
@@ -115,60 +111,37 @@ def operator_invite(
 
     found, _ = find_or_create(find, invite, if_missing=if_missing)
     if isinstance(found, Operator):
-        print_creation(
-            {"operator_id": found.public_id, "role": found.role},
-            describe_creation("operator", found.email, found.public_id, is_new=False),
-            is_new=False,
-            as_json=as_json,
-        )
+        text = describe_creation("operator", found.email, found.public_id, is_new=False)
+        print_creation({"operator_id": found.public_id, "role": found.role}, text, is_new=False)
     else:
-        _print_link(*found, as_json=as_json)
+        _print_link(*found)
 
 
-@operator.command("link", epilog=format_examples("restante operator link --email ada@example.com"))
+@operator.command("link", examples=["restante operator link --email ada@example.com"])
 @_tenant_option
 @_email_option
-@json_option
-@handle_errors
-def operator_link(tenant: str | None, email: str, *, as_json: bool) -> None:
+def operator_link(tenant: str | None, email: str) -> None:
     """Print a sign-in link for an operator.
 
     The link works once and is valid for 15 minutes.
     """
-
-    def work(session: Session) -> tuple[Operator, str]:
-        account = find_operator(session, email, _find_tenant_id(session, tenant))
-        return account, create_link(
-            session, account, LinkPurpose.SIGN_IN, audit=command_audit_context()
-        )
-
-    with open_database() as database:
-        account, secret = database.run(work)
-    _print_link(account, secret, as_json=as_json)
+    account, secret = _run_on_operator(
+        tenant, email, partial(create_link, purpose=LinkPurpose.SIGN_IN)
+    )
+    _print_link(account, secret)
 
 
 @operator.command("unbind")
 @_tenant_option
 @_email_option
-@json_option
-@handle_errors
-def operator_unbind(tenant: str | None, email: str, *, as_json: bool) -> None:
+def operator_unbind(tenant: str | None, email: str) -> None:
     """Unlink an operator from the identity provider.
 
     The operator is signed out. The next person who signs in through the provider with this verified
     email address gets the operator's account.
     """
-
-    def work(session: Session, account: Operator) -> None:
-        unbind_operator(session, account, audit=command_audit_context())
-
-    _update_operator(
-        tenant,
-        email,
-        work,
-        "The operator is signed out and unlinked from the identity provider.",
-        as_json=as_json,
-    )
+    account, _ = _run_on_operator(tenant, email, unbind_operator)
+    _print_operator(account, "The operator is signed out and unlinked from the identity provider.")
 
 
 @operator.command("disable")
@@ -179,9 +152,7 @@ def operator_unbind(tenant: str | None, email: str, *, as_json: bool) -> None:
     is_flag=True,
     help="Also revoke the device logins that the operator approved.",
 )
-@json_option
-@handle_errors
-def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_json: bool) -> None:
+def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> None:
     """Disable an operator and sign them out.
 
     Their unused sign-in links stop working. The command lists the device logins that the operator
@@ -189,18 +160,14 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_
     again.
     """
 
-    def work(session: Session) -> tuple[Operator, list[ApprovedLogin]]:
-        account = find_operator(session, email, _find_tenant_id(session, tenant))
-        disable_operator(session, account.tenant_id, account.id, audit=command_audit_context())
+    def disable(session: Session, account: Operator, audit: AuditContext) -> list[ApprovedLogin]:
+        disable_operator(session, account.tenant_id, account.id, audit=audit)
         if revoke_logins:
-            return account, revoke_approved_logins(
-                session, account.id, audit=command_audit_context()
-            )
-        return account, list_approved_logins(session, account.id)
+            return revoke_approved_logins(session, account.id, audit=audit)
+        return list_approved_logins(session, account.id)
 
-    with open_database() as database:
-        account, logins = database.run(work)
-    lines = [f"operator_id: {account.public_id}", "The operator is disabled and signed out."]
+    account, logins = _run_on_operator(tenant, email, disable)
+    lines = ["The operator is disabled and signed out."]
     if logins:
         lines.append(
             "Revoked these device logins, which the operator approved:"
@@ -214,78 +181,55 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_
         for login in logins
     ]
     serialized = [
-        {
-            "credential_id": login.credential_id,
-            "agent_id": login.agent_id,
-            "agent_name": login.agent_name,
-            "host": login.host,
-            "address": login.address,
-            "created_at": format_timestamp(login.created_at),
-            "expires_at": format_timestamp(login.expires_at),
-            "revoked": revoke_logins,
-        }
+        serialize_fields(login, "credential_id", "agent_id", "agent_name", "host", "address")
+        | serialize_fields(login, "created_at", "expires_at")
+        | {"revoked": revoke_logins}
         for login in logins
     ]
-    print_result(
-        {"operator_id": account.public_id, "logins": serialized}, "\n".join(lines), as_json=as_json
-    )
+    _print_operator(account, *lines, logins=serialized)
 
 
 @operator.command("enable")
 @_tenant_option
 @_email_option
-@json_option
-@handle_errors
-def operator_enable(tenant: str | None, email: str, *, as_json: bool) -> None:
+def operator_enable(tenant: str | None, email: str) -> None:
     """Allow a disabled operator to sign in again.
 
     Run `restante operator link` afterwards if they need a sign-in link.
     """
-
-    def work(session: Session, account: Operator) -> None:
-        enable_operator(session, account, audit=command_audit_context())
-
-    _update_operator(tenant, email, work, "The operator can sign in again.", as_json=as_json)
+    account, _ = _run_on_operator(tenant, email, enable_operator)
+    _print_operator(account, "The operator can sign in again.")
 
 
 def _find_tenant_id(session: Session, tenant: str | None) -> bytes | None:
     return None if tenant is None else find_tenant(session, tenant).id
 
 
-def _update_operator(
-    tenant: str | None,
-    email: str,
-    work: Callable[[Session, Operator], None],
-    message: str,
-    *,
-    as_json: bool,
-) -> None:
-    def run(session: Session) -> Operator:
+def _run_on_operator(tenant: str | None, email: str, act: Callable[..., T]) -> tuple[Operator, T]:
+    """Find an operator and call `act(session, operator, audit=...)`. Return both results."""
+
+    def work(session: Session) -> tuple[Operator, T]:
         account = find_operator(session, email, _find_tenant_id(session, tenant))
-        work(session, account)
-        return account
+        return account, act(session, account, audit=command_audit_context())
 
-    with open_database() as database:
-        account = database.run(run)
-    print_result(
-        {"operator_id": account.public_id},
-        f"operator_id: {account.public_id}\n{message}",
-        as_json=as_json,
-    )
+    return run(work)
 
 
-def _print_link(account: Operator, secret: str, *, as_json: bool) -> None:
+def _print_operator(account: Operator, *lines: str, **fields: object) -> None:
+    data = {"operator_id": account.public_id, **fields}
+    print_result(data, f"operator_id: {account.public_id}", *lines)
+
+
+def _print_link(account: Operator, secret: str) -> None:
     public_url = find_public_url()
     url = f"{public_url or DEFAULT_PUBLIC_URL}/sign-in/{secret}"
     if public_url is None:
-        click.echo(
+        print_notice(
             f"RESTANTE_PUBLIC_URL is not set, so the link starts with {DEFAULT_PUBLIC_URL}. If "
-            "your server has a different URL, set the variable or edit the link.",
-            err=True,
+            "your server has a different URL, set the variable or edit the link."
         )
     print_creation(
         {"operator_id": account.public_id, "url": url},
         f"operator_id: {account.public_id}\nurl:         {url}\nThe link can be used only once.",
         is_new=True,
-        as_json=as_json,
     )

@@ -4,48 +4,52 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import orjson
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import lookup_client
 from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import MARK
 from restante.errors import NotFound, ValidationFailed
 from restante.lifecycle import Status
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
 from restante.quarantine import jobs
 from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRequest
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import EventContent, inspect_event, read_content
-from restante.storage.clock import database_now, format_timestamp
+from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
+from restante.storage.pagination import Page
 from restante.storage.transaction import Database
-from restante_server.cli.accounts import Page, get_administrator, pagination_options, print_page
+from restante_server.cli.accounts import find_agent
 from restante_server.cli.base import (
-    check_reason,
-    format_examples,
-    handle_errors,
-    json_option,
-    open_database,
-    print_result,
+    Group,
+    combine_options,
+    pagination_options,
+    reason_option,
     tenant_option,
 )
 from restante_server.cli.jobs import finish_job
+from restante_server.cli.output import (
+    print_notice,
+    print_page,
+    print_result,
+    serialize_fields,
+    wants_json,
+)
 from restante_server.cli.progress import Progress
+from restante_server.cli.transactions import get_administrator, open_database, run_as_admin
 from restante_server.logs import escape_unprintable
-
-Command = TypeVar("Command", bound=Callable[..., Any])
 
 QUARANTINE_REASONS = ("attempts_exhausted", "release_loop", "rejected", "loop")
 MAX_STAGGER_SECONDS = 3600
@@ -86,102 +90,78 @@ def _check_stagger(_: click.Context, __: click.Parameter, seconds: float) -> flo
     return seconds
 
 
-def filter_options(command: Command) -> Command:
-    """Add the options that select events. An event must match all that are given."""
-    options = (
-        click.option("--agent", metavar="AGENT", help="Only events of this agent, by name or ID."),
-        click.option("--project", metavar="SLUG", help="Only events in this project."),
-        click.option("--code", metavar="CODE", help="Only events whose last error has this code."),
-        click.option(
-            "--failure-signature",
-            metavar="HASH",
-            help="Only events that failed in the same way. `show` prints an event's signature.",
-        ),
-        click.option(
-            "--quarantine-reason",
-            type=click.Choice(QUARANTINE_REASONS),
-            help="Only events that were quarantined for this reason.",
-        ),
-        click.option(
-            "--since",
-            metavar="TIME",
-            callback=_parse_time,
-            help="Only events quarantined at this time or later. Give a time (in UTC unless it has an "
-            "offset), or an age such as 30m, 1h or 7d.",
-        ),
-        click.option(
-            "--until",
-            metavar="TIME",
-            callback=_parse_time,
-            help="Only events quarantined before this time.",
-        ),
-    )
-    for option in reversed(options):
-        command = option(command)
-    return command
+filter_options = combine_options(
+    click.option("--agent", metavar="AGENT", help="Only events of this agent, by name or ID."),
+    click.option("--project", metavar="SLUG", help="Only events in this project."),
+    click.option("--code", metavar="CODE", help="Only events whose last error has this code."),
+    click.option(
+        "--failure-signature",
+        metavar="HASH",
+        help="Only events that failed in the same way. `show` prints an event's signature.",
+    ),
+    click.option(
+        "--quarantine-reason",
+        type=click.Choice(QUARANTINE_REASONS),
+        help="Only events that were quarantined for this reason.",
+    ),
+    click.option(
+        "--since",
+        metavar="TIME",
+        callback=_parse_time,
+        help="Only events quarantined at this time or later. Give a time (in UTC unless it has an "
+        "offset), or an age such as 30m, 1h or 7d.",
+    ),
+    click.option(
+        "--until",
+        metavar="TIME",
+        callback=_parse_time,
+        help="Only events quarantined before this time.",
+    ),
+)
+"""The options that select events. An event must match all that are given."""
 
 
-def triage_options(command: Command) -> Command:
-    """Add the arguments and options that `redrive` and `discard` share."""
-    options = (
-        tenant_option,
-        click.argument("event_ids", metavar="[EVENT_ID]...", nargs=-1),
-        filter_options,
-        click.option("--all", "select_all", is_flag=True, help="Select every quarantined event."),
-        click.option(
-            "--reason",
-            metavar="TEXT",
-            callback=check_reason,
-            help="An explanation for the audit log and for the timeline of each event.",
-        ),
-        click.option("--dry-run", is_flag=True, help="Count the events, but change nothing."),
-    )
-    for option in reversed(options):
-        command = option(command)
-    return command
+triage_options = combine_options(
+    tenant_option,
+    click.argument("event_ids", metavar="[EVENT_ID]...", nargs=-1),
+    filter_options,
+    click.option("--all", "select_all", is_flag=True, help="Select every quarantined event."),
+    reason_option("An explanation for the audit log and for the timeline of each event."),
+    click.option("--dry-run", is_flag=True, help="Count the events, but change nothing."),
+)
+"""The arguments and options that `redrive` and `discard` share."""
 
 
-@click.group()
+@click.group(cls=Group)
 def quarantine() -> None:
     """Triage failed events (the dead-letter queue)."""
 
 
-@quarantine.command(
-    "list", epilog=format_examples("restante quarantine list --tenant acme --agent packer")
-)
+@quarantine.command("list", examples=["restante quarantine list --tenant acme --agent packer"])
 @tenant_option
 @filter_options
 @pagination_options
-@json_option
-@handle_errors
-def list_events(
-    tenant: str, *, limit: int, token: str | None, as_json: bool, **filters: Any
-) -> None:
+def list_events(tenant: str, *, limit: int, token: str | None, **filters: Any) -> None:
     """List quarantined events, latest first.
 
     The list has no payloads. To read one, run `restante quarantine show`.
     """
 
-    def work(session: Session) -> Page:
-        admin = get_administrator(session, tenant)
-        texts, next_token = list_quarantined(
-            session,
-            admin,
-            _build_filter(session, admin, **filters),
-            limit=limit,
-            token=token,
-            with_payloads=False,
+    def work(session: Session, admin: Administrator) -> Page[dict[str, Any]]:
+        chosen = _build_filter(session, admin, **filters)
+        page = list_quarantined(
+            session, admin, chosen, limit=limit, token=token, with_payloads=False
         )
-        rows = [{name: e[name] for name in _LISTED_FIELDS} for e in map(orjson.loads, texts)]
+        rows = [{name: e[name] for name in _LISTED_FIELDS} for e in map(orjson.loads, page.items)]
         names = display_names(session, admin.tenant_id, [row["recipient_id"] for row in rows])
         for row in rows:
             row["agent"] = names.get(row["recipient_id"])
             error = row["last_error"] or {}
             row["code"], row["message"] = error.get("code"), _shorten(error.get("message"))
-        return rows, next_token
+        return Page(rows, page.next_token)
 
     columns = ("event_id", "agent", "project", "type", "quarantined_at", "code", "message")
-    print_page("events", work, columns, as_json=as_json)
+    print_page("events", run_as_admin(tenant, work), columns)
 
 
 def _shorten(message: str | None) -> str | None:
@@ -189,33 +169,26 @@ def _shorten(message: str | None) -> str | None:
     if message is None:
         return None
     line = " ".join(message.split())
-    return (
-        line
-        if len(line) <= MAX_LISTED_MESSAGE_LENGTH
-        else line[: MAX_LISTED_MESSAGE_LENGTH - 1] + "…"
-    )
+    fits = len(line) <= MAX_LISTED_MESSAGE_LENGTH
+    return line if fits else line[: MAX_LISTED_MESSAGE_LENGTH - 1] + "…"
 
 
 @quarantine.command(
-    epilog=format_examples(
-        "restante quarantine show --tenant acme\nevt_0198c5a1f3da7b28a0b2c4d6e8f01234"
-    )
+    examples=["restante quarantine show --tenant acme\nevt_0198c5a1f3da7b28a0b2c4d6e8f01234"]
 )
 @tenant_option
 @click.argument("event_id")
 @click.option(
     "--unredacted", is_flag=True, help="Also show the payload fields that the tenant redacts."
 )
-@json_option
-@handle_errors
-def show(tenant: str, event_id: str, *, unredacted: bool, as_json: bool) -> None:
+def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
     """Show an event's error, history and payload.
 
     The audit log records that you read the payload.
     """
 
-    def work(session: Session) -> tuple[dict[str, Any], EventContent]:
-        admin, raw_id = get_administrator(session, tenant), decode_id(Prefix.EVENT, event_id)
+    def work(session: Session, admin: Administrator) -> tuple[dict[str, Any], EventContent]:
+        raw_id = decode_id(Prefix.EVENT, event_id)
         try:
             event = inspect_event(session, admin, raw_id)
         except NotFound:
@@ -224,29 +197,22 @@ def show(tenant: str, event_id: str, *, unredacted: bool, as_json: bool) -> None
             raise NotFound(f"The event {event_id} is {event.status}, so it is not in quarantine.")
         names = display_names(session, admin.tenant_id, [event.recipient_id])
         facts = {
-            "event_id": event.event_id,
-            "status": event.status,
-            "type": event.type,
+            **serialize_fields(event, "event_id", "status", "type"),
             "project": event.envelope["project"],
             "agent": names.get(event.recipient_id),
-            "recipient_id": event.recipient_id,
-            "created_at": format_timestamp(event.created_at),
-            "attempts": event.attempts,
-            "failure_signature": event.failure_signature,
-            "superseded_by": event.superseded_by,
-            "last_error": event.last_error,
+            **serialize_fields(event, "recipient_id", "created_at", "attempts"),
+            **serialize_fields(event, "failure_signature", "superseded_by", "last_error"),
             "timeline": event.timeline,
         }
         reader = admin if unredacted else replace(admin, role=Role.OPERATOR)
         return facts, read_content(session, reader, raw_id)
 
-    with open_database() as database:
-        facts, content = database.run(work)
+    facts, content = run_as_admin(tenant, work)
     payload = _format_payload(content)
     # The payload is spliced in as text, because parsing it would round its numbers.
     click.echo(
         f'{json.dumps(facts)[:-1]}, "payload": {payload}}}'
-        if as_json
+        if wants_json()
         else _describe_event(facts, payload)
     )
 
@@ -285,10 +251,10 @@ def _describe_event(facts: dict[str, Any], payload: str) -> str:
 
 
 @quarantine.command(
-    epilog=format_examples(
+    examples=[
         "restante quarantine redrive --tenant acme --code E_SCHEMA --dry-run",
         'restante quarantine redrive --tenant acme --code E_SCHEMA\n--reason "Fixed the parser"',
-    )
+    ]
 )
 @triage_options
 @click.option(
@@ -309,8 +275,6 @@ def _describe_event(facts: dict[str, Any], payload: str) -> str:
     callback=_check_stagger,
     help="The pause between events.",
 )
-@json_option
-@handle_errors
 def redrive(*, force: bool, canary: bool, stagger_seconds: float, **options: Any) -> None:
     """Return quarantined events to their inboxes.
 
@@ -328,13 +292,9 @@ def redrive(*, force: bool, canary: bool, stagger_seconds: float, **options: Any
 
 
 @quarantine.command(
-    epilog=format_examples(
-        'restante quarantine discard --tenant acme --until 2026-03-01\n--reason "Obsolete"'
-    )
+    examples=['restante quarantine discard --tenant acme --until 2026-03-01\n--reason "Obsolete"']
 )
 @triage_options
-@json_option
-@handle_errors
 def discard(**options: Any) -> None:
     """Cancel quarantined events permanently.
 
@@ -349,10 +309,7 @@ def _build_filter(
 ) -> FailureFilter:
     """Convert the options to a filter. A misspelled name is an error instead of an empty result."""
     if agent is not None:
-        recipient = lookup_client(session, admin.tenant_id, PrincipalKind.AGENT, agent)
-        if recipient is None:
-            raise NotFound(f"No agent in this tenant has the ID or name {agent!r}.")
-        fields["recipient_id"] = recipient.id
+        fields["recipient_id"] = find_agent(session, admin, agent).id
     if project is not None:
         found = load_projects(session, admin.tenant_id).get(project)
         if found is None:
@@ -369,7 +326,6 @@ def _triage(
     select_all: bool,
     reason: str | None,
     dry_run: bool,
-    as_json: bool,
     **filters: Any,
 ) -> None:
     if bool(event_ids) + select_all + any(value is not None for value in filters.values()) != 1:
@@ -394,7 +350,7 @@ def _triage(
                 finished.append(_run_job(database, admin, request, progress))
         except ValidationFailed as error:
             raise _name_event(error, event_ids) from None
-    _print_outcome(request, preview, finished, dry_run=dry_run, as_json=as_json)
+    _print_outcome(request, preview, finished, dry_run=dry_run)
 
 
 def _has_more(finished: Sequence[TriageJob]) -> bool:
@@ -425,12 +381,7 @@ def _run_job(
 
 
 def _print_outcome(
-    request: TriageRequest,
-    preview: TriageJob,
-    finished: Sequence[TriageJob],
-    *,
-    dry_run: bool,
-    as_json: bool,
+    request: TriageRequest, preview: TriageJob, finished: Sequence[TriageJob], *, dry_run: bool
 ) -> None:
     last = finished[-1] if finished else preview
     done, skipped = sum(job.done for job in finished), sum(job.skipped for job in finished)
@@ -468,11 +419,11 @@ def _print_outcome(
         )
         if count
     ]
-    print_result(data, headline, as_json=as_json)
+    print_result(data, headline)
     for problem in problems:
-        click.echo(problem, err=True)
+        print_notice(problem)
     if problems and not dry_run:
-        raise click.exceptions.Exit(1)
+        sys.exit(1)
 
 
 _PAST = {TriageAction.REDRIVE: "redriven", TriageAction.DISCARD: "discarded"}

@@ -11,14 +11,9 @@ from restante.accounts.quotas import QuotaReport, load_report, set_limits
 from restante.accounts.tenants import Tenant, find_tenant
 from restante.errors import ValidationFailed
 from restante.quotas.limits import Quota, QuotaLimits, format_limit, format_usage, parse_limit
-from restante_server.cli.base import (
-    command_audit_context,
-    format_examples,
-    handle_errors,
-    json_option,
-    open_database,
-    print_result,
-)
+from restante_server.cli.base import command
+from restante_server.cli.output import print_result
+from restante_server.cli.transactions import command_audit_context, run
 
 
 class InvalidAssignment(click.ClickException):
@@ -27,13 +22,13 @@ class InvalidAssignment(click.ClickException):
     exit_code = click.UsageError.exit_code
 
 
-@click.command(
+@command(
     "quota",
-    epilog=format_examples(
+    examples=[
         "restante tenant quota acme",
         "restante tenant quota acme --set agents=500 --set stored_bytes=5GiB",
         "restante tenant quota acme --set rooms=unlimited --set agents=default",
-    ),
+    ],
 )
 @click.argument("tenant")
 @click.option(
@@ -44,9 +39,7 @@ class InvalidAssignment(click.ClickException):
     help=f"Change a quota. NAME is one of {', '.join(Quota)}. VALUE is a number, a size such as "
     "50GiB (for stored_bytes), unlimited or default. Repeat the option for more quotas.",
 )
-@json_option
-@handle_errors
-def tenant_quota(tenant: str, assignments: Sequence[str], *, as_json: bool) -> None:
+def tenant_quota(tenant: str, assignments: Sequence[str]) -> None:
     """Show or change the quotas of TENANT, which is a name or an ID.
 
     Running servers apply a change within a second. A quota that is lower than the usage deletes
@@ -60,9 +53,8 @@ def tenant_quota(tenant: str, assignments: Sequence[str], *, as_json: bool) -> N
             set_limits(session, found.id, changes, command_audit_context())
         return found, load_report(session, found.id)
 
-    with open_database() as database:
-        found, report = database.run(work)
-    print_result({"name": found.name, **report.to_dict()}, _format_table(report), as_json=as_json)
+    found, report = run(work)
+    print_result({"name": found.name, **report.to_dict()}, _format_table(report))
 
 
 def _parse_assignments(assignments: Sequence[str]) -> QuotaLimits:

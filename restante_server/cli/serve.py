@@ -14,10 +14,10 @@ import socket
 import sys
 import tempfile
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import click
 from sqlalchemy import Engine
 
 from restante.auth.server_keys import TokenKeys
@@ -29,7 +29,10 @@ from restante.storage.engine import make_engine
 from restante.storage.mysql.limits import load_connection_limit
 from restante.storage.transaction import Database
 from restante_server import migrate
+from restante_server.app_root import MIGRATIONS
+from restante_server.cli.base import command
 from restante_server.cli.demo import create_demo_link, format_demo_banner, make_demo
+from restante_server.cli.output import format_result
 from restante_server.cli.public_url import save_public_url
 from restante_server.config import PREFIX, Settings, SettingsError, is_loopback, load_settings
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
@@ -109,19 +112,41 @@ def load_serve_settings(host: str, port: int) -> Settings:
     return load_settings(public_url=f"http://{name}" + (f":{port}" if port != 80 else ""))
 
 
-def start_server(
-    host: str,
-    port: int,
-    *,
-    workers: int | None,
-    demo: bool,
-    migrations: Path,
-    format_banner: Callable[[dict[str, Any], str], str],
-) -> None:
-    """Run the startup checks, prepare the demo if requested, and serve until a signal arrives.
+@command(
+    examples=[
+        "restante serve --demo",
+        "RESTANTE_PUBLIC_URL=https://inbox.example.com\nrestante serve --host 0.0.0.0",
+    ]
+)
+@click.option(
+    "--host",
+    default="127.0.0.1",
+    show_default=True,
+    metavar="HOST",
+    help="The IP address to listen on. If it is not a loopback address, also set "
+    "RESTANTE_PUBLIC_URL.",
+)
+@click.option(
+    "--port",
+    default=8000,
+    show_default=True,
+    type=click.IntRange(1, 65535),
+    help="The port to listen on.",
+)
+@click.option(
+    "--workers",
+    type=click.IntRange(1, 256),
+    help="The number of worker processes. The default is 2, or 1 with SQLite.",
+)
+@click.option(
+    "--demo",
+    is_flag=True,
+    help="Create the tables and a demo tenant before starting (SQLite only).",
+)
+def serve(host: str, port: int, *, workers: int | None, demo: bool) -> None:
+    """Start the HTTP server.
 
-    `format_banner` receives the startup message as data and as text, and returns what to print once
-    the server is ready.
+    The server also runs background maintenance, unless RESTANTE_MAINTENANCE is off.
     """
     host = normalize_host(host)
     settings = load_serve_settings(host, port)
@@ -137,27 +162,10 @@ def start_server(
     require_free_port(host, port)
     engine = make_engine(settings.database_url, busy_seconds=10)
     try:
-        server = check_server(engine)
-        server.require_supported()
-        banner_data |= {"database": server.name, "database_url": settings.redacted_database_url}
-        log.info(
-            "Connected to the database.",
-            extra={
-                "verb": "database",
-                "url": settings.redacted_database_url,
-                "server": server.name,
-            },
-        )
-        for finding in server.findings:
-            level = logging.WARNING if finding.level is Severity.WARNING else logging.INFO
-            log.log(
-                level,
-                finding.message,
-                extra={"verb": "database_setting", "name_": finding.subject},
-            )
+        banner_data |= _check_database_server(engine, settings.redacted_database_url)
         if demo and settings.embedded:
-            migrate.upgrade(engine, migrations)
-        schema.check(engine, migrations)
+            migrate.upgrade(engine, MIGRATIONS)
+        schema.check(engine, MIGRATIONS)
         if not settings.embedded:
             settings, workers = _fit_connection_limit(engine, settings, workers)
         database = Database(engine)
@@ -195,9 +203,22 @@ def start_server(
         host=host,
         port=port,
         workers=workers,
-        banner=format_banner(banner_data, text),
+        banner=format_result(banner_data, text),
         local_demo=demo and settings.embedded and is_loopback(host),
     )
+
+
+def _check_database_server(engine: Engine, url: str) -> dict[str, str]:
+    """Require a supported database, log its risky settings, and return its fields for the banner."""
+    server = check_server(engine)
+    server.require_supported()
+    extra = {"verb": "database", "url": url, "server": server.name}
+    log.info("Connected to the database.", extra=extra)
+    for finding in server.findings:
+        level = logging.WARNING if finding.level is Severity.WARNING else logging.INFO
+        extra = {"verb": "database_setting", "name_": finding.subject}
+        log.log(level, finding.message, extra=extra)
+    return {"database": server.name, "database_url": url}
 
 
 def _fit_connection_limit(engine: Engine, settings: Settings, workers: int) -> tuple[Settings, int]:

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, BinaryIO, TypeVar
+from copy import copy
+from dataclasses import fields
+from typing import Any, BinaryIO
 
 import click
 from sqlalchemy.orm import Session
@@ -19,6 +21,7 @@ from restante.accounts.operators import Administrator
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
 from restante.sources.counts import Outcome
 from restante.sources.manage import (
+    Source,
     SourceDetails,
     create_source,
     delete_source,
@@ -36,20 +39,19 @@ from restante.sources.secrets import (
     generate_secret,
 )
 from restante.storage.clock import format_timestamp
-from restante_server.cli.accounts import Page, get_administrator, pagination_options, print_page
 from restante_server.cli.base import (
+    Group,
+    combine_options,
     format_examples,
-    handle_errors,
-    json_option,
-    open_database,
-    print_result,
+    pagination_options,
+    select_given,
     tenant_option,
 )
 from restante_server.cli.if_missing import describe_creation, find_or_create, if_missing_option
+from restante_server.cli.output import print_notice, print_page, print_result, serialize_fields
 from restante_server.cli.public_url import load_public_url
+from restante_server.cli.transactions import get_administrator, run_as_admin
 from restante_server.config import load_settings
-
-T = TypeVar("T")
 
 SECRET_VARIABLE = "RESTANTE_SOURCE_SECRET"
 RECIPIENT_HELP = "The name or ID of an agent that gets the events. Repeat the option for more."
@@ -58,13 +60,19 @@ TYPE_HELP = (
     "for more. Deliveries of other types are dropped and cannot be redelivered."
 )
 
+_RECORD_FIELDS = ("id", "tenant_id", "created_at", "updated_at")
+_SETTINGS = [field.name for field in fields(Source) if field.name not in _RECORD_FIELDS]
+
 source_argument = click.argument("reference", metavar="SOURCE")
-pointer_option = click.option(
-    "--ordering-key-pointer",
-    metavar="POINTER",
-    help="A JSON Pointer into the body, such as /repository/id. Events with the same value there "
-    "are handled in order.",
+setting_options = combine_options(
+    click.option(
+        "--ordering-key-pointer",
+        metavar="POINTER",
+        help="A JSON Pointer into the body, such as /repository/id. Events with the same value there "
+        "are handled in order.",
+    ),
 )
+"""The options that `create` and `update` pass on unchanged. Each is named after a field of `Source`."""
 secret_option = click.option(
     "--secret-file",
     type=click.File("rb"),
@@ -74,19 +82,23 @@ secret_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=Group)
 def source() -> None:
     """Manage sources, which turn inbound webhooks into events."""
 
 
 @source.command(
     "create",
-    epilog=format_examples(
-        "restante source create --tenant acme --name github --scheme github\n"
-        "--project shop --recipient reviewer --type github.pull_request",
-        "restante source create --tenant acme --name slack --scheme slack\n"
-        "--project shop --recipient helper --secret-file slack-secret.txt",
-    ),
+    examples=[
+        (
+            "restante source create --tenant acme --name github --scheme github\n"
+            "--project shop --recipient reviewer --type github.pull_request"
+        ),
+        (
+            "restante source create --tenant acme --name slack --scheme slack\n"
+            "--project shop --recipient helper --secret-file slack-secret.txt"
+        ),
+    ],
 )
 @tenant_option
 @click.option("--name", required=True, help="The name that events show as their producer.")
@@ -107,21 +119,17 @@ def source() -> None:
     help=RECIPIENT_HELP,
 )
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)
-@pointer_option
+@setting_options
 @secret_option
 @if_missing_option
-@json_option
-@handle_errors
 def create(
-    *,
     tenant: str,
     name: str,
     scheme: str,
-    types: tuple[str, ...],
     secret_file: BinaryIO | None,
+    *,
     if_missing: bool,
-    as_json: bool,
-    **settings: Any,
+    **options: Any,
 ) -> None:
     """Create a source and print the URL to give to the provider.
 
@@ -137,48 +145,33 @@ def create(
         return find_source_by_name(session, get_administrator(session, tenant), check_name(name))
 
     def add(session: Session) -> SourceDetails:
+        admin, settings = get_administrator(session, tenant), select_given(options)
         return create_source(
-            session,
-            get_administrator(session, tenant),
-            _open_secrets(),
-            name=name,
-            scheme=provider,
-            secret=secret,
-            types=types or None,
-            **settings,
+            session, admin, _open_secrets(), name=name, scheme=provider, secret=secret, **settings
         )
 
     with _explain_refused_recipients():
         found, is_new = find_or_create(find, add, if_missing=if_missing)
     headline = describe_creation("source", name, found.public_id, is_new=is_new)
-    _print_change(found, headline, generated if is_new else None, as_json=as_json, created=is_new)
-    if is_new and types:
+    _print_change(found, headline, generated if is_new else None, created=is_new)
+    if is_new and found.types:
         _warn_about_filter(found)
 
 
 @source.command("list")
 @tenant_option
 @pagination_options
-@json_option
-@handle_errors
-def list_tenant_sources(tenant: str, *, limit: int, token: str | None, as_json: bool) -> None:
+def list_tenant_sources(tenant: str, **paging: Any) -> None:
     """List a tenant's sources, sorted by name. Secrets are never shown."""
-
-    def work(session: Session) -> Page:
-        admin = get_administrator(session, tenant)
-        sources, next_token = list_sources(session, admin, limit=limit, token=token)
-        return list(map(_serialize, sources)), next_token
-
+    page = run_as_admin(tenant, list_sources, **paging)
     columns = ("source_id", "name", "scheme", "project", "last_delivery_at", "refused")
-    print_page("sources", work, columns, as_json=as_json)
+    print_page("sources", page.map(_serialize), columns)
 
 
-@source.command("show", epilog=format_examples("restante source show --tenant acme github"))
+@source.command("show", examples=["restante source show --tenant acme github"])
 @tenant_option
 @source_argument
-@json_option
-@handle_errors
-def show(tenant: str, reference: str, *, as_json: bool) -> None:
+def show(tenant: str, reference: str) -> None:
     """Show a source's URL, settings and delivery counts.
 
     SOURCE is the source's name or ID.
@@ -188,15 +181,15 @@ def show(tenant: str, reference: str, *, as_json: bool) -> None:
         found = _find_source(session, admin, reference)
         return found, display_names(session, admin.tenant_id, found.recipients)
 
-    found, names = _run(tenant, work)
-    print_result(_serialize(found), _describe(found, names), as_json=as_json)
+    found, names = run_as_admin(tenant, work)
+    print_result(_serialize(found), _describe(found, names))
 
 
 @source.command(
     "update",
-    epilog=format_examples(
+    examples=[
         "restante source update --tenant acme github\n--type github.push --type github.issues"
-    ),
+    ],
 )
 @tenant_option
 @source_argument
@@ -207,60 +200,34 @@ def show(tenant: str, reference: str, *, as_json: bool) -> None:
 )
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)
 @click.option("--all-types", is_flag=True, help="Publish every event type.")
-@pointer_option
+@setting_options
 @click.option("--no-ordering-key", is_flag=True, help="Publish events without an ordering key.")
 @click.option(
     "--revoke-old-secrets", is_flag=True, help="Stop accepting replaced secrets immediately."
 )
-@json_option
-@handle_errors
-def update(
-    *,
-    tenant: str,
-    reference: str,
-    all_types: bool,
-    no_ordering_key: bool,
-    revoke_old_secrets: bool,
-    as_json: bool,
-    **options: Any,
-) -> None:
+def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: Any) -> None:
     """Change a source's settings. Its URL stays the same.
 
     SOURCE is the source's name or ID. --recipient and --type replace the whole list.
     """
-    changes = {name: value for name, value in options.items() if value not in (None, ())}
-    for is_set, field, both in (
-        (all_types, "types", "--type or --all-types"),
-        (no_ordering_key, "ordering_key_pointer", "--ordering-key-pointer or --no-ordering-key"),
+    changes = select_given(options)
+    for flag, field, both in (
+        ("all_types", "types", "--type or --all-types"),
+        ("no_ordering_key", "ordering_key_pointer", "--ordering-key-pointer or --no-ordering-key"),
     ):
-        if is_set and field in changes:
-            raise click.UsageError(f"Use either {both}, not both.")
-        if is_set:
+        if changes.pop(flag):
+            if field in changes:
+                raise click.UsageError(f"Use either {both}, not both.")
             changes[field] = None
     if not changes and not revoke_old_secrets:
         raise click.UsageError("Give at least one setting to change, such as --recipient.")
-
-    def work(session: Session, admin: Administrator) -> SourceDetails:
-        source_id = _find_source(session, admin, reference).public_id
-        return update_source(
-            session,
-            admin,
-            _open_secrets(),
-            source_id,
-            revoke_old_secrets=revoke_old_secrets,
-            **changes,
-        )
-
-    found = _run(tenant, work)
-    _print_change(found, f"Updated source {found.name}.", None, as_json=as_json)
+    found = _update(tenant, reference, revoke_old_secrets=revoke_old_secrets, **changes)
+    _print_change(found, f"Updated source {found.name}.", None)
     if changes.get("types"):
         _warn_about_filter(found)
 
 
-@source.command(
-    "rotate-secret",
-    epilog=format_examples("restante source rotate-secret --tenant acme stripe"),
-)
+@source.command("rotate-secret", examples=["restante source rotate-secret --tenant acme stripe"])
 @tenant_option
 @source_argument
 @secret_option
@@ -269,15 +236,8 @@ def update(
     is_flag=True,
     help="Stop accepting the old secrets immediately, for example after a leak.",
 )
-@json_option
-@handle_errors
 def rotate_secret(
-    tenant: str,
-    reference: str,
-    secret_file: BinaryIO | None,
-    *,
-    revoke_old_secrets: bool,
-    as_json: bool,
+    tenant: str, reference: str, secret_file: BinaryIO | None, *, revoke_old_secrets: bool
 ) -> None:
     """Set or replace a source's signing secret.
 
@@ -287,46 +247,32 @@ def rotate_secret(
     once. For Stripe and Slack, the command prompts for the provider's secret, or reads it from
     standard input.
     """
-    current = _run(tenant, lambda session, admin: _find_source(session, admin, reference))
+    current = run_as_admin(tenant, _find_source, reference)
     secret, generated = _read_secret(secret_file), None
     if secret is None and current.scheme in CHOSEN_SECRET_SCHEMES:
         secret = generated = generate_secret(current.scheme)
     elif secret is None:
         secret = _read_secret(sys.stdin.buffer)
-    found = _run(
-        tenant,
-        lambda session, admin: update_source(
-            session,
-            admin,
-            _open_secrets(),
-            current.public_id,
-            secret=secret,
-            revoke_old_secrets=revoke_old_secrets,
-        ),
-    )
+    found = _update(tenant, current.public_id, secret=secret, revoke_old_secrets=revoke_old_secrets)
     headline = f"Set the secret of source {found.name}."
     if found.old_secret_expires_at is not None:
         headline += f" The old one is valid until {format_timestamp(found.old_secret_expires_at)}."
-    _print_change(found, headline, generated, as_json=as_json)
+    _print_change(found, headline, generated)
 
 
-source.add_command(
-    click.Command(
-        "set-secret",
-        callback=rotate_secret.callback,
-        params=rotate_secret.params,
-        help="Set a source's first signing secret.\n\nThis is another name for `rotate-secret`.",
-        epilog=format_examples("restante source set-secret --tenant acme stripe"),
-    )
+set_secret = copy(rotate_secret)
+set_secret.name = "set-secret"
+set_secret.help = (
+    "Set a source's first signing secret.\n\nThis is another name for `rotate-secret`."
 )
+set_secret.epilog = format_examples("restante source set-secret --tenant acme stripe")
+source.add_command(set_secret)
 
 
-@source.command("delete", epilog=format_examples("restante source delete --tenant acme github"))
+@source.command("delete", examples=["restante source delete --tenant acme github"])
 @tenant_option
 @source_argument
-@json_option
-@handle_errors
-def delete(tenant: str, reference: str, *, as_json: bool) -> None:
+def delete(tenant: str, reference: str) -> None:
     """Delete a source. Its URL stops working, and its events are kept.
 
     SOURCE is the source's name or ID.
@@ -337,15 +283,18 @@ def delete(tenant: str, reference: str, *, as_json: bool) -> None:
         delete_source(session, admin, found.public_id)
         return found
 
-    found = _run(tenant, work)
+    found = run_as_admin(tenant, work)
     text = f"Deleted source {found.name}. Also delete the webhook at the provider."
-    print_result({"source_id": found.public_id}, text, as_json=as_json)
+    print_result({"source_id": found.public_id}, text)
 
 
-def _run(tenant: str, work: Callable[[Session, Administrator], T]) -> T:
-    """Run `work` in one transaction, as an administrator of the tenant."""
-    with _explain_refused_recipients(), open_database() as database:
-        return database.run(lambda session: work(session, get_administrator(session, tenant)))
+def _update(tenant: str, reference: str, **changes: Any) -> SourceDetails:
+    def work(session: Session, admin: Administrator) -> SourceDetails:
+        source_id = _find_source(session, admin, reference).public_id
+        return update_source(session, admin, _open_secrets(), source_id, **changes)
+
+    with _explain_refused_recipients():
+        return run_as_admin(tenant, work)
 
 
 @contextmanager
@@ -382,30 +331,26 @@ def _read_secret(file: BinaryIO | None) -> str | None:
     return file.read(8 * MAX_SECRET_LENGTH).decode(errors="surrogateescape").strip()
 
 
-def _print_change(
-    found: SourceDetails, headline: str, generated: str | None, *, as_json: bool, **extra: Any
-) -> None:
+def _print_change(found: SourceDetails, headline: str, generated: str | None, **extra: Any) -> None:
     """Print a source after a change, with the secret only if this command generated it."""
     data = _serialize(found) | extra
     lines = [headline, f"URL: {data['url']}"]
     if generated is not None:
         data["secret"] = generated
         lines += [f"Secret: {generated}", "Give the secret to the provider now. It is shown once."]
-    print_result(data, "\n".join(lines), as_json=as_json)
+    print_result(data, *lines)
     if not found.has_secret:
-        click.echo(
+        print_notice(
             "The source has no secret yet, so it refuses every delivery. Set the provider's "
-            "signing secret with `restante source set-secret`.",
-            err=True,
+            "signing secret with `restante source set-secret`."
         )
 
 
 def _warn_about_filter(found: SourceDetails) -> None:
-    click.echo(
+    print_notice(
         f"The source publishes only these types: {', '.join(found.types or ())}. Check their "
         "spelling. A delivery of any other type is dropped for good, and redelivering it after you "
-        "change the filter has no effect.",
-        err=True,
+        "change the filter has no effect."
     )
 
 
@@ -446,23 +391,12 @@ def _serialize(found: SourceDetails) -> dict[str, Any]:
         "name": found.name,
         "url": found.build_url(load_public_url()),
         "scheme": found.scheme,
-        "project": found.project,
-        "recipients": list(found.recipients),
-        "types": found.types and list(found.types),
-        "ordering_key_pointer": found.ordering_key_pointer,
-        "has_secret": found.has_secret,
-        "old_secret_expires_at": format_timestamp(found.old_secret_expires_at),
-        "created_at": format_timestamp(found.created_at),
-        "updated_at": format_timestamp(found.updated_at),
-        "last_delivery_at": format_timestamp(found.last_delivery_at),
-        "refused": found.refused,
+        **serialize_fields(found, *_SETTINGS),
+        **serialize_fields(found, "has_secret", "old_secret_expires_at", "created_at"),
+        **serialize_fields(found, "updated_at", "last_delivery_at", "refused"),
         "filter_drops_everything": found.filter_drops_everything,
         "deliveries": {
-            outcome: {
-                "count": count.count,
-                "last_at": format_timestamp(count.last_at),
-                "last_detail": count.last_detail,
-            }
+            outcome: serialize_fields(count, "count", "last_at", "last_detail")
             for outcome, count in found.counts.items()
         },
     }

@@ -16,64 +16,48 @@ from restante.operations.tenant_delete import delete_tenant, start_deletion
 from restante.operations.tenant_export import export_tenant
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tenant_status import TenantStatus
-from restante_server.cli.access import reason_option
-from restante_server.cli.base import (
-    command_audit_context,
-    format_examples,
-    handle_errors,
-    json_option,
-    open_database,
-    print_result,
-)
+from restante_server.cli.base import command, reason_option
+from restante_server.cli.output import print_notice, print_result
 from restante_server.cli.progress import Progress
+from restante_server.cli.transactions import command_audit_context, open_database, run
 
 
-@click.command("suspend", epilog=format_examples("restante tenant suspend acme"))
+@command("suspend", examples=["restante tenant suspend acme"])
 @click.argument("tenant")
-@reason_option
-@json_option
-@handle_errors
-def suspend(tenant: str, *, reason: str | None, as_json: bool) -> None:
+@reason_option()
+def suspend(tenant: str, *, reason: str | None) -> None:
     """Suspend a tenant, and keep all of its data.
 
     TENANT is the tenant's name or ID. It gets no tokens, its requests fail with 401, and its
     operators cannot use the console. Its schedules, webhooks and retention stop.
     """
-    _set_suspended(tenant, suspended=True, reason=reason, as_json=as_json)
+    _set_suspended(tenant, suspended=True, reason=reason)
 
 
-@click.command("resume", epilog=format_examples("restante tenant resume acme"))
+@command("resume", examples=["restante tenant resume acme"])
 @click.argument("tenant")
-@reason_option
-@json_option
-@handle_errors
-def resume(tenant: str, *, reason: str | None, as_json: bool) -> None:
+@reason_option()
+def resume(tenant: str, *, reason: str | None) -> None:
     """Resume a suspended tenant.
 
     TENANT is the tenant's name or ID. Its credentials work again at once.
     """
-    _set_suspended(tenant, suspended=False, reason=reason, as_json=as_json)
+    _set_suspended(tenant, suspended=False, reason=reason)
 
 
-def _set_suspended(tenant: str, *, suspended: bool, reason: str | None, as_json: bool) -> None:
+def _set_suspended(tenant: str, *, suspended: bool, reason: str | None) -> None:
     audit = command_audit_context()
-    with open_database() as database:
-        found, changed = database.run(
-            lambda session: set_suspended(
-                session, tenant, suspended=suspended, audit=audit, reason=reason
-            )
-        )
+    found, changed = run(set_suspended, tenant, suspended=suspended, audit=audit, reason=reason)
     tenant_id = encode_id(Prefix.TENANT, found.id)
     print_result(
         {"tenant_id": tenant_id, "name": found.name, "status": found.status, "changed": changed},
         f"{'Suspended' if suspended else 'Resumed'} tenant {found.name}: {tenant_id}"
         if changed
         else f"The tenant {found.name} is already {found.status}.",
-        as_json=as_json,
     )
 
 
-@click.command("export", epilog=format_examples("restante tenant export acme --to acme.jsonl"))
+@command("export", examples=["restante tenant export acme --to acme.jsonl"])
 @click.argument("tenant")
 @click.option(
     "--to",
@@ -83,9 +67,7 @@ def _set_suspended(tenant: str, *, suspended: bool, reason: str | None, as_json:
     type=click.Path(dir_okay=False, readable=False, path_type=Path),
     help="The file to write. Only its owner can read it.",
 )
-@json_option
-@handle_errors
-def export(tenant: str, path: Path, *, as_json: bool) -> None:
+def export(tenant: str, path: Path) -> None:
     """Write a tenant's data to a JSON Lines file, without secrets.
 
     TENANT is the tenant's name or ID. If the export is interrupted, run the same command again to
@@ -116,10 +98,9 @@ def export(tenant: str, path: Path, *, as_json: bool) -> None:
     if result.already_complete:
         text = f"Nothing was written. The export in {path} from {footer['finished_at']} is current."
     elif found.status is TenantStatus.SUSPENDED and not footer["suspended_throughout"]:
-        click.echo(
+        print_notice(
             "Warning: the tenant was active for part of this export, so changes may be missing. "
-            "Before you delete the tenant, export it again to another file.",
-            err=True,
+            "Before you delete the tenant, export it again to another file."
         )
     data = {
         "tenant_id": encode_id(Prefix.TENANT, found.id),
@@ -128,15 +109,13 @@ def export(tenant: str, path: Path, *, as_json: bool) -> None:
         "resumed": result.resumed,
         "already_complete": result.already_complete,
     }
-    print_result(data, text, as_json=as_json)
+    print_result(data, text)
 
 
-@click.command("delete", epilog=format_examples("restante tenant delete acme --yes"))
+@command("delete", examples=["restante tenant delete acme --yes"])
 @click.argument("tenant")
 @click.option("--yes", is_flag=True, help="Confirm that all of the tenant's data is deleted.")
-@json_option
-@handle_errors
-def delete(tenant: str, *, yes: bool, as_json: bool) -> None:
+def delete(tenant: str, *, yes: bool) -> None:
     """Permanently delete a suspended tenant and all of its data.
 
     TENANT is the tenant's name or ID. Its quarantined events and its audit log are deleted too. If
@@ -162,7 +141,6 @@ def delete(tenant: str, *, yes: bool, as_json: bool) -> None:
     print_result(
         {"tenant_id": tenant_id, "status": "deleted", "rows": counts.total(), "counts": counts},
         f"Deleted tenant {found.name} ({counts.total():,} rows): {tenant_id}",
-        as_json=as_json,
     )
 
 

@@ -10,7 +10,7 @@ from sqlalchemy import update
 from restante.quarantine import selection
 from restante.storage.tables.accounts import tenant
 from restante_server.cli import jobs
-from restante_server.cli.base import open_database
+from restante_server.cli.transactions import open_database
 from tests.blueprints.support.world import Caller, verbs
 from tests.restante_server.cli.conftest import Cli
 

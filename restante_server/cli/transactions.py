@@ -1,0 +1,108 @@
+"""Open the database for a command, and run its transactions.
+
+A transaction may be retried, so prompt and print outside of it.
+"""
+
+from __future__ import annotations
+
+import getpass
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from typing import Concatenate, ParamSpec, TypeVar
+
+import click
+from sqlalchemy import Engine
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.accounts.tenants import find_tenant
+from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.operations import incarnation
+from restante.operations.instance_dir import make_database_file
+from restante.permissions.roles import Role
+from restante.storage import migrate
+from restante.storage.diagnostics import check_server
+from restante.storage.engine import make_engine
+from restante.storage.transaction import Database
+from restante.storage.url import check_database_url
+from restante_server.app_root import MIGRATIONS
+from restante_server.config import Settings, load_settings
+from restante_server.engine_context import build_engine_context
+
+COMMAND_READ_TIMEOUT_SECONDS = 3600
+BUSY_TIMEOUT_SECONDS = 10
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def run(work: Callable[Concatenate[Session, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """Open the database and call `work(session, *args, **kwargs)` in one transaction."""
+    with open_database() as database:
+        return database.run(lambda session: work(session, *args, **kwargs))
+
+
+def run_as_admin(
+    tenant: str,
+    work: Callable[Concatenate[Session, Administrator, P], T],
+    /,
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> T:
+    """Like `run`, but pass an administrator of the tenant after the session."""
+    return run(lambda session: work(session, get_administrator(session, tenant), *args, **kwargs))
+
+
+def get_administrator(session: Session, tenant: str) -> Administrator:
+    """Return an administrator of the tenant. Access to the database implies that role."""
+    return Administrator(
+        find_tenant(session, tenant).id, command_audit_context(), role=Role.TENANT_ADMIN, sudo=True
+    )
+
+
+@contextmanager
+def open_database(settings: Settings | None = None) -> Iterator[Database]:
+    """Open the configured database, check its schema, and close its connections afterwards."""
+    settings = settings or load_settings()
+    with open_engine(settings) as engine:
+        migrate.check(engine, MIGRATIONS)
+        database = Database(engine, context=build_engine_context(settings), marks_commits=True)
+        database.run(incarnation.current)  # Raises if the database is an unfinished copy.
+        yield database
+
+
+def open_engine(settings: Settings) -> AbstractContextManager[Engine]:
+    """Open an engine on the configured database. For SQLite, create its folder if necessary."""
+    if settings.embedded:
+        make_database_file(settings.database_file)
+    return open_engine_on(settings.database_url)
+
+
+@contextmanager
+def open_engine_on(url: str) -> Iterator[Engine]:
+    """Open an engine on `url`, check that the server is supported, and disconnect afterwards."""
+    # Commands wait longer than the server does, for a busy `serve` or for a long migration.
+    engine = make_engine(
+        url, read_timeout_seconds=COMMAND_READ_TIMEOUT_SECONDS, busy_seconds=BUSY_TIMEOUT_SECONDS
+    )
+    try:
+        check_server(engine).require_supported()
+        yield engine
+    finally:
+        engine.dispose()
+
+
+def check_url_option(option: str, url: str) -> str:
+    """Return the database URL of an option, or raise an error that names the option."""
+    try:
+        return check_database_url(url)
+    except ValueError as error:
+        raise click.ClickException(f"{option} {error}.") from None
+
+
+def command_audit_context() -> AuditContext:
+    """Return the audit context of this command, with the local user name if there is one."""
+    try:
+        return AuditContext(Actor(ActorKind.COMMAND, getpass.getuser()))
+    except (ImportError, KeyError, OSError):  # The uid has no name, or this is Windows.
+        return AuditContext(Actor(ActorKind.COMMAND))
