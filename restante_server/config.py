@@ -384,7 +384,7 @@ def load_settings(kind: type[Settings] = Settings, /, **overrides: Any) -> Setti
     try:
         return kind(**overrides)
     except ValidationError as error:
-        raise SettingsError(list(_format_errors(error))) from None
+        raise SettingsError(*_format_errors(error)) from None
 
 
 def check_origin(text: str) -> str:

@@ -27,8 +27,8 @@ _SERVICE_ADDRESS = re.compile(r"(tcp|udp|sctp)://.*")
 class SettingsError(Exception):
     """The settings are invalid. `errors` holds one sentence for each problem."""
 
-    def __init__(self, errors: list[str]) -> None:
-        self.errors = errors
+    def __init__(self, *errors: str) -> None:
+        self.errors = list(errors)
         super().__init__("\n".join(errors))
 
 
@@ -48,7 +48,7 @@ def read_settings(environ: Mapping[str, str], fields: Collection[str]) -> dict[s
         except ValueError as error:
             errors.append(str(error))
     if errors:
-        raise SettingsError(errors)
+        raise SettingsError(*errors)
     return values
 
 

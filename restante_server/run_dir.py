@@ -14,13 +14,10 @@ import tempfile
 from pathlib import Path
 
 from restante.storage.url import parse_database_url
+from restante_server.environment import SettingsError
 
 MAX_PATH_BYTES = 80
 """The maximum length of the folder's path. macOS limits the path of a socket to 103 bytes."""
-
-
-class RunFolderError(Exception):
-    """The run folder cannot be created, or is not private to this user."""
 
 
 def run_folder(database_url: str) -> Path:
@@ -30,7 +27,7 @@ def run_folder(database_url: str) -> Path:
     under the temporary directory if that variable is unset or too long for a socket path.
 
     Raises:
-        RunFolderError: The folder cannot be created, or other users can access it.
+        SettingsError: The folder cannot be created, or other users can access it.
     """
     name = parse_database_url(database_url).identity
     digest = hashlib.sha256(name.encode()).hexdigest()[:12]
@@ -41,12 +38,12 @@ def run_folder(database_url: str) -> Path:
         folder.mkdir(mode=0o700, exist_ok=True)
         status = folder.lstat()
     except OSError as error:
-        raise RunFolderError(
+        raise SettingsError(
             f"Cannot create the runtime folder {folder}: {error.strerror}. Set XDG_RUNTIME_DIR to "
             "a private folder that this user can write to."
         ) from None
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
-        raise RunFolderError(
+        raise SettingsError(
             f"The runtime folder {folder} must be owned by this user and closed to all others "
             "(mode 700). Delete the folder, or set XDG_RUNTIME_DIR to a private folder."
         )

@@ -23,7 +23,7 @@ def check_environment() -> None:
     if is_tracing_configured(os.environ) and not is_exporter_installed():
         log.warning(MISSING_EXPORTER, extra={"verb": "tracing_off"})
     if error := find_tracing_error(os.environ):
-        raise SettingsError([error])
+        raise SettingsError(error)
 
 
 def warn_about_unknown_variables() -> None:

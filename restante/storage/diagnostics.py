@@ -31,6 +31,21 @@ class Finding:
     subject: str
     message: str
 
+    @classmethod
+    def fatal(cls, subject: str, message: str) -> Finding:
+        """Report that a guarantee cannot be met."""
+        return cls(Severity.FATAL, subject, message)
+
+    @classmethod
+    def warning(cls, subject: str, message: str) -> Finding:
+        """Report that a guarantee holds only under some conditions."""
+        return cls(Severity.WARNING, subject, message)
+
+    @classmethod
+    def note(cls, subject: str, message: str) -> Finding:
+        """Report a possible improvement."""
+        return cls(Severity.NOTE, subject, message)
+
 
 MIN_PACKET_BYTES = 16 * 1024 * 1024
 
@@ -47,24 +62,21 @@ def check_durability(variables: Mapping[str, str]) -> Iterator[Finding]:
     if binary_log and variables.get("sync_binlog", "1") != "1":
         yield _data_loss_warning("sync_binlog", variables, required="1")
     if variables.get("innodb_doublewrite", "ON") == "OFF":
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "innodb_doublewrite",
             "innodb_doublewrite is OFF, so a power failure can corrupt the database. Set the "
             "variable to ON in the database server's configuration, unless the file system "
             "guarantees atomic page writes.",
         )
     if int(variables.get("max_allowed_packet", MIN_PACKET_BYTES)) < MIN_PACKET_BYTES:
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "max_allowed_packet",
             f"max_allowed_packet is {variables['max_allowed_packet']} bytes, so large publications "
             f"can fail. Run `SET PERSIST max_allowed_packet = {MIN_PACKET_BYTES}`. On MariaDB, set "
             "it in the configuration file, and on a managed server in its parameters.",
         )
     if binary_log and variables.get("binlog_row_image") == "FULL":
-        yield Finding(
-            Severity.NOTE,
+        yield Finding.note(
             "binlog_row_image",
             "binlog_row_image is FULL, so every claim and ack logs whole rows. If no other tool "
             "needs full rows, set the variable to MINIMAL to shrink the binary log by two thirds.",
@@ -72,8 +84,7 @@ def check_durability(variables: Mapping[str, str]) -> Iterator[Finding]:
 
 
 def _data_loss_warning(name: str, variables: Mapping[str, str], *, required: str) -> Finding:
-    return Finding(
-        Severity.WARNING,
+    return Finding.warning(
         name,
         f"{name} is {variables[name]}, so a power failure can lose committed events. Run `SET "
         f"GLOBAL {name} = {required}`, and add the setting to the database server's configuration.",
@@ -140,7 +151,7 @@ def _check_version(product: str, version: tuple[int, ...]) -> Iterator[Finding]:
     minimum = MIN_VERSIONS[product]
     if version[:2] < minimum:
         found, required = (".".join(map(str, numbers)) for numbers in (version, minimum))
-        yield _fatal(
+        yield Finding.fatal(
             "version",
             f"{product} {found} is too old. Upgrade to {product} {required} or newer.",
         )
@@ -154,13 +165,13 @@ def _load_variables(connection: Connection) -> dict[str, str]:
 def _check_isolation(variables: dict[str, str], connection: Connection) -> Iterator[Finding]:
     name = "transaction_isolation" if "transaction_isolation" in variables else "tx_isolation"
     if connection.execute(text(f"SELECT @@SESSION.{name}")).scalar() != "READ-COMMITTED":
-        yield _fatal(
+        yield Finding.fatal(
             "isolation",
             "Connections do not use the READ COMMITTED isolation level, which Restante needs. If "
             "there is a database proxy, configure it to forward SET SESSION TRANSACTION.",
         )
     if variables.get("log_bin") == "ON" and variables.get("binlog_format", "ROW") == "STATEMENT":
-        yield _fatal(
+        yield Finding.fatal(
             "binlog_format",
             "binlog_format is STATEMENT, which does not allow writes under READ COMMITTED. Run "
             "`SET GLOBAL binlog_format = ROW`, and add the setting to the database server's "
@@ -168,7 +179,7 @@ def _check_isolation(variables: dict[str, str], connection: Connection) -> Itera
         )
     switches = ("read_only", "innodb_read_only", "transaction_read_only", "tx_read_only")
     if any(variables.get(switch, "OFF") not in ("OFF", "0") for switch in switches):
-        yield _fatal(
+        yield Finding.fatal(
             "read_only",
             "The database server is read-only. Connect to the primary, not to a replica.",
         )
@@ -176,7 +187,7 @@ def _check_isolation(variables: dict[str, str], connection: Connection) -> Itera
 
 def _check_cluster(variables: dict[str, str], connection: Connection) -> Iterator[Finding]:
     if variables.get("wsrep_on") == "ON":
-        yield _fatal(
+        yield Finding.fatal(
             "galera",
             "Galera clusters are not supported. Their nodes do not share row locks, so two "
             "consumers could claim the same event. Use a single server, or MySQL Group "
@@ -191,20 +202,20 @@ def _check_cluster(variables: dict[str, str], connection: Connection) -> Iterato
         if not connection.execute(text(members)).scalar():
             return
     except DBAPIError as error:
-        yield _fatal(
+        yield Finding.fatal(
             "group_replication",
             f"Cannot read the Group Replication status: {error.orig}. Run `{REQUIRED_GRANT}` for "
             "the user in RESTANTE_DATABASE_URL.",
         )
         return
     if variables.get("group_replication_single_primary_mode") != "ON":
-        yield _fatal(
+        yield Finding.fatal(
             "group_replication",
             "The replication group has several primaries, which do not share row locks. Run "
             "`SELECT group_replication_switch_to_single_primary_mode()`.",
         )
     if variables.get("group_replication_consistency", "EVENTUAL") == "EVENTUAL":
-        yield _fatal(
+        yield Finding.fatal(
             "group_replication_consistency",
             "group_replication_consistency is EVENTUAL, so a new primary can return stale data "
             "after a failover. Run `SET PERSIST group_replication_consistency = "
@@ -214,18 +225,13 @@ def _check_cluster(variables: dict[str, str], connection: Connection) -> Iterato
 
 def _check_sqlite(connection: Connection) -> Iterator[Finding]:
     if connection.execute(text("PRAGMA journal_mode")).scalar() != "wal":
-        yield _fatal(
+        yield Finding.fatal(
             "journal_mode",
             "SQLite cannot enable write-ahead logging (WAL). The usual cause is a network file "
             "system. Move the file to a local disk, or use MySQL or MariaDB.",
         )
-    yield Finding(
-        Severity.NOTE,
+    yield Finding.note(
         "sqlite",
         "SQLite supports one server process with up to 50 agents, 200 streams and 100,000 stored "
         "events. For larger workloads, set RESTANTE_DATABASE_URL to a MySQL or MariaDB database.",
     )
-
-
-def _fatal(subject: str, message: str) -> Finding:
-    return Finding(Severity.FATAL, subject, message)

@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import Connection, text
 
-from restante.storage.diagnostics import Finding, Severity
+from restante.storage.diagnostics import Finding
 from restante.storage.mysql.limits import load_hourly_limits
 from restante.storage.mysql.tls import TlsMode
 from restante.storage.url import DatabaseUrl
@@ -49,22 +49,19 @@ def describe_connection(connection: Connection) -> ConnectionReport:
 def check_transport(address: DatabaseUrl, report: ConnectionReport) -> Iterator[Finding]:
     """Report a remote server that is not authenticated, and a proxy that prevents pipelining."""
     if not address.is_local and report.tls is None:
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "database_tls",
             "The connection to the database is not encrypted, so anyone on the network can read "
             f"events. {_SECURE_URL}",
         )
     elif not address.is_local and report.verified is None:
-        yield Finding(
-            Severity.NOTE,
+        yield Finding.note(
             "database_tls",
             "The database's certificate is not verified, so another host could pose as the "
             f"database. {_SECURE_URL}",
         )
     if not report.pipelining and address.options.pipelining is None:
-        yield Finding(
-            Severity.NOTE,
+        yield Finding.note(
             "pipelining",
             "The database or its proxy takes one statement at a time, so Restante does not use "
             "pipelining. Everything works, with more round trips per request. To skip the "
@@ -76,16 +73,14 @@ def check_session(connection: Connection) -> Iterator[Finding]:
     """Report a proxy that loses session variables, and hourly limits on the account."""
     autocommit, sql_mode = connection.execute(text("SELECT @@autocommit, @@sql_mode")).one()
     if int(autocommit) or "STRICT_ALL_TABLES" not in sql_mode:
-        yield Finding(
-            Severity.FATAL,
+        yield Finding.fatal(
             "session",
             "The connection has lost the autocommit or sql_mode value that Restante set, so "
             "transactions are not safe. Configure the database proxy to keep session variables, or "
             "turn off its multiplexing for this user.",
         )
     if limits := load_hourly_limits(connection):
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "hourly_limits",
             f"The database account has {' and '.join(limits)}. Even an idle server polls many times "
             "per second, and requests fail with 503 once a limit is reached. Set "

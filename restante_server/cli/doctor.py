@@ -50,7 +50,7 @@ from restante_server.cli.self_test import RoundTrip, explain_error, refusal_reme
 from restante_server.config import Settings, SettingsError, is_loopback, load_settings
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
 from restante_server.environment import find_unknown_variables
-from restante_server.run_dir import RunFolderError, run_folder
+from restante_server.run_dir import run_folder
 from restante_server.tracing import is_exporter_installed, is_tracing_configured
 from restante_server.tracing_settings import MISSING_EXPORTER, find_tracing_error
 
@@ -65,14 +65,14 @@ def check_settings(settings: Settings) -> Iterator[Finding]:
     """Report settings that are valid but probably unintended."""
     url = urlsplit(settings.public_url)
     if url.scheme == "https" and not settings.trusted_proxies:
-        yield _warning(
+        yield Finding.warning(
             "trusted_proxies",
             "RESTANTE_PUBLIC_URL uses https, which needs a proxy, but RESTANTE_TRUSTED_PROXIES is "
             "0. The audit log and rate limits will see the proxy's IP address for every client. "
             "Set RESTANTE_TRUSTED_PROXIES to the number of proxies that set X-Forwarded-* headers.",
         )
     if is_loopback(url.hostname or "") and url.scheme == "http" and settings.trusted_proxies:
-        yield _warning(
+        yield Finding.warning(
             "trusted_proxies",
             f"RESTANTE_TRUSTED_PROXIES is {settings.trusted_proxies}, but RESTANTE_PUBLIC_URL is a "
             "loopback URL, so there is probably no proxy. A client that connects directly can "
@@ -80,19 +80,15 @@ def check_settings(settings: Settings) -> Iterator[Finding]:
             "the proxy's URL.",
         )
     if settings.heartbeat_seconds >= TYPICAL_PROXY_TIMEOUT_SECONDS:
-        yield _warning(
+        yield Finding.warning(
             "heartbeat_seconds",
             f"RESTANTE_HEARTBEAT_SECONDS is {settings.heartbeat_seconds:g}, but most proxies close "
             f"a stream that is idle for {TYPICAL_PROXY_TIMEOUT_SECONDS} s. A client whose access "
             "was revoked also stays connected until the next heartbeat. Set the variable to 30.",
         )
-    wide = [
-        str(network)
-        for network in parse_allowlist(settings.egress_allow).networks
-        if network.prefixlen == 0
-    ]
-    if wide:
-        yield _warning(
+    networks = parse_allowlist(settings.egress_allow).networks
+    if wide := [str(network) for network in networks if network.prefixlen == 0]:
+        yield Finding.warning(
             "egress_allow",
             f"RESTANTE_EGRESS_ALLOW contains {', '.join(wide)}, so tenants can send webhooks to "
             "any IP address in your private networks. List only the networks or host:port pairs "
@@ -100,8 +96,7 @@ def check_settings(settings: Settings) -> Iterator[Finding]:
         )
 
     if not is_loopback(url.hostname or "") and not settings.egress_own:
-        yield Finding(
-            Severity.NOTE,
+        yield Finding.note(
             "egress_own",
             f"RESTANTE_EGRESS_OWN is empty. Webhooks to {url.hostname} are blocked, but webhooks "
             "can still reach your servers at other public addresses. Set the variable to the "
@@ -124,7 +119,7 @@ def check_passkeys(settings: Settings) -> Iterator[Finding]:
 def check_host(settings: Settings, environ: Mapping[str, str], *, files: int) -> Iterator[Finding]:
     """Report what the host lacks. `files` is the limit on open files, or -1 for no limit."""
     if 0 <= files < settings.max_streams + REQUEST_CONNECTIONS:
-        yield _warning(
+        yield Finding.warning(
             "open_files",
             f"The limit on open files is {files}, which is too low for "
             f"RESTANTE_MAX_STREAMS={settings.max_streams}. The server will accept fewer streams. "
@@ -132,24 +127,24 @@ def check_host(settings: Settings, environ: Mapping[str, str], *, files: int) ->
             "LimitNOFILE=; Docker: --ulimit nofile=), or lower the setting.",
         )
     if is_tracing_configured(environ) and not is_exporter_installed():
-        yield _warning("tracing", MISSING_EXPORTER)
+        yield Finding.warning("tracing", MISSING_EXPORTER)
     if message := find_tracing_error(environ):
-        yield _fatal("tracing", message)
+        yield Finding.fatal("tracing", message)
     try:
         require_writable(settings.instance)
     except InstanceError as error:
-        yield _fatal("instance", error.detail)
+        yield Finding.fatal("instance", error.detail)
     try:
         run_folder(settings.database_url)
-    except RunFolderError as error:
-        yield Finding(Severity.FATAL, "run_folder", str(error))
+    except SettingsError as error:
+        yield Finding.fatal("run_folder", str(error))
 
 
 def check_max_connections(settings: Settings, limit: ConnectionLimit) -> Iterator[Finding]:
     """Warn if a server with the default number of workers could exceed the connection limit."""
     wanted = PoolSizes(DEFAULT_WORKERS, settings.database_slots, settings.database_job_slots)
     if (sizes := wanted.fit(limit.connections)) != wanted:
-        yield _warning(
+        yield Finding.warning(
             "max_connections",
             f"The database's {limit.variable} allows {limit.connections} connections, but "
             f"{wanted.workers} server workers can need {wanted.connections}, and commands need one "
@@ -160,12 +155,8 @@ def check_max_connections(settings: Settings, limit: ConnectionLimit) -> Iterato
 
 def check_database_grants(grants: Iterable[str]) -> Iterator[Finding]:
     """Report a database user with server-wide privileges. `grants` comes from SHOW GRANTS."""
-    wide = [
-        grant for grant in grants if " ON *.* TO " in grant and not grant.startswith(_EMPTY_GRANT)
-    ]
-    if wide:
-        yield Finding(
-            Severity.NOTE,
+    if any(" ON *.* TO " in grant and not grant.startswith(_EMPTY_GRANT) for grant in grants):
+        yield Finding.note(
             "database_user",
             "The user in RESTANTE_DATABASE_URL has privileges on every database of the server. "
             "Create a user that can access only Restante's database (GRANT ALL ON name.*).",
@@ -175,7 +166,7 @@ def check_database_grants(grants: Iterable[str]) -> Iterator[Finding]:
 def check_sqlite_size(agents: int, pending: float) -> Iterator[Finding]:
     """Warn if SQLite holds too many agents or pending events."""
     if agents > 50 or pending > 100_000:
-        yield _warning(
+        yield Finding.warning(
             "sqlite_size",
             f"SQLite holds {agents} agents and {pending:.0f} pending events. Above 50 agents or "
             "100,000 events, requests slow down. Move to MySQL or MariaDB with `restante db copy`.",
@@ -195,15 +186,11 @@ def check_timer_lag(
             else "Start `restante serve` or `restante maintain`. If either is already running, "
             "check its log."
         )
-        yield _warning(
+        yield Finding.warning(
             "maintenance",
             f"Background maintenance is {lag:.0f} s behind, so agents are not notified of retries "
             f"and scheduled events. {remedy}",
         )
-
-
-def _warning(subject: str, message: str) -> Finding:
-    return Finding(Severity.WARNING, subject, message)
 
 
 class Doctor:
@@ -231,7 +218,7 @@ class Doctor:
         try:
             settings = load_settings()
         except SettingsError as error:
-            self.findings += [_fatal("settings", message) for message in error.errors]
+            self.findings += [Finding.fatal("settings", message) for message in error.errors]
             return
         self.database = settings.redacted_database_url
         if settings.embedded and not settings.database_file.exists():
@@ -239,7 +226,7 @@ class Doctor:
                 f"The SQLite file {settings.database_file} does not exist. Run `restante db "
                 "upgrade` to create it."
             )
-            self.findings.append(_fatal("database", message))
+            self.findings.append(Finding.fatal("database", message))
             return
         _, files = resource.getrlimit(resource.RLIMIT_NOFILE)  # `serve` raises its limit to this.
         self.findings += check_settings(settings)
@@ -263,9 +250,9 @@ class Doctor:
                     f"SQLite cannot use {settings.database_file}: {error.orig}. Check the path in "
                     "RESTANTE_DATABASE_URL, or restore a backup."
                 )
-            self.findings.append(_fatal("database", message))
+            self.findings.append(Finding.fatal("database", message))
         except Overloaded as error:
-            self.findings.append(_fatal("database", explain_error(error)))
+            self.findings.append(Finding.fatal("database", explain_error(error)))
         finally:
             engine.dispose()
 
@@ -284,7 +271,7 @@ class Doctor:
         try:
             migrate.check(engine, migrations)
         except migrate.SchemaError as error:
-            self.findings.append(_fatal("schema", error.detail))
+            self.findings.append(Finding.fatal("schema", error.detail))
             return
         if missing := migrate.find_missing(engine):
             message = (
@@ -292,7 +279,7 @@ class Doctor:
                 "Check that the database user can see all tables. If the missing tables were "
                 "dropped, restore a backup and run `restante db restored`."
             )
-            self.findings.append(_fatal("schema", message))
+            self.findings.append(Finding.fatal("schema", message))
             return
         database = Database(engine)
         self.findings += check_clock(database)
@@ -303,10 +290,10 @@ class Doctor:
             current = database.run(incarnation.current)
             incarnation.check_seen(settings.instance, settings.database_url, current)
         except (incarnation.DatabaseOlderThanSeen, incarnation.HalfCopied) as error:
-            self.findings.append(_fatal("incarnation", error.detail))
+            self.findings.append(Finding.fatal("incarnation", error.detail))
         if since := database.run(incarnation.rewound_at):
             message = f"{REWOUND_ADVICE} The loss was noticed at {since:%Y-%m-%d %H:%M:%S} UTC."
-            self.findings.append(_fatal("lost_commits", message))
+            self.findings.append(Finding.fatal("lost_commits", message))
         self.findings += check_identity_provider(settings, database)
         # The self-test writes, which is unsafe with a wrong secret key or a restored database.
         if self.ok:
@@ -319,7 +306,7 @@ class Doctor:
 def check_unknown_settings(environ: Mapping[str, str]) -> Iterator[Finding]:
     """Report `RESTANTE_*` variables that are not settings."""
     for name, message in find_unknown_variables(environ, Settings.model_fields):
-        yield Finding(Severity.WARNING, name, message)
+        yield Finding.warning(name, message)
 
 
 def check_clock(database: Database) -> Iterator[Finding]:
@@ -328,8 +315,7 @@ def check_clock(database: Database) -> Iterator[Finding]:
     database_time = database.run(database_now).replace(tzinfo=UTC).timestamp()
     difference = database_time - (started_at + time.time()) / 2
     if abs(difference) > MAX_CLOCK_SKEW_SECONDS:
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "clock",
             f"The database's clock differs from this machine's by {difference:+.0f} s. Restante "
             "uses the database's clock, so valid signed requests may be rejected. Run NTP on both "
@@ -343,14 +329,13 @@ def check_server_keys(settings: Settings, database: Database) -> Iterator[Findin
         signing = ServerKeys(settings.secret_keys, KeyPurpose.TOKEN)
         database.run(lambda session: signing.check_decryptable(session, database_now(session)))
     except DecryptionFailed as error:
-        yield _fatal("secret_key", error.detail)
+        yield Finding.fatal("secret_key", error.detail)
 
 
 def check_source_secrets(settings: Settings, database: Database) -> Iterator[Finding]:
     """Warn about sources that cannot verify deliveries, because their secret key is missing."""
     if source_ids := database.run(SourceSecrets(settings.secret_keys).find_undecryptable):
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "source_secrets",
             f"The secrets of some sources ({len(source_ids)} in total, such as {source_ids[0]}) "
             "were encrypted with a different key, so their deliveries fail. Put that key in "
@@ -399,10 +384,9 @@ def check_identity_provider(settings: Settings, database: Database) -> Iterator[
                 "will probably be refused. If users cannot choose their own address at this "
                 "provider, set RESTANTE_OIDC_TRUST_EMAIL=on."
             )
-            yield Finding(Severity.WARNING, "identity_provider", message)
+            yield Finding.warning("identity_provider", message)
     except ProviderFailed as error:
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "identity_provider",
             f"Operators cannot sign in through the identity provider: {error.note}. Check "
             "RESTANTE_OIDC_ISSUER.",
@@ -415,8 +399,4 @@ def check_identity_provider(settings: Settings, database: Database) -> Iterator[
                 "RESTANTE_OIDC_GROUPS assigns a role in a tenant that does not exist. "
                 f"{error.detail}"
             )
-            yield Finding(Severity.WARNING, "identity_provider", message)
-
-
-def _fatal(subject: str, message: str) -> Finding:
-    return Finding(Severity.FATAL, subject, message)
+            yield Finding.warning("identity_provider", message)

@@ -19,7 +19,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from restante.operations.self_test import INVALID_TOKEN
-from restante.storage.diagnostics import Finding, Severity
+from restante.storage.diagnostics import Finding
 from restante_server.config import is_loopback
 
 TIMEOUT_SECONDS = 10
@@ -72,7 +72,7 @@ def check_proxy(
             "--url must contain only a scheme, a host and an optional port, such as "
             "https://inbox.example."
         )
-        yield Finding(Severity.FATAL, "url", message)
+        yield Finding.fatal("url", message)
         return
     proxied = environ.get("RESTANTE_TRUSTED_PROXIES", "0") != "0"
     try:
@@ -82,8 +82,7 @@ def check_proxy(
             yield from _check_private_paths(url)
         yield from _check_stream(url, environ, patient=patient)
     except (OSError, HTTPException, ValueError) as error:
-        yield Finding(
-            Severity.FATAL,
+        yield Finding.fatal(
             "url",
             f"Cannot reach Restante at {url}: {error}. Check the URL, the server and its proxy.",
         )
@@ -94,15 +93,13 @@ def _check_public_url(url: str) -> Iterator[Finding]:
         raise HTTPException("the response has no Restante-Version header")
     metadata = json.loads(send_request(f"{url}/.well-known/oauth-authorization-server").body)
     if metadata["issuer"] != url:
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "public_url",
             f"The server's RESTANTE_PUBLIC_URL is {metadata['issuer']}, but --url is {url}. Tokens "
             "and signatures are bound to RESTANTE_PUBLIC_URL, so clients must use that URL.",
         )
     elif send_request(f"{url}/sign-in").status == 421:
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "host",
             "The proxy changes the Host header, so the server rejects console pages and signed "
             "requests. Forward the header with its port (nginx: proxy_set_header Host "
@@ -115,15 +112,13 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
     headers = {"Authorization": f"Bearer {INVALID_TOKEN}"}
     large = send_request(f"{url}/api/v1/events?limit=1", headers=headers)
     if not large.is_from_restante:
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "header_size",
             f"The proxy rejected a token of {len(INVALID_TOKEN)} bytes. Tokens with many scopes "
             "can be that long. Allow headers of 16 KiB (nginx: large_client_header_buffers 4 16k).",
         )
     elif "invalid_token" not in large.headers.get("WWW-Authenticate", ""):
-        yield Finding(
-            Severity.FATAL,
+        yield Finding.fatal(
             "authorization",
             "The Authorization header does not reach the server. Configure the proxy to forward "
             "it unchanged.",
@@ -132,10 +127,9 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
         message = (
             "PUT requests do not reach the server. Configure the proxy to forward all HTTP methods."
         )
-        yield Finding(Severity.WARNING, "methods", message)
+        yield Finding.warning("methods", message)
     if any(send_request(f"{url}{path}").status != 404 for path in UNNORMALIZED_PATHS):
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "paths",
             "The proxy rewrites request paths, which breaks request signatures. The proxy must not "
             "merge slashes, resolve dot segments or decode paths (nginx: use proxy_pass without a "
@@ -149,8 +143,7 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
     except OSError:
         return  # Without a proxy, the server rejects the request and disconnects mid-upload.
     if response.status == 413 and not response.is_from_restante:
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "body_size",
             "The proxy rejected a request body of 7 MiB. Allow bodies of 8 MiB (nginx: "
             "client_max_body_size 8m).",
@@ -164,8 +157,7 @@ def _check_private_paths(url: str) -> Iterator[Finding]:
         if send_request(f"{url}{path}").is_from_restante
     ]
     if exposed:
-        yield Finding(
-            Severity.WARNING,
+        yield Finding.warning(
             "private_paths",
             f"Anyone who can reach this URL can read {' and '.join(exposed)} without a token. "
             "Configure the proxy to return 404 instead. See deploy/proxies for examples.",
@@ -179,7 +171,7 @@ def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Ite
             "Streams were not tested. To test them, set RESTANTE_CLIENT_ID and "
             "RESTANTE_CLIENT_SECRET to an agent's credentials."
         )
-        yield Finding(Severity.NOTE, "streams", message)
+        yield Finding.note("streams", message)
         return
     basic = base64.b64encode(f"{client_id}:{secret}".encode()).decode()
     response = send_request(
@@ -193,7 +185,7 @@ def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Ite
             f"Streams were not tested, because the token request returned {response.status}. "
             "Check RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET."
         )
-        yield Finding(Severity.WARNING, "streams", message)
+        yield Finding.warning("streams", message)
         return
     headers = {
         "Authorization": f"Bearer {json.loads(response.body)['access_token']}",
@@ -223,19 +215,13 @@ def _check_idle_stream(stream_url: str, headers: Mapping[str, str]) -> Iterator[
     """Check that an idle stream stays open until its first heartbeat."""
     request = urllib.request.Request(stream_url, headers=dict(headers))  # noqa: S310 - The operator supplied the URL.
     started_at = time.monotonic()
-    last_line = b""
     try:
         with _open(request, timeout=HEARTBEAT_WAIT_SECONDS) as stream:
-            while b"event: heartbeat" not in last_line:
-                line = stream.readline()
-                if not line:
-                    break
-                last_line = line
-    except (OSError, HTTPException):
-        last_line = b""
-    if b"event: heartbeat" not in last_line:
-        yield Finding(
-            Severity.WARNING,
+            has_heartbeat = any(b"event: heartbeat" in line for line in stream)
+    except NETWORK_ERRORS:
+        has_heartbeat = False
+    if not has_heartbeat:
+        yield Finding.warning(
             "idle_timeout",
             f"An idle stream was closed after {time.monotonic() - started_at:.0f} s, before its "
             "first heartbeat. Raise the proxy's timeout to 90 s (nginx: proxy_read_timeout 90s; "
@@ -244,8 +230,7 @@ def _check_idle_stream(stream_url: str, headers: Mapping[str, str]) -> Iterator[
 
 
 def _buffering_warning(symptom: str) -> Finding:
-    return Finding(
-        Severity.WARNING,
+    return Finding.warning(
         "streams",
         f"{symptom}. Turn off the proxy's buffering and compression for text/event-stream (nginx: "
         "proxy_buffering off; gzip off).",

@@ -28,7 +28,7 @@ from restante.operations.self_test import (
     delete_self_test,
     prune_self_tests,
 )
-from restante.storage.diagnostics import Finding, Severity
+from restante.storage.diagnostics import Finding
 from restante.storage.failures import Refusal, classify
 from restante.storage.transaction import Database
 from restante_server.app_loader import import_app
@@ -117,7 +117,7 @@ class RoundTrip:
     def _finding(self, error: Exception) -> Finding:
         where = "" if self.url is None else f" against {self.url}"
         message = f"The self-test{where} failed at step '{self.step}'. {explain_error(error)}"
-        return Finding(Severity.FATAL, "self_test", message)
+        return Finding.fatal("self_test", message)
 
     def _exercise(self, post: Post, agent: EnrolledClient) -> None:
         self.step = "token"

@@ -38,7 +38,7 @@ from restante_server.config import PREFIX, Settings, SettingsError, is_loopback,
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
 from restante_server.environment import FILE_SUFFIX, read_settings
 from restante_server.logs import configure_logging
-from restante_server.run_dir import RunFolderError, run_folder
+from restante_server.run_dir import run_folder
 from restante_server.startup import check_environment
 
 PORT_WAIT_SECONDS = 5.0
@@ -52,11 +52,10 @@ def require_free_port(host: str, port: int) -> None:
     deadline = time.monotonic() + PORT_WAIT_SECONDS
     while _is_port_in_use(host, port):
         if time.monotonic() > deadline:
-            message = (
+            raise SettingsError(
                 f"Port {port} on {host} is already in use. Stop the program that uses it, or "
                 "choose another port with --port."
             )
-            raise SettingsError([message])
         time.sleep(_PORT_POLL_SECONDS)
 
 
@@ -69,7 +68,7 @@ def _is_port_in_use(host: str, port: int) -> bool:
             probe.bind((host, port))
     except PermissionError:
         message = f"This user may not listen on port {port}, so pass a --port above 1023."
-        raise SettingsError([message]) from None
+        raise SettingsError(message) from None
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             return True
@@ -88,11 +87,10 @@ def normalize_host(text: str) -> str:
 
 
 def _build_host_error(host: str) -> SettingsError:
-    message = (
+    return SettingsError(
         f"--host is {host!r}, but must be an address of this machine without a port, such as "
         "127.0.0.1, or 0.0.0.0 for all addresses."
     )
-    return SettingsError([message])
 
 
 def load_serve_settings(host: str, port: int) -> Settings:
@@ -101,12 +99,8 @@ def load_serve_settings(host: str, port: int) -> Settings:
         return load_settings()
     if not is_loopback(host):
         raise SettingsError(
-            [
-                (
-                    f"RESTANTE_PUBLIC_URL is not set, but --host {host} accepts remote "
-                    "connections. Set RESTANTE_PUBLIC_URL to the https URL that clients use."
-                )
-            ]
+            f"RESTANTE_PUBLIC_URL is not set, but --host {host} accepts remote "
+            "connections. Set RESTANTE_PUBLIC_URL to the https URL that clients use."
         )
     name = f"[{host}]" if ":" in host else host
     return load_settings(public_url=f"http://{name}" + (f":{port}" if port != 80 else ""))
@@ -242,11 +236,10 @@ def _count_workers(settings: Settings, requested: int | None) -> int:
     if not settings.embedded:
         return requested or DEFAULT_WORKERS
     if requested not in (None, 1):
-        message = (
+        raise SettingsError(
             f"--workers {requested} is not supported with SQLite, which allows only one worker. "
             "Omit --workers, or use MySQL or MariaDB."
         )
-        raise SettingsError([message])
     return 1
 
 
@@ -258,10 +251,7 @@ def exec_gunicorn(
     The caller has checked the settings and, for SQLite, taken the lock that allows only one server.
     `banner` is printed once the server is ready. `local_demo` is passed on to `create_app`.
     """
-    try:
-        folder = run_folder(settings.database_url)
-    except RunFolderError as error:
-        raise SettingsError([str(error)]) from None
+    folder = run_folder(settings.database_url)
     options = ["--host", host, "--port", str(port), "--workers", str(workers)]
     options += ["--banner-fd", str(_write_banner_file(banner, folder))]
     options += ["--local-demo"] if local_demo else []

@@ -14,7 +14,13 @@ SOURCES = (
     "restante_server/cli/self_test.py",
     "restante/storage/diagnostics.py",
 )
-SUBJECT_POSITIONS = {"Finding": 1, "_fatal": 0, "_warning": 0, "_data_loss_warning": 0}
+SUBJECT_POSITIONS = {
+    "Finding": 1,
+    "Finding.fatal": 0,
+    "Finding.warning": 0,
+    "Finding.note": 0,
+    "_data_loss_warning": 0,
+}
 """The position of the subject argument in each call that creates a finding."""
 PAGE = (ROOT / "docs/reference/doctor.md").read_text().partition("## Findings")[2]
 TEST_FILES = [
@@ -35,9 +41,9 @@ def subjects() -> set[str]:
     found = set()
     for source in SOURCES:
         for node in ast.walk(ast.parse((ROOT / source).read_text())):
-            if not isinstance(node, ast.Call) or not isinstance(node.func, ast.Name):
+            if not isinstance(node, ast.Call):
                 continue
-            position = SUBJECT_POSITIONS.get(node.func.id)
+            position = SUBJECT_POSITIONS.get(ast.unparse(node.func))
             subject = None if position is None else node.args[position]
             if isinstance(subject, ast.Constant):
                 found.add(str(subject.value))

@@ -33,7 +33,7 @@ def invoke(action: Callable[[], None], *arguments: str) -> Result:
 @pytest.mark.parametrize(
     ("error", "message"),
     [
-        (SettingsError(["First.", "Second."]), "First.\n       Second."),
+        (SettingsError("First.", "Second."), "First.\n       Second."),
         (ValidationFailed.at("/grants/0", "is unknown"), "--grant: is unknown"),
         (NotFound("No \x1b agent."), "No \\u001b agent."),
         (PermissionError(13, "Permission denied", "a.db"), "Cannot use a.db: Permission denied."),

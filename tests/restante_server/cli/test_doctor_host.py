@@ -20,7 +20,7 @@ from restante_server.cli.doctor import (
     check_timer_lag,
 )
 from restante_server.config import Settings
-from restante_server.run_dir import RunFolderError
+from restante_server.environment import SettingsError
 from tests.support.serving import SECRET_KEY
 
 NOW = datetime(2031, 5, 1)
@@ -121,7 +121,7 @@ def test_unsafe_run_folder_is_fatal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def refuse(_: str) -> Iterator[None]:
-        raise RunFolderError("somebody else's: set XDG_RUNTIME_DIR")
+        raise SettingsError("somebody else's: set XDG_RUNTIME_DIR")
 
     monkeypatch.setattr(doctor, "run_folder", refuse)
     assert levels_and_subjects(check_host(settings(), {}, files=-1)) == [("refused", "run_folder")]
