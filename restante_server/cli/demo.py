@@ -14,7 +14,7 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.operators import find_operator, invite_operator
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
-from restante.accounts.tenants import create_tenant, find_tenant
+from restante.accounts.tenants import create_tenant, find_tenant, lookup_tenant
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.errors import NotFound
 from restante.inbox.publishing.publication import Publication
@@ -23,7 +23,6 @@ from restante.operations.instance_dir import write_private
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Role
 from restante.permissions.scopes import TenantScope
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
 
 TENANT = "demo"
@@ -41,12 +40,6 @@ class Demo:
     producer_file: Path
 
 
-@dataclass(frozen=True, slots=True)
-class _DemoClients:
-    agent: EnrolledClient
-    producer: EnrolledClient
-
-
 def make_demo(database: Database, folder: Path, url: str) -> Demo | None:
     """Create the demo tenant on the first start, and keep its credential files up to date.
 
@@ -55,13 +48,13 @@ def make_demo(database: Database, folder: Path, url: str) -> Demo | None:
     files = folder / "demo-agent.env", folder / "demo-producer.env"
     clients = database.run(_create_demo_tenant)
     if clients is not None:
-        prefixes = (Prefix.AGENT, Prefix.SERVICE)
-        for file, client, prefix in zip(
-            files, (clients.agent, clients.producer), prefixes, strict=True
-        ):
-            _write_env_file(
-                file, client_id=encode_id(prefix, client.id), secret=client.client_secret, url=url
-            )
+        for file, client in zip(files, clients, strict=True):
+            variables = {
+                "RESTANTE_URL": url,
+                "RESTANTE_CLIENT_ID": client.public_id,
+                "RESTANTE_CLIENT_SECRET": client.client_secret,
+            }
+            _write_env_file(file, variables)
     elif not all(file.exists() for file in files):
         return None
     for file in files:
@@ -83,12 +76,9 @@ def create_demo_link(database: Database, url: str) -> str:
     return f"{url}/sign-in/{database.run(work)}"
 
 
-def _create_demo_tenant(session: Session) -> _DemoClients | None:
-    try:
-        find_tenant(session, TENANT)
-    except NotFound:
-        pass
-    else:
+def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClient] | None:
+    """Return the new tenant's agent and producer, or None if the tenant already exists."""
+    if lookup_tenant(session, TENANT) is not None:
         return None
     tenant = create_tenant(session, TENANT, require_signatures=False)
     project = create_project(session, tenant.id, PROJECT)
@@ -108,15 +98,10 @@ def _create_demo_tenant(session: Session) -> _DemoClients | None:
         recipients=(agent.id,), project=PROJECT, type="greeting", payload=FIRST_EVENT
     )
     publish(session, author, [first])
-    return _DemoClients(agent, producer)
+    return agent, producer
 
 
-def _write_env_file(file: Path, *, client_id: str, secret: str, url: str) -> None:
-    variables = {
-        "RESTANTE_URL": url,
-        "RESTANTE_CLIENT_ID": client_id,
-        "RESTANTE_CLIENT_SECRET": secret,
-    }
+def _write_env_file(file: Path, variables: dict[str, str]) -> None:
     write_private(
         file, "".join(f"export {name}={shlex.quote(text)}\n" for name, text in variables.items())
     )
@@ -131,12 +116,7 @@ def _update_url(file: Path, url: str) -> None:
     """Update the URL in a credential file, because it may have changed since the first start."""
     variables = _read_env_file(file)
     if variables["RESTANTE_URL"] != url:
-        _write_env_file(
-            file,
-            client_id=variables["RESTANTE_CLIENT_ID"],
-            secret=variables["RESTANTE_CLIENT_SECRET"],
-            url=url,
-        )
+        _write_env_file(file, variables | {"RESTANTE_URL": url})
 
 
 def format_demo_banner(demo: Demo, url: str, agent_program: Path, *, link: str) -> str:

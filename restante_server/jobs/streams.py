@@ -81,15 +81,11 @@ class HeartbeatJob(Job, Generic[SubscriberT]):
                 self._disconnect_if_stalled(stream, now)
             elif stream.heartbeat_at <= now:
                 any_due = True
+        if not any_due:
+            return {"beats": 0, "revoked": 0}
         soon = now + self._streams.heartbeat_seconds * EARLY_CHECK_FRACTION
-        nearly_due = (
-            [stream for stream in streams if stream.heartbeat_at <= soon] if any_due else []
-        )
-        due = [
-            stream
-            for stream in nearly_due
-            if stream.ending is None and not stream.heartbeat_pending
-        ]
+        nearly_due = (stream for stream in streams if stream.heartbeat_at <= soon)
+        due = [s for s in nearly_due if s.ending is None and not s.heartbeat_pending]
         for stream in due:
             if stream.follows_task:
                 self._beat_and_reschedule(stream, now)
