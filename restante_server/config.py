@@ -137,7 +137,6 @@ class Settings(BaseSettings):
     oidc_trust_email: Literal["on", "off"] = "off"
     oidc_email_claim: str = "email"
     oidc_required_claims: str = ""
-    oidc_clock_skew_seconds: int = Field(default=oidc_settings.DEFAULT_SKEW_SECONDS, ge=0, le=300)
     egress_allow: str = ""
     egress_own: str = ""
     egress_ports: str = "443,8443"
@@ -231,7 +230,6 @@ class Settings(BaseSettings):
             trust_email=self.oidc_trust_email == "on",
             email_claim=self.oidc_email_claim,
             required_claims=self.oidc_required_claims,
-            skew_seconds=self.oidc_clock_skew_seconds,
         )
 
     @classmethod

@@ -32,7 +32,7 @@ from joserfc.jwk import JWKRegistry
 
 from restante.auth.access_tokens import parse_json_object
 from restante.auth.login.oidc_quirks import ENTRA_TENANT_REMEDY, is_multi_tenant, list_issuer_names
-from restante.auth.login.oidc_settings import WELL_KNOWN, OidcConfig
+from restante.auth.login.oidc_settings import SKEW_SECONDS, WELL_KNOWN, OidcConfig
 from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused, FailureCause
 from restante.egress.policy import Purpose
@@ -60,9 +60,7 @@ _VALIDATED_CLAIMS = ("iss", "sub", "aud", "exp", "iat", "nbf", "nonce", "azp", "
 _SIGNING_KEY_REMEDY = (
     "Make the provider sign ID tokens with an RSA or EC key (in Authentik, select a signing key)"
 )
-_CLOCK_REMEDY = (
-    ". Check the clocks of the provider and the database, or raise RESTANTE_OIDC_CLOCK_SKEW_SECONDS"
-)
+_CLOCK_REMEDY = ". Check the clocks of the provider and the database"
 _CLAIM_REMEDIES = {
     **dict.fromkeys(("exp", "iat", "nbf"), _CLOCK_REMEDY),
     **dict.fromkeys(("aud", "azp"), ". Check RESTANTE_OIDC_CLIENT_ID"),
@@ -91,7 +89,6 @@ class ExpectedClaims:
     client_id: str
     nonce_hash: bytes
     now: float
-    skew_seconds: int
     access_token: str | None = None
 
 
@@ -194,7 +191,7 @@ def _select_key(kid: object, algorithm: str, keys: Sequence[Mapping[str, Any]]) 
 
 def _validate_claims(claims: Mapping[str, Any], expected: ExpectedClaims, algorithm: str) -> None:
     """Validate the claims with Authlib. The options add the checks that are stricter than its own."""
-    oldest = expected.now - MAX_TOKEN_AGE_SECONDS - expected.skew_seconds
+    oldest = expected.now - MAX_TOKEN_AGE_SECONDS - SKEW_SECONDS
     options: dict[str, ClaimsOption] = {
         "iss": {"validate": lambda _, name: name in list_issuer_names(expected.issuer)},
         "sub": {"validate": lambda _, subject: 0 < len(subject) <= _MAX_SUBJECT_LENGTH},
@@ -222,7 +219,7 @@ def _validate_claims(claims: Mapping[str, Any], expected: ExpectedClaims, algori
     )
     try:
         # The cast keeps the fraction of a second, which Authlib compares correctly.
-        token.validate(now=cast("int", expected.now), leeway=expected.skew_seconds)
+        token.validate(now=cast("int", expected.now), leeway=SKEW_SECONDS)
     except ClaimError as error:
         remedy = _CLAIM_REMEDIES.get(error.claim, "")
         raise InvalidIdToken(
@@ -450,7 +447,6 @@ class OidcProvider:
             config.client_id,
             nonce_hash,
             now,
-            config.skew_seconds,
             tokens.access_token,
         )
         algorithms = self.metadata().algorithms

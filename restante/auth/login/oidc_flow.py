@@ -26,6 +26,7 @@ from restante.auth.login.oidc_client import (
     get_time_claim,
 )
 from restante.auth.login.oidc_quirks import build_prompt_parameters
+from restante.auth.login.oidc_settings import SKEW_SECONDS
 from restante.auth.login.oidc_state import (
     LOGIN_ENCRYPTION_PURPOSE,
     InvalidState,
@@ -43,10 +44,7 @@ from restante.auth.login.oidc_users import (
     sign_in_identity,
 )
 from restante.auth.login.sessions import resume_session
-from restante.auth.rate_limits import (
-    get_network,
-    limit_attempts,
-)
+from restante.auth.rate_limits import get_network, limit_attempts
 from restante.crypto import Encryptor
 from restante.storage.transaction import Database
 
@@ -266,12 +264,11 @@ class OidcFlow:
                 identity,
                 groups=config.groups,
                 auth_time=auth_time,
-                skew_seconds=config.skew_seconds,
                 session_token=visit.session_token,
                 audit=visit.audit,
             )
         authenticated_ago = None
-        if auth_time is not None and 0 <= auth_time <= login_state.now + config.skew_seconds:
+        if auth_time is not None and 0 <= auth_time <= login_state.now + SKEW_SECONDS:
             authenticated_ago = timedelta(seconds=max(0, login_state.now - auth_time))
         return sign_in_identity(
             session,

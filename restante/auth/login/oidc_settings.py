@@ -13,7 +13,8 @@ from restante.egress.policy import parse_issuer
 from restante.permissions.roles import Role
 
 DEFAULT_SCOPE = "openid email"
-DEFAULT_SKEW_SECONDS = 60
+SKEW_SECONDS = 60
+"""The allowed difference between the provider's clock and the database's."""
 WELL_KNOWN = "/.well-known/openid-configuration"
 RETURN_PATH = "/sign-in/oidc/return"
 _SCOPE = re.compile(r"[!#-+\--\[\]-~]+")  # RFC 6749, section 3.3, but without the comma.
@@ -45,7 +46,6 @@ class OidcConfig:
         trust_email: An address counts as verified unless the provider says that it is not.
         email_claims: The claims that may hold the address, in order of preference.
         required_claims: The claims that every user must have, each with its accepted values.
-        skew_seconds: The allowed difference between the provider's clock and the database's.
     """
 
     issuer: str
@@ -57,7 +57,6 @@ class OidcConfig:
     trust_email: bool = False
     email_claims: tuple[str, ...] = ("email",)
     required_claims: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    skew_seconds: int = DEFAULT_SKEW_SECONDS
 
     @property
     def redirect_uri(self) -> str:
@@ -84,7 +83,6 @@ def build_oidc_config(
     trust_email: bool,
     email_claim: str,
     required_claims: str,
-    skew_seconds: int,
 ) -> OidcConfig | None:
     """Combine the individually validated OIDC settings. Return None if OIDC is not configured.
 
@@ -133,7 +131,6 @@ def build_oidc_config(
         trust_email=trust_email,
         email_claims=email_claims,
         required_claims=parse_required_claims(required_claims),
-        skew_seconds=skew_seconds,
     )
 
 

@@ -40,7 +40,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.login.links import delete_unused_links
 from restante.auth.login.oidc_claims import OidcIdentity
-from restante.auth.login.oidc_settings import GroupMapping
+from restante.auth.login.oidc_settings import SKEW_SECONDS, GroupMapping
 from restante.auth.login.oidc_state import InvalidState, LoginState
 from restante.auth.login.sessions import (
     LoginMethod,
@@ -361,7 +361,6 @@ def reauthenticate_identity(
     *,
     groups: GroupMapping | None,
     auth_time: float | None,
-    skew_seconds: int,
     session_token: str | None,
     audit: AuditContext,
 ) -> LoginSucceeded | LoginFailed:
@@ -385,7 +384,7 @@ def reauthenticate_identity(
         if signed_in.operator not in operators:
             return reject(OidcFailure.SESSION_OVER)
     started_at = to_unix_time(login_state.began_at)
-    earliest, latest = started_at - skew_seconds, login_state.now + skew_seconds
+    earliest, latest = started_at - SKEW_SECONDS, login_state.now + SKEW_SECONDS
     if auth_time is None:
         return reject(OidcFailure.NO_AUTH_TIME, user=signed_in.operator)
     if not int(earliest) <= auth_time <= latest:

@@ -13,11 +13,7 @@ from werkzeug.test import TestResponse
 from restante.audit.listing import list_entries
 from restante.auth.login import oidc_quirks
 from restante_server.cli.doctor import check_identity_provider
-from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
-    provider,
-    visitor,
-    world,
-)
+from tests.blueprints.console.support.oidc_fixtures import provider, visitor, world  # noqa: F401 - pytest fixtures
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import (
     CLIENT_ID,
@@ -107,7 +103,7 @@ def is_in_sudo_mode(visitor: Visitor) -> bool:
         (mapping("https://example.com/groups", "a"), {"https://example.com/groups": ["a"]}),
         ({}, {"email_verified": None, "userinfo": {"email": EMAIL, "email_verified": True}}),
         ({"issuer_path": "/application/o/restante/"}, {}),
-        ({"oidc_clock_skew_seconds": 180}, {"iat": timedelta(minutes=2)}),
+        ({}, {"iat": timedelta(seconds=45)}),
         ({"egress_proxy": "http://127.0.0.1:9"}, {}),  # A provider on http is reached directly.
     ],
     ids=str,
@@ -142,7 +138,7 @@ def test_user_signs_in(visitor: Visitor, claims: dict[str, Any]) -> None:
         ({"oidc_required_claims": "hd=example.com"}, {}, "RESTANTE_OIDC_REQUIRED_CLAIMS"),
         (mapping("groups", "b"), {"groups": ["/a/b"]}, "gives no role to ['/a/b']"),
         (mapping("a.roles", "b"), {"a": ["b"]}, "RESTANTE_OIDC_GROUPS_CLAIM"),
-        ({}, {"iat": timedelta(minutes=5)}, "RESTANTE_OIDC_CLOCK_SKEW_SECONDS"),
+        ({}, {"iat": timedelta(minutes=5)}, "Check the clocks"),
         ({}, {"make": lambda _: "a.b.c.d.e"}, "Turn off token encryption"),
     ],
     ids=lambda value: ",".join(value) if isinstance(value, dict) else value,
