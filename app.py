@@ -17,8 +17,7 @@ from blueprints.api import middleware, problems
 from blueprints.api.admission import install_admission
 from blueprints.api.auth import is_public
 from blueprints.api.body_limits import SMALL_BODY_BYTES
-from blueprints.api.call import REQUEST_ID_HEADER, request_id
-from blueprints.api.endpoint import LATENCY_START_KEY
+from blueprints.api.call import LATENCY_START_KEY, REQUEST_ID_HEADER, request_id
 from blueprints.mcp import endpoint as mcp
 from blueprints.producers import a2a_push, coordination, publish, sources
 from blueprints.public import health, home, manual, openapi, reference

@@ -26,13 +26,13 @@ class A2ACall:
     """A JSON-RPC request to the agent with the public id `agent_id`."""
 
     state: AppState
-    req: ApiRequest
+    request: ApiRequest
     agent_id: str
     message: Message
 
     def run(self, work: Work[T]) -> T:
         """Call `run_authorized` for this request."""
-        return run_authorized(self.state, self.req.caller, self.agent_id, work)
+        return run_authorized(self.state, self.request.caller, self.agent_id, work)
 
     def respond(self, result: dict[str, Any]) -> Response:
         """Build the response that carries a result."""

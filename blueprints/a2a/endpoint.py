@@ -16,7 +16,7 @@ from flask import Blueprint, Response, request
 from blueprints.a2a.call import A2ACall, serialize_error
 from blueprints.a2a.methods import METHODS
 from blueprints.api.auth import any_of, requires
-from blueprints.api.endpoint import LATENCY_START_KEY
+from blueprints.api.call import LATENCY_START_KEY
 from blueprints.api.json_rpc import (
     ForeignOrigin,
     InvalidRequest,
@@ -58,10 +58,10 @@ def serve_a2a(agent_id: str) -> Response:
         if "Authorization" not in request.headers:
             # Do not ask a client to log in for an agent that it could not call afterwards.
             state.database.run(lambda session: find_agent(session, agent_id))
-        req = authenticate(request, AgentProtocol.A2A)
-        state.rate_limiter.acquire(req.principal.id)
-        state.database.run(lambda session: open_channel(session, req.principal, agent_id))
-        body = read_body(req, _RAW_FIELDS)
+        call = authenticate(request, AgentProtocol.A2A)
+        state.rate_limiter.acquire(call.principal.id)
+        state.database.run(lambda session: open_channel(session, call.principal, agent_id))
+        body = read_body(call, _RAW_FIELDS)
         message = read_message(body)
         if message.id is None:
             raise InvalidRequest("The request has no id. A2A has no notifications, so add one.")
@@ -72,8 +72,8 @@ def serve_a2a(agent_id: str) -> Response:
                 "task, use SendMessage."
             )
         if message.method != "CancelTask":
-            count_request(req.caller)
-        return METHODS[message.method](A2ACall(state, req, agent_id, message))
+            count_request(call.caller)
+        return METHODS[message.method](A2ACall(state, call, agent_id, message))
     except UnsupportedMediaType as error:
         return respond(None, 415, error=serialize_error(ContentTypeNotSupported(error.detail)))
     except A2AError as error:

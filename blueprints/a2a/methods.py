@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 from flask import Response
 
@@ -16,7 +17,7 @@ from blueprints.a2a.params import (
 )
 from blueprints.a2a.stream import stream_task
 from blueprints.api.call import Affects, ApiResponse
-from blueprints.api.endpoint import LATENCY_START_KEY, wait_for_outcome
+from blueprints.api.long_polling import wait_for_outcome
 from blueprints.api.parsing import traceparent
 from blueprints.api.quotas import hold_request
 from restante.a2a import listing, progress, send
@@ -35,7 +36,7 @@ def send_message(call: A2ACall) -> Response:
     params = _read_send_params(call)
     if params.configuration.return_immediately:
         return call.respond({"task": _send(call, params)[1]})
-    with hold_request(call.req):  # Before sending, so that a refused request changes nothing.
+    with hold_request(call.request):  # Before sending, so that a refused request changes nothing.
         task, snapshot = _send(call, params)
         if task.is_active:
             snapshot = _wait_for_agent(call, task, params.configuration.history_length)
@@ -93,7 +94,7 @@ def cancel_task(call: A2ACall) -> Response:
         return serialize_task(session, progress.cancel_task(session, channel, params.id))
 
     snapshot = call.run(cancel)
-    call.state.console_changes.record(call.req.principal.tenant_id, Affects.EVENTS)
+    call.state.console_changes.record(call.request.principal.tenant_id, Affects.EVENTS)
     return call.respond(snapshot)
 
 
@@ -128,29 +129,29 @@ def _read_send_params(call: A2ACall) -> SendParams:
 
 def _send(call: A2ACall, params: SendParams) -> tuple[Task, Json]:
     """Commit a message, and return its task as a row and as JSON."""
-    trace = traceparent(call.req.http_request)
+    trace = traceparent(call.request.http_request)
 
     def write(session: Session, channel: Channel) -> tuple[Task, Json]:
         task = send.send_message(session, channel, params.message, traceparent=trace)
         return task, serialize_task(session, task, params.configuration.history_length)
 
     sent = call.run(write)
-    call.state.console_changes.record(call.req.principal.tenant_id, Affects.EVENTS)
+    call.state.console_changes.record(call.request.principal.tenant_id, Affects.EVENTS)
     return sent
 
 
 def _wait_for_agent(call: A2ACall, sent: Task, history_length: int | None) -> Json:
     """Return a task once it ends or needs input, or as it stands when the time is up."""
 
-    def check(session: Session, channel: Channel) -> ApiResponse:
+    def check(session: Session, channel: Channel) -> ApiResponse[Any]:
         task, recheck_seconds = read_task(session, channel, sent.public_id)
-        if task.is_active and call.req.may_wait:
+        if task.is_active and call.request.may_wait:
             return ApiResponse.no_outcome(recheck_seconds)
         return ApiResponse(serialize_task(session, task, history_length))
 
-    # The length of the wait says nothing about the server's latency.
-    del call.req.http_request.environ[LATENCY_START_KEY]
-    response = wait_for_outcome(call.req, lambda: call.run(check), MAX_WAIT_SECONDS, sent.task_id)
+    response = wait_for_outcome(
+        call.request, lambda: call.run(check), MAX_WAIT_SECONDS, sent.task_id
+    )
     snapshot: Json = response.content
     return snapshot
 

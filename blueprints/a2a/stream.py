@@ -17,7 +17,7 @@ from flask import Response
 
 from blueprints.a2a.call import A2ACall, run_authorized
 from blueprints.agents.stream import HEADERS, MEDIA_TYPE, FrameIterator
-from blueprints.api.endpoint import LATENCY_START_KEY
+from blueprints.api.call import LATENCY_START_KEY
 from blueprints.api.quotas import attach_slots, take_slot
 from blueprints.api.stream_socket import StreamSocket
 from restante.a2a.agents import Channel
@@ -56,8 +56,8 @@ def check_stream_limits(call: A2ACall) -> None:
         Overloaded: The process has no room.
         RateLimited: The caller has its share. The rest is for other callers and for inboxes.
     """
-    streams, caller_id = call.state.streams, call.req.principal.id
-    if not streams.has_room(call.req.principal.tenant_id):
+    streams, caller_id = call.state.streams, call.request.principal.id
+    if not streams.has_room(call.request.principal.tenant_id):
         raise Overloaded(_NO_ROOM)
     limit = max(MAX_STREAMS_PER_AGENT, int(streams.limit * CALLER_SHARE))
     if sum(stream.subscriber.principal_id == caller_id for stream in streams.all()) >= limit:
@@ -84,16 +84,16 @@ def stream_task(
         QuotaExceeded: The tenant has too many streams or held requests.
     """
     check_stream_limits(call)
-    state, claims, environ = call.state, call.req.claims, call.req.http_request.environ
+    state, claims, environ = call.state, call.request.claims, call.request.http_request.environ
     with ExitStack() as on_error:
         slots = [
-            on_error.enter_context(take_slot(call.req.caller, quota))
+            on_error.enter_context(take_slot(call.request.caller, quota))
             for quota in (Quota.STREAMS, Quota.HELD_REQUESTS)
         ]
         task, snapshot = start()
         check_stream_limits(call)  # Other streams may have opened in the meantime.
         stream = state.streams.open(
-            task.task_id, [OUTCOME], tenant_id=call.req.principal.tenant_id, subscriber=claims
+            task.task_id, [OUTCOME], tenant_id=call.request.principal.tenant_id, subscriber=claims
         )
         if stream is None:
             raise Overloaded(_NO_ROOM)
@@ -130,7 +130,7 @@ class TaskFrames(FrameIterator[Claims]):
         *,
         ends_at_input: bool,
     ) -> None:
-        self._state, self._caller, self._agent_id = call.state, call.req.caller, call.agent_id
+        self._state, self._caller, self._agent_id = call.state, call.request.caller, call.agent_id
         self._request_id, self._task, self._ends_at_input = call.message.id, task, ends_at_input
         # Read once at the start, because the task may have changed before the subscription.
         self._read_at: float | None = time.monotonic()

@@ -5,25 +5,17 @@ Agents and services are both clients. `blueprints.admin.services` reuses the hel
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
 from typing import Annotated, Any, Literal
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, reject_idempotency_key
-from blueprints.api.fields import (
-    EmptyRequest,
-    ListQuery,
-    NextPageToken,
-    RequestModel,
-    ResponseModel,
-    coerce_whole_float,
-)
-from blueprints.api.schemas import TimestampText
+from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.endpoint import Endpoint, Router
+from blueprints.api.fields import JSON_INT, ListQuery, RequestModel
+from blueprints.api.idempotency import reject_idempotency_key
+from blueprints.api.responses import NextPageToken, PublicId, ResponseModel, UtcTimestamp
 from restante.accounts.agents import (
     DESCRIPTION_PATTERN,
     MAX_CAPABILITIES,
@@ -32,30 +24,20 @@ from restante.accounts.agents import (
     MAX_IN_FLIGHT,
     add_agent,
 )
-from restante.accounts.agents import (
-    pause_agent as set_agent_paused,
-)
-from restante.accounts.clients import (
-    Client,
-    ClientStatus,
-    list_clients,
-    read_client,
-    set_status,
-)
-from restante.accounts.enrollment import EnrolledClient
+from restante.accounts.agents import pause_agent as set_agent_paused
+from restante.accounts.clients import Client, ClientStatus, list_clients, read_client, set_status
 from restante.accounts.grants import MAX_GRANTS, get_grants, read_grants, replace_grants
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.accounts.operators import MAX_EMAIL_LENGTH
 from restante.accounts.tenants import MAX_PENDING
-from restante.errors import PageTokenInvalid
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import MAX_ANSWERERS, change_agent_and_answerers, list_answerers
-from restante.storage.clock import format_timestamp
+from restante.storage.pagination import Page
 from restante.storage.transaction import Session
 
-TAG = "Agents"
-SECRET_EXAMPLE = "rst_h3Zk8Wm1Qx5vT9bN2cR7yLp4Ds6Ff0Gj-aEiOuKqVMs"
+router = Router(admin, tag="Agents", changes=Affects.AGENTS)
+
 
 Status = Literal["active", "disabled", "removed"]
 Name = Annotated[str, Field(min_length=1, max_length=MAX_NAME_LENGTH)]
@@ -72,11 +54,23 @@ class ClientsQuery(ListQuery):
         default=None, description="Filter by exact name."
     )
 
+    def load_page(self, session: Session, call: ApiRequest, kind: PrincipalKind) -> Page[Client]:
+        """Return the page of agents or services that the parameters select."""
+        return list_clients(
+            session,
+            call.admin,
+            kind,
+            limit=self.limit,
+            token=self.page_token,
+            status=None if self.status is None else ClientStatus(self.status),
+            name=self.name,
+        )
+
 
 class Agent(ResponseModel):
     """An agent of the tenant."""
 
-    agent_id: str
+    agent_id: PublicId
     name: str
     description: str | None = Field(description="What the agent does. The directory shows it.")
     status: Status
@@ -100,8 +94,8 @@ class Agent(ResponseModel):
     max_claims_per_hour: int | None = Field(
         description="The number of events that the agent can claim in an hour. Null means no limit."
     )
-    created_at: TimestampText
-    last_seen_at: TimestampText | None = Field(
+    created_at: UtcTimestamp
+    last_seen_at: UtcTimestamp | None = Field(
         description="When the agent was last active, accurate to about 10 seconds."
     )
 
@@ -135,82 +129,26 @@ AGENT_DETAIL_EXAMPLE: dict[str, Any] = {
 }
 
 
-def serialize_agent(session: Session, agent: Client) -> dict[str, Any]:
-    """Serialize an agent without its grants."""
-    return {
-        "agent_id": agent.public_id,
-        "name": agent.name,
-        "description": agent.description,
-        "status": agent.status,
-        "paused": agent.paused,
-        "capabilities": agent.capabilities,
-        "a2a": agent.a2a,
-        "answered_by": list_answerers(session, agent),
-        "max_in_flight": agent.max_in_flight,
-        "max_pending": agent.max_pending,
-        "max_claims_per_hour": agent.max_claims_per_hour,
-        "created_at": format_timestamp(agent.created_at),
-        "last_seen_at": format_timestamp(agent.last_seen_at),
-    }
-
-
-def new_client_response(kind: PrincipalKind, client: EnrolledClient) -> ApiResponse:
-    """Return the 201 response for a new client. No other response contains its secret."""
-    ids = {f"{kind}_id": client.public_id, "client_id": client.public_id}
-    return ApiResponse({**ids, "client_secret": client.client_secret}, 201)
-
-
-def client_list_response(
-    session: Session,
-    call: ApiRequest,
-    kind: PrincipalKind,
-    serialize: Callable[[Client], dict[str, Any]],
-) -> ApiResponse:
-    """Return the page of agents or services that the request's `ClientsQuery` selects."""
-    query: ClientsQuery = call.query
-    page = list_clients(
-        session,
-        current_admin(call),
-        kind,
-        limit=query.limit,
-        token=query.page_token,
-        status=None if query.status is None else ClientStatus(query.status),
-        name=query.name,
-    )
-    rows = list(map(serialize, page.items))
-    return ApiResponse({f"{kind}s": rows, "next_page_token": page.next_token})
-
-
 def build_state_endpoint(
-    summary: str,
-    description: str,
-    *,
-    tag: str,
-    response_model: type[ResponseModel],
-    example: dict[str, Any],
+    router: Router, rule: str, summary: str, description: str, example: dict[str, Any]
 ) -> Endpoint:
     """Build the endpoint for an action that changes the state of an agent or a service."""
-    return Endpoint(
-        method="POST",
+    return router.post(
+        rule,
         access=any_permission(Permission.AGENTS_WRITE),
-        tag=tag,
         summary=summary,
         description=f"{description}\n\n"
         "The change takes effect within one second. You can safely retry this request.",
-        body=EmptyRequest,
         body_optional=True,
         examples={"basic": {}},
-        response=response_model,
         response_examples={"updated": example},
     )
 
 
-def serialize_agent_detail(session: Session, agent: Client) -> dict[str, Any]:
-    """Serialize an agent with its grants."""
-    return {
-        **serialize_agent(session, agent),
-        "grants": sorted(map(str, get_grants(session, agent.id))),
-    }
+def _load_detail(session: Session, agent: Client) -> AgentDetail:
+    answered_by = list_answerers(session, agent)
+    grants = sorted(map(str, get_grants(session, agent.id)))
+    return AgentDetail.of(agent, answered_by=answered_by, grants=grants)
 
 
 Capabilities = Annotated[
@@ -265,37 +203,32 @@ class UpdateAgentRequest(RequestModel):
         "and webhooks cannot claim, settle or commit in the inbox. The list replaces the current "
         "one. Case and duplicates are ignored.",
     )
-    max_in_flight: (
-        Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), BeforeValidator(coerce_whole_float)] | None
-    ) = Field(
+    max_in_flight: Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), JSON_INT] | None = Field(
         default=None,
         description="The maximum number of events that the agent can hold at once. Null restores "
         "the server's default.",
     )
-    max_pending: (
-        Annotated[int, Field(ge=1, le=MAX_PENDING), BeforeValidator(coerce_whole_float)] | None
-    ) = Field(
+    max_pending: Annotated[int, Field(ge=1, le=MAX_PENDING), JSON_INT] | None = Field(
         default=None,
         description="The maximum number of pending events in each project of the inbox. At the "
         "limit, publishing returns 429. Scheduled events have a separate limit of the same size. "
         "Null restores the server's default.",
     )
-    max_claims_per_hour: (
-        Annotated[int, Field(ge=1, le=MAX_CLAIMS_PER_HOUR), BeforeValidator(coerce_whole_float)]
-        | None
-    ) = Field(
-        default=None,
-        description="The number of events that the agent can claim in an hour, including retries "
-        "and webhook deliveries. The hour starts with the first claim. Beyond the limit, claims "
-        "return no events, with the reason `throttled`. Null removes the limit.",
+    max_claims_per_hour: Annotated[int, Field(ge=1, le=MAX_CLAIMS_PER_HOUR), JSON_INT] | None = (
+        Field(
+            default=None,
+            description="The number of events that the agent can claim in an hour, including retries "
+            "and webhook deliveries. The hour starts with the first claim. Beyond the limit, claims "
+            "return no events, with the reason `throttled`. Null removes the limit.",
+        )
     )
 
 
 class CreateAgentResponse(ResponseModel):
     """The new agent and its client secret, which is returned only once."""
 
-    agent_id: str
-    client_id: str
+    agent_id: PublicId
+    client_id: PublicId
     client_secret: str
 
 
@@ -306,17 +239,15 @@ class AgentList(ResponseModel):
     next_page_token: NextPageToken
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/agents",
     access=any_permission(Permission.AGENTS_WRITE),
-    tag=TAG,
     summary="Create an agent",
     description="Creates an agent with an empty inbox and returns its client secret. To set "
     "`grants`, you also need the `tenant:grants:write` scope. A name that is already taken "
     "returns 422.\n\n"
     "This endpoint does not accept an `Idempotency-Key`, because the response contains a secret. "
     "If you lose the response, find the agent by name and create a new credential for it.",
-    body=CreateAgentRequest,
     examples={
         "basic": {"name": "builder"},
         "all fields": {
@@ -326,72 +257,64 @@ class AgentList(ResponseModel):
             "grants": ["agent:main:read", "agent:main:claim"],
         },
     },
-    response=CreateAgentResponse,
     response_examples={
         "created": {
             "agent_id": schemas.AGENT_ID,
             "client_id": schemas.AGENT_ID,
-            "client_secret": SECRET_EXAMPLE,
+            "client_secret": schemas.CLIENT_SECRET,
         }
     },
     status=201,
-).route(admin, "/agents", changes=Affects.AGENTS)
-def create_agent(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def create_agent(
+    session: Session, call: ApiRequest, body: CreateAgentRequest
+) -> CreateAgentResponse:
     """Create an agent and return its client secret."""
     reject_idempotency_key(call)
-    body: CreateAgentRequest = call.body
     agent = add_agent(
         session,
-        current_admin(call),
+        call.admin,
         name=body.name,
         grants=body.grants or (),
         capabilities=body.capabilities or (),
         description=body.description,
     )
-    return new_client_response(PrincipalKind.AGENT, agent)
+    return CreateAgentResponse.of(agent)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/agents",
     access=any_permission(Permission.AGENTS_READ),
-    tag=TAG,
     summary="List agents",
     description="Returns the tenant's agents, sorted by name.",
-    query=ClientsQuery,
-    response=AgentList,
     response_examples={"basic": {"agents": [AGENT_EXAMPLE], "next_page_token": None}},
-    problems=(PageTokenInvalid,),
-).route(admin, "/agents")
-def list_agents(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def list_agents(session: Session, call: ApiRequest, query: ClientsQuery) -> AgentList:
     """Return a page of the tenant's agents."""
-    return client_list_response(
-        session, call, PrincipalKind.AGENT, partial(serialize_agent, session)
-    )
+    page = query.load_page(session, call, PrincipalKind.AGENT)
+    items = [Agent.of(agent, answered_by=list_answerers(session, agent)) for agent in page.items]
+    return AgentList(agents=items, next_page_token=page.next_token)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/agents/<agent_id>",
     access=any_permission(Permission.AGENTS_READ),
-    tag=TAG,
     summary="Get an agent",
     description="Returns an agent with its status, limits and grants.",
-    response=AgentDetail,
     response_examples={"basic": AGENT_DETAIL_EXAMPLE},
-).route(admin, "/agents/<agent_id>")
-def get_agent(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Return one agent with its grants."""
-    agent = read_client(session, current_admin(call), PrincipalKind.AGENT, call.path["agent_id"])
-    return ApiResponse(serialize_agent_detail(session, agent))
+    agent = read_client(session, call.admin, PrincipalKind.AGENT, agent_id)
+    return _load_detail(session, agent)
 
 
-@Endpoint(
-    method="PATCH",
+@router.patch(
+    "/agents/<agent_id>",
     access=any_permission(Permission.AGENTS_WRITE),
-    tag=TAG,
     summary="Update an agent",
     description="Updates an agent's description, capabilities, A2A endpoint and limits, and the "
     "people who answer its inbox. Changes take effect within one second.",
-    body=UpdateAgentRequest,
     examples={
         "capabilities": {"capabilities": ["build", "test:linux"]},
         "limits": {"max_in_flight": 5, "max_pending": 5000},
@@ -400,52 +323,51 @@ def get_agent(session: Session, call: ApiRequest) -> ApiResponse:
         "answered by the agent itself": {"answered_by": []},
         "restore the default": {"max_pending": None},
     },
-    response=AgentDetail,
     response_examples={"updated": AGENT_DETAIL_EXAMPLE},
-).route(admin, "/agents/<agent_id>", changes=Affects.AGENTS)
-def update_agent(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def update_agent(
+    session: Session, call: ApiRequest, agent_id: str, body: UpdateAgentRequest
+) -> AgentDetail:
     """Update an agent's settings."""
-    body: UpdateAgentRequest = call.body
     changes = {
         name: value
-        for name in body.model_fields_set
+        for name, value in body.model_dump(exclude_unset=True).items()
         # A null limit restores the default, but a null list or `a2a` counts as omitted.
-        if (value := getattr(body, name)) is not None
-        or name not in ("capabilities", "a2a", "answered_by")
+        if value is not None or name not in ("capabilities", "a2a", "answered_by")
     }
-    agent = change_agent_and_answerers(session, current_admin(call), call.path["agent_id"], changes)
-    return ApiResponse(serialize_agent_detail(session, agent))
+    agent = change_agent_and_answerers(session, call.admin, agent_id, changes)
+    return _load_detail(session, agent)
 
 
-def _agent_state_endpoint(summary: str, description: str, **state: Any) -> Endpoint:
-    example = {**AGENT_DETAIL_EXAMPLE, **state}
-    return build_state_endpoint(
-        summary, description, tag=TAG, response_model=AgentDetail, example=example
-    )
+def _agent_state_endpoint(rule: str, summary: str, description: str, **state: Any) -> Endpoint:
+    return build_state_endpoint(router, rule, summary, description, AGENT_DETAIL_EXAMPLE | state)
 
 
 @_agent_state_endpoint(
+    "/agents/<agent_id>/disable",
     "Disable an agent",
     "Blocks the agent's access. Its tokens stop working, it cannot get new ones, and its streams "
     "close by the next heartbeat. Its inbox keeps its events and accepts new ones. Claimed "
     "events return to the inbox when their leases expire.",
     status="disabled",
-).route(admin, "/agents/<agent_id>/disable", changes=Affects.AGENTS)
-def disable_agent(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def disable_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Block an agent's access until it is enabled again."""
-    return _change_status(session, call, ClientStatus.DISABLED)
+    return _change_status(session, call, agent_id, ClientStatus.DISABLED)
 
 
 @_agent_state_endpoint(
+    "/agents/<agent_id>/enable",
     "Enable an agent",
     "Restores a disabled agent's access, with its existing credentials and grants.",
-).route(admin, "/agents/<agent_id>/enable", changes=Affects.AGENTS)
-def enable_agent(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def enable_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Restore a disabled agent's access."""
-    return _change_status(session, call, ClientStatus.ACTIVE)
+    return _change_status(session, call, agent_id, ClientStatus.ACTIVE)
 
 
 @_agent_state_endpoint(
+    "/agents/<agent_id>/remove",
     "Remove an agent",
     "Permanently removes an agent and revokes its credentials and grants. Publishing to it then "
     "fails with `recipient-refused`. A job cancels its scheduled, pending and claimed events with "
@@ -453,43 +375,40 @@ def enable_agent(session: Session, call: ApiRequest) -> ApiResponse:
     "Quarantined events stay. The agent's name cannot be reused.",
     status="removed",
     grants=[],
-).route(admin, "/agents/<agent_id>/remove", changes=Affects.AGENTS)
-def remove_agent(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def remove_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Remove an agent permanently."""
-    return _change_status(session, call, ClientStatus.REMOVED)
+    return _change_status(session, call, agent_id, ClientStatus.REMOVED)
 
 
 @_agent_state_endpoint(
+    "/agents/<agent_id>/pause",
     "Pause an agent",
     "Stops an agent from claiming events. Its claims return no events, with the reason `paused`. "
     "The agent can still read its inbox and settle the events that it holds, and its inbox "
     "accepts new events.",
     paused=True,
-).route(admin, "/agents/<agent_id>/pause", changes=Affects.AGENTS)
-def pause_agent(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def pause_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Stop an agent from claiming events until it is resumed."""
-    return _set_paused(session, call, paused=True)
+    return _load_detail(session, set_agent_paused(session, call.admin, agent_id, paused=True))
 
 
 @_agent_state_endpoint(
+    "/agents/<agent_id>/resume",
     "Resume an agent",
     "Lets a paused agent claim events again, and notifies it if events are waiting.",
-).route(admin, "/agents/<agent_id>/resume", changes=Affects.AGENTS)
-def resume_agent(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def resume_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Let a paused agent claim events again."""
-    return _set_paused(session, call, paused=False)
+    return _load_detail(session, set_agent_paused(session, call.admin, agent_id, paused=False))
 
 
-def _change_status(session: Session, call: ApiRequest, status: ClientStatus) -> ApiResponse:
-    agent = set_status(
-        session, current_admin(call), PrincipalKind.AGENT, call.path["agent_id"], status
-    )
-    return ApiResponse(serialize_agent_detail(session, agent))
-
-
-def _set_paused(session: Session, call: ApiRequest, *, paused: bool) -> ApiResponse:
-    agent = set_agent_paused(session, current_admin(call), call.path["agent_id"], paused=paused)
-    return ApiResponse(serialize_agent_detail(session, agent))
+def _change_status(
+    session: Session, call: ApiRequest, agent_id: str, status: ClientStatus
+) -> AgentDetail:
+    agent = set_status(session, call.admin, PrincipalKind.AGENT, agent_id, status)
+    return _load_detail(session, agent)
 
 
 _GRANTS_EXAMPLE: dict[str, Any] = {
@@ -514,40 +433,36 @@ class AgentGrants(ResponseModel):
     grants: list[str]
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/agents/<agent_id>/grants",
     access=any_permission(Permission.GRANTS_READ, Permission.AGENTS_READ),
-    tag=TAG,
     summary="Get an agent's grants",
     description="Returns the scopes that the agent may request.",
-    response=AgentGrants,
     response_examples={"basic": _GRANTS_EXAMPLE},
-).route(admin, "/agents/<agent_id>/grants")
-def get_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_agent_grants(session: Session, call: ApiRequest, agent_id: str) -> AgentGrants:
     """Return an agent's grants."""
-    agent_id = call.path["agent_id"]
-    grants = read_grants(session, current_admin(call), agent_id)
-    return ApiResponse({"agent_id": agent_id, "grants": grants})
+    grants = read_grants(session, call.admin, agent_id)
+    return AgentGrants(agent_id=agent_id, grants=grants)
 
 
-@Endpoint(
-    method="PUT",
+@router.put(
+    "/agents/<agent_id>/grants",
     access=any_permission(Permission.GRANTS_WRITE),
-    tag=TAG,
     summary="Replace an agent's grants",
     description="Replaces all of an agent's grants. Removed grants stop working within one "
     "second, even in existing tokens. The agent needs a new token to use added grants. Agents "
     "cannot have `tenant:` scopes.",
-    body=ReplaceGrantsRequest,
     examples={
         "one project": {"grants": ["agent:main:read", "agent:main:claim", "agent:*:publish"]},
         "no grants": {"grants": []},
     },
-    response=AgentGrants,
     response_examples={"replaced": _GRANTS_EXAMPLE},
-).route(admin, "/agents/<agent_id>/grants", changes=Affects.SCOPES)
-def replace_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:
+    changes=Affects.SCOPES,
+)
+def replace_agent_grants(
+    session: Session, call: ApiRequest, agent_id: str, body: ReplaceGrantsRequest
+) -> AgentGrants:
     """Replace all of an agent's grants."""
-    agent_id = call.path["agent_id"]
-    grants = replace_grants(session, current_admin(call), agent_id, call.body.grants)
-    return ApiResponse({"agent_id": agent_id, "grants": grants})
+    grants = replace_grants(session, call.admin, agent_id, body.grants)
+    return AgentGrants(agent_id=agent_id, grants=grants)

@@ -6,18 +6,21 @@ from typing import Any
 
 from pydantic import Field
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.endpoint import Router
 from blueprints.api.fields import AgentAddress, Reason, RequestModel
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.producers.assignments import ASSIGNMENT_EXAMPLE, Assignment, render_assignment
 from restante.accounts.names import resolve_agent_id
 from restante.coordination.reassign import reassign
-from restante.errors import EventFinal, IdempotencyInFlight, IdempotencyKeyReused
+from restante.errors import EventFinal
 from restante.permissions.roles import Permission
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
+
+router = Router(admin, tag="Assignments", changes=Affects.ASSIGNMENTS)
 
 
 class ReassignRequest(RequestModel):
@@ -53,10 +56,9 @@ REASSIGNED_EXAMPLE = {
 }
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/assignments/<assignment_id>/reassign",
     access=any_permission(Permission.ASSIGNMENTS_REASSIGN),
-    tag="Assignments",
     summary="Reassign an assignment",
     description="Moves an `assigned` or `unroutable` assignment to another agent, and resets the "
     "count of failures toward `max_candidates`. You also need the `tenant:events:cancel` "
@@ -64,7 +66,6 @@ REASSIGNED_EXAMPLE = {
     "The previous event is cancelled in the same transaction. If it is in quarantine, it stays "
     "there and its `superseded_by` is set to the new event. If no agent can take the assignment, "
     "nothing changes and the server returns 422.",
-    body=ReassignRequest,
     examples={
         "by policy": {"reason": "The builder is offline this week."},
         "to a specific agent": {
@@ -72,29 +73,23 @@ REASSIGNED_EXAMPLE = {
             "reason": "This agent already has the build cache.",
         },
     },
-    response=Assignment,
     response_examples={"reassigned": REASSIGNED_EXAMPLE},
-    problems=(EventFinal, IdempotencyKeyReused, IdempotencyInFlight),
+    problems=(EventFinal, *IDEMPOTENCY_PROBLEMS),
     idempotent=True,
-).route(admin, "/assignments/<assignment_id>/reassign", changes=Affects.ASSIGNMENTS)
-def reassign_assignment(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def reassign_assignment(
+    session: Session, call: ApiRequest, assignment_id: str, body: ReassignRequest
+) -> ApiResponse[Assignment]:
     """Route an assignment again, to the named agent or by its policy."""
-    body: ReassignRequest = call.body
-    assignment_id = decode_id(Prefix.ASSIGNMENT, call.path["assignment_id"])
+    raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
     agent_id = None
     if body.agent_id is not None:
         agent_id = resolve_agent_id(session, call.principal.tenant_id, body.agent_id)
-    return idempotent(
-        session,
-        call,
-        lambda: reassign(
-            session,
-            current_admin(call),
-            assignment_id,
-            reason=body.reason,
-            agent_id=agent_id,
-            force=body.force,
-        ).hex(),
-        render=lambda _: render_assignment(session, call.principal, assignment_id),
-        status=200,
-    )
+
+    def move() -> str:
+        return reassign(
+            session, call.admin, raw_id, reason=body.reason, agent_id=agent_id, force=body.force
+        ).hex()
+
+    run_once(session, call, move)
+    return ApiResponse(render_assignment(session, call.principal, raw_id))

@@ -7,20 +7,21 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import ListQuery, NextPageToken, ResponseModel, Timestamp
-from blueprints.api.schemas import TimestampText
+from blueprints.api.call import ApiRequest
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import ListQuery, Timestamp
+from blueprints.api.responses import NextPageToken, PageItems, ResponseModel, UtcTimestamp
 from restante.accounts.names import find_agent_id_by_name
 from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries
-from restante.errors import PageTokenInvalid
 from restante.permissions.roles import Permission
-from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
+
+router = Router(admin, tag="Audit log")
+
 
 _ACTIONS = [action.value for action in Action]
 
@@ -31,17 +32,15 @@ def _validate_action(text: str) -> str:
     return text
 
 
+_ActionName = Annotated[
+    str, AfterValidator(_validate_action), WithJsonSchema({"type": "string", "enum": _ACTIONS})
+]
+
+
 class AuditQuery(ListQuery):
     """The query parameters that select a page of audit entries."""
 
-    action: (
-        Annotated[
-            str,
-            AfterValidator(_validate_action),
-            WithJsonSchema({"type": "string", "enum": _ACTIONS}),
-        ]
-        | None
-    ) = Field(default=None, description="Filter by action.")
+    action: _ActionName | None = Field(default=None, description="Filter by action.")
     actor: Annotated[str, Field(min_length=1, max_length=190)] | None = Field(
         default=None, description="Filter by the ID of the actor, or by an agent's name."
     )
@@ -72,7 +71,7 @@ class AuditEntry(ResponseModel):
     """An action that succeeded, was denied or failed."""
 
     entry_id: str
-    at: TimestampText
+    at: UtcTimestamp
     actor: AuditActor
     action: str = Field(description="The action, such as `agent.create`.")
     target: str | None = Field(description="The ID of the affected resource.")
@@ -85,7 +84,7 @@ class AuditEntry(ResponseModel):
 class AuditEntryList(ResponseModel):
     """A page of audit log entries, newest first."""
 
-    entries: list[AuditEntry]
+    entries: PageItems[AuditEntry]
     next_page_token: NextPageToken
 
 
@@ -102,22 +101,17 @@ _ENTRY_EXAMPLE: dict[str, Any] = {
 }
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/audit",
     access=any_permission(Permission.AUDIT_READ),
-    tag="Audit log",
     summary="List audit log entries",
     description="Returns the tenant's audit log, newest first. Entries never change, and new "
     "entries do not affect paging.",
-    query=AuditQuery,
-    response=AuditEntryList,
     response_examples={"basic": {"entries": [_ENTRY_EXAMPLE], "next_page_token": None}},
-    problems=(PageTokenInvalid,),
-).route(admin, "/audit")
-def list_audit_entries(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def list_audit_entries(session: Session, call: ApiRequest, query: AuditQuery) -> AuditEntryList:
     """Return a page of the audit log, newest first."""
-    query: AuditQuery = call.query
-    caller = current_admin(call)
+    caller = call.admin
     caller.require(Permission.AUDIT_READ)
     page = list_entries(
         session,
@@ -130,8 +124,7 @@ def list_audit_entries(session: Session, call: ApiRequest) -> ApiResponse:
         since=query.since,
         until=query.until,
     )
-    entries = [_serialize_entry(entry) for entry in page.items]
-    return ApiResponse({"entries": entries, "next_page_token": page.next_token})
+    return AuditEntryList.of(page.map(_describe_entry))
 
 
 def _resolve_agent_name(session: Session, tenant_id: bytes, text: str | None) -> str | None:
@@ -140,15 +133,5 @@ def _resolve_agent_name(session: Session, tenant_id: bytes, text: str | None) ->
     return text if agent_id is None else encode_id(Prefix.AGENT, agent_id)
 
 
-def _serialize_entry(entry: StoredEntry) -> dict[str, Any]:
-    return {
-        "entry_id": entry.entry_id,
-        "at": format_timestamp(entry.at),
-        "actor": {"kind": entry.actor_kind, "id": entry.actor_id},
-        "action": entry.action,
-        "target": entry.target,
-        "outcome": entry.outcome,
-        "reason": entry.reason,
-        "address": entry.address,
-        "request_id": entry.request_id,
-    }
+def _describe_entry(entry: StoredEntry) -> AuditEntry:
+    return AuditEntry.of(entry, actor={"kind": entry.actor_kind, "id": entry.actor_id})

@@ -1,11 +1,9 @@
-"""The blueprint for `/api/v1/admin`, and helpers that authorize and identify its callers."""
+"""The blueprint for `/api/v1/admin`, and the access rule of its endpoints."""
 
 from __future__ import annotations
 
 from blueprints.api.auth import Access, any_of
-from blueprints.api.call import ApiRequest, build_audit_context
 from blueprints.api.endpoint import DbSessionBlueprint
-from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission, scopes_for_permission
 
 admin = DbSessionBlueprint("admin", __name__, url_prefix="/api/v1/admin")
@@ -17,11 +15,4 @@ def any_permission(*permissions: Permission) -> Access:
         *dict.fromkeys(
             scope for permission in permissions for scope in scopes_for_permission(permission)
         )
-    )
-
-
-def current_admin(call: ApiRequest) -> Administrator:
-    """Return the calling service as the `Administrator` that operations take."""
-    return Administrator.from_service(
-        call.principal, build_audit_context(call.http_request, call.principal)
     )

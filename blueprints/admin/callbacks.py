@@ -10,19 +10,19 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.admin.blueprint import admin, any_permission
+from blueprints.api.call import Affects, ApiRequest
 from blueprints.api.callback_schemas import (
     ADMIN_CALLBACK_EXAMPLE,
     CallbackStatus,
     TenantWebhook,
+    WebhookAttemptList,
     attempts_endpoint,
-    serialize_admin_callback,
-    serialize_attempts,
 )
-from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import ListQuery, NextPageToken, ReasonText, RequestModel, ResponseModel
-from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, PageTokenInvalid
+from blueprints.api.endpoint import Endpoint, Router
+from blueprints.api.fields import ListQuery, ReasonText, RequestModel
+from blueprints.api.responses import NextPageToken, PageItems, ResponseModel
+from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 from restante.webhooks.approval import MAX_REASON_LENGTH, apply_decision
@@ -35,7 +35,7 @@ from restante.webhooks.callbacks import (
 )
 from restante_server.extensions import app_state
 
-TAG = "Webhook administration"
+router = Router(admin, tag="Webhook administration", changes=Affects.CALLBACKS)
 
 
 class WebhookDecisionRequest(RequestModel):
@@ -57,99 +57,92 @@ class CallbacksQuery(ListQuery):
 class TenantWebhookList(ResponseModel):
     """A page of webhooks, oldest first."""
 
-    callbacks: list[TenantWebhook]
+    callbacks: PageItems[TenantWebhook]
     next_page_token: NextPageToken
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/callbacks",
     access=any_permission(Permission.CALLBACKS_READ),
-    tag=TAG,
     summary="List the tenant's webhooks",
     description="Returns the webhooks of all agents, with their challenge results. The results "
     "include the class of IP address, but never the address itself.",
-    query=CallbacksQuery,
-    response=TenantWebhookList,
     response_examples={"basic": {"callbacks": [ADMIN_CALLBACK_EXAMPLE], "next_page_token": None}},
-    problems=(PageTokenInvalid,),
-).route(admin, "/callbacks")
-def list_tenant_webhooks(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def list_tenant_webhooks(
+    session: Session, call: ApiRequest, query: CallbacksQuery
+) -> TenantWebhookList:
     """Return a page of the callbacks of all agents in the tenant."""
-    query: CallbacksQuery = call.query
+    status = None if query.status is None else Status(query.status)
     page = list_all_callbacks(
-        session,
-        current_admin(call),
-        limit=query.limit,
-        token=query.page_token,
-        status=None if query.status is None else Status(query.status),
+        session, call.admin, limit=query.limit, token=query.page_token, status=status
     )
-    callbacks = list(map(serialize_admin_callback, page.items))
-    return ApiResponse({"callbacks": callbacks, "next_page_token": page.next_token})
+    return TenantWebhookList.of(page)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/callbacks/<callback_id>",
     access=any_permission(Permission.CALLBACKS_READ),
-    tag=TAG,
     summary="Get any agent's webhook",
     description="Returns a webhook with its delivery status and challenge result.",
-    response=TenantWebhook,
     response_examples={"basic": ADMIN_CALLBACK_EXAMPLE},
-).route(admin, "/callbacks/<callback_id>")
-def get_tenant_webhook(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_tenant_webhook(session: Session, call: ApiRequest, callback_id: str) -> TenantWebhook:
     """Return one callback with the result of its challenge."""
-    return ApiResponse(
-        serialize_admin_callback(
-            read_callback(session, current_admin(call), call.path["callback_id"])
-        )
-    )
+    return TenantWebhook.of(read_callback(session, call.admin, callback_id))
 
 
 @attempts_endpoint(
-    any_permission(Permission.CALLBACKS_READ), TAG, "List delivery attempts of any webhook"
-).route(admin, "/callbacks/<callback_id>/attempts")
-def list_tenant_webhook_attempts(session: Session, call: ApiRequest) -> ApiResponse:
+    router, any_permission(Permission.CALLBACKS_READ), "List delivery attempts of any webhook"
+)
+def list_tenant_webhook_attempts(
+    session: Session, call: ApiRequest, callback_id: str, query: ListQuery
+) -> WebhookAttemptList:
     """Return a page of a callback's delivery attempts."""
-    query: ListQuery = call.query
-    caller, callback_id = current_admin(call), call.path["callback_id"]
-    page = list_attempts(session, caller, callback_id, limit=query.limit, token=query.page_token)
-    return ApiResponse(serialize_attempts(page))
+    page = list_attempts(
+        session, call.admin, callback_id, limit=query.limit, token=query.page_token
+    )
+    return WebhookAttemptList.of(page)
 
 
 def _decision_endpoint(
+    rule: str,
     summary: str,
     description: str,
     *problems: type[CallbackRefused | ChallengeFailed],
     **example_fields: Any,
 ) -> Endpoint:
-    return Endpoint(
-        method="POST",
+    return router.post(
+        rule,
         access=any_permission(Permission.CALLBACKS_WRITE),
-        tag=TAG,
         summary=summary,
         description=f"{description} You can safely retry this request.",
-        body=WebhookDecisionRequest,
         examples={"basic": {"reason": "Agreed with the owner of hooks.example.com."}},
-        response=TenantWebhook,
         response_examples={"updated": {**ADMIN_CALLBACK_EXAMPLE, **example_fields}},
         problems=(*problems, CallbackConflict),
     )
 
 
 @_decision_endpoint(
+    "/callbacks/<callback_id>/approve",
     "Approve a webhook",
     "Activates a webhook that has passed its challenge. The server first checks the URL and all "
     "of its IP addresses again. An agent can have only one active `deliver` webhook per project.",
     CallbackRefused,
     ChallengeFailed,
     status="active",
-).route_without_transaction(admin, "/callbacks/<callback_id>/approve", changes=Affects.CALLBACKS)
-def approve_webhook(call: ApiRequest) -> ApiResponse:
+)
+def approve_webhook(
+    call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
+) -> TenantWebhook:
     """Activate a callback that has passed its challenge."""
-    return _activate(call, CallbackTransition.APPROVE)
+    step = CallbackTransition.APPROVE
+    callback = app_state().challenger.activate(call.admin, callback_id, step, reason=body.reason)
+    return TenantWebhook.of(callback)
 
 
 @_decision_endpoint(
+    "/callbacks/<callback_id>/resume",
     "Resume a webhook",
     "Reactivates a suspended webhook, starting with one delivery at a time. The server first "
     "sends a new challenge, unless the webhook passed one in the last hour. That challenge "
@@ -157,45 +150,43 @@ def approve_webhook(call: ApiRequest) -> ApiResponse:
     CallbackRefused,
     ChallengeFailed,
     status="active",
-).route_without_transaction(admin, "/callbacks/<callback_id>/resume", changes=Affects.CALLBACKS)
-def resume_webhook(call: ApiRequest) -> ApiResponse:
+)
+def resume_webhook(
+    call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
+) -> TenantWebhook:
     """Reactivate a suspended callback."""
-    return _activate(call, CallbackTransition.RESUME)
+    step = CallbackTransition.RESUME
+    callback = app_state().challenger.activate(call.admin, callback_id, step, reason=body.reason)
+    return TenantWebhook.of(callback)
 
 
 @_decision_endpoint(
+    "/callbacks/<callback_id>/reject",
     "Reject a webhook",
     "Rejects a webhook, so that it receives no deliveries. The agent can delete the webhook, or "
     "update it to request approval again.",
     status="rejected",
-).route(admin, "/callbacks/<callback_id>/reject", changes=Affects.CALLBACKS)
-def reject_webhook(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def reject_webhook(
+    session: Session, call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
+) -> TenantWebhook:
     """Reject a callback, so that it receives nothing."""
-    return _apply_decision(session, call, CallbackTransition.REJECT)
+    step = CallbackTransition.REJECT
+    callback = apply_decision(session, call.admin, callback_id, step, reason=body.reason)
+    return TenantWebhook.of(callback)
 
 
 @_decision_endpoint(
+    "/callbacks/<callback_id>/suspend",
     "Suspend a webhook",
     "Stops new deliveries until the webhook is resumed. Events stay in the inbox, where the "
     "agent can claim them.",
     status="suspended",
-).route(admin, "/callbacks/<callback_id>/suspend", changes=Affects.CALLBACKS)
-def suspend_webhook(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def suspend_webhook(
+    session: Session, call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
+) -> TenantWebhook:
     """Stop deliveries to a callback until it is resumed."""
-    return _apply_decision(session, call, CallbackTransition.SUSPEND)
-
-
-def _apply_decision(session: Session, call: ApiRequest, step: CallbackTransition) -> ApiResponse:
-    body: WebhookDecisionRequest = call.body
-    callback = apply_decision(
-        session, current_admin(call), call.path["callback_id"], step, reason=body.reason
-    )
-    return ApiResponse(serialize_admin_callback(callback))
-
-
-def _activate(call: ApiRequest, step: CallbackTransition) -> ApiResponse:
-    body: WebhookDecisionRequest = call.body
-    callback = app_state().challenger.activate(
-        current_admin(call), call.path["callback_id"], step, reason=body.reason
-    )
-    return ApiResponse(serialize_admin_callback(callback))
+    step = CallbackTransition.SUSPEND
+    callback = apply_decision(session, call.admin, callback_id, step, reason=body.reason)
+    return TenantWebhook.of(callback)

@@ -6,12 +6,20 @@ from typing import Any, Literal
 
 from pydantic import Field
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, Handler, idempotent, reject_idempotency_key
-from blueprints.api.fields import ListQuery, NextPageToken, RequestModel, ResponseModel
-from blueprints.api.schemas import TimestampText
+from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import ListQuery, RequestModel
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, reject_idempotency_key, run_once
+from blueprints.api.responses import (
+    NextPageToken,
+    OptionalText,
+    PageItems,
+    PublicId,
+    ResponseModel,
+    UtcTimestamp,
+)
 from restante.auth.credentials import (
     MAX_PUBLIC_KEYS,
     Credential,
@@ -21,20 +29,12 @@ from restante.auth.credentials import (
     read_credential,
     revoke_credential,
 )
-from restante.errors import (
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
-    PageTokenInvalid,
-    TooManyKeys,
-    ValidationFailed,
-)
+from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 
-TAG = "Credentials"
-_JWK_EXAMPLE = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
+router = Router(admin, tag="Credentials", changes=Affects.AGENTS)
 
 
 class CreateCredentialRequest(RequestModel):
@@ -53,10 +53,12 @@ class CreateCredentialRequest(RequestModel):
 class ClientCredential(ResponseModel):
     """An active credential of an agent or a service."""
 
-    credential_id: str
-    type: Literal["client_secret", "public_jwk", "device", "a2a_push"]
-    created_at: TimestampText
-    expires_at: TimestampText | None = Field(
+    credential_id: PublicId
+    type: Literal["client_secret", "public_jwk", "device", "a2a_push"] = Field(
+        validation_alias="kind"
+    )
+    created_at: UtcTimestamp
+    expires_at: UtcTimestamp | None = Field(
         description="When a device login or an A2A push token expires. Null for other types."
     )
     host: str | None = Field(
@@ -64,7 +66,7 @@ class ClientCredential(ResponseModel):
         "browser login redirected to."
     )
     public_jwk: dict[str, str] | None
-    description: str | None = Field(
+    description: OptionalText = Field(
         default=None,
         description="The inbox and project that an A2A push token publishes to, or the MCP client "
         "of a browser login. A browser login has the type `device`.",
@@ -75,13 +77,13 @@ class CreateCredentialResponse(ClientCredential):
     """The new credential. A `client_secret` is returned only once."""
 
     client_id: str
-    client_secret: str | None = None
+    client_secret: OptionalText = Field(default=None, validation_alias="secret")
 
 
 class CredentialList(ResponseModel):
     """A page of active credentials, oldest first."""
 
-    credentials: list[ClientCredential]
+    credentials: PageItems[ClientCredential]
     next_page_token: NextPageToken
 
 
@@ -89,7 +91,7 @@ class RevokeCredentialResponse(ResponseModel):
     """The revoked credential, which can no longer be used to authenticate."""
 
     credential_id: str
-    revoked_at: TimestampText
+    revoked_at: UtcTimestamp
 
 
 _SECRET_EXAMPLE: dict[str, Any] = {
@@ -100,13 +102,7 @@ _SECRET_EXAMPLE: dict[str, Any] = {
     "host": None,
     "public_jwk": None,
 }
-_KEY_EXAMPLE: dict[str, Any] = {**_SECRET_EXAMPLE, "type": "public_jwk", "public_jwk": _JWK_EXAMPLE}
-
-
-def _register_route(endpoint: Endpoint, rule: str, name: str, handler: Handler) -> None:
-    """Register a handler under `name`, which becomes its OpenAPI operation ID."""
-    handler.__name__ = name
-    endpoint.route(admin, rule, changes=Affects.AGENTS)(handler)
+_KEY_EXAMPLE: dict[str, Any] = {**_SECRET_EXAMPLE, "type": "public_jwk", "public_jwk": schemas.JWK}
 
 
 def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str) -> None:
@@ -120,144 +116,98 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
     """
     id_parameter = f"{kind}_id"
 
-    def list_page(session: Session, call: ApiRequest) -> ApiResponse:
-        query: ListQuery = call.query
+    @router.get(
+        f"{prefix}/credentials",
+        name=f"list_{kind}_credentials",
+        access=any_permission(Permission.AGENTS_READ),
+        summary=f"List {noun}'s credentials",
+        description="Returns the active credentials, including device logins and A2A push "
+        "tokens. Secrets are never included.",
+        response_examples={
+            "basic": {"credentials": [_SECRET_EXAMPLE, _KEY_EXAMPLE], "next_page_token": None}
+        },
+    )
+    def list_page(session: Session, call: ApiRequest, query: ListQuery) -> CredentialList:
+        public_id = call.path[id_parameter]
         page = list_credentials(
-            session,
-            current_admin(call),
-            kind,
-            call.path[id_parameter],
-            limit=query.limit,
-            token=query.page_token,
+            session, call.admin, kind, public_id, limit=query.limit, token=query.page_token
         )
-        credentials = list(map(_serialize_credential, page.items))
-        return ApiResponse({"credentials": credentials, "next_page_token": page.next_token})
+        return CredentialList.of(page)
 
-    def create(session: Session, call: ApiRequest) -> ApiResponse:
-        return _create_credential(session, call, kind, call.path[id_parameter])
-
-    def revoke(session: Session, call: ApiRequest) -> ApiResponse:
-        credential_id = call.path["credential_id"]
-        revoked_at = revoke_credential(
-            session, current_admin(call), kind, call.path[id_parameter], credential_id
-        )
-        return ApiResponse(
-            {"credential_id": credential_id, "revoked_at": format_timestamp(revoked_at)}
-        )
-
-    _register_route(
-        Endpoint(
-            method="GET",
-            access=any_permission(Permission.AGENTS_READ),
-            tag=TAG,
-            summary=f"List {noun}'s credentials",
-            description="Returns the active credentials, including device logins and A2A push "
-            "tokens. Secrets are never included.",
-            query=ListQuery,
-            response=CredentialList,
-            response_examples={
-                "basic": {"credentials": [_SECRET_EXAMPLE, _KEY_EXAMPLE], "next_page_token": None}
-            },
-            problems=(PageTokenInvalid,),
-        ),
+    @router.post(
         f"{prefix}/credentials",
-        f"list_{kind}_credentials",
-        list_page,
+        name=f"create_{kind}_credential",
+        access=any_permission(Permission.CREDENTIALS_WRITE),
+        summary=f"Create a credential for {noun}",
+        description="Generates a client secret, or registers a public key for "
+        f"`private_key_jwt`. A client can have 2 secrets and {MAX_PUBLIC_KEYS} public keys "
+        "at once. To rotate a secret, create a second one, deploy it and then revoke the "
+        "first.\n\n"
+        "A credential gives access to all of the client's scopes. Your token therefore needs "
+        "every `tenant:` scope that the client has. It also needs `tenant:grants:write` if "
+        "the client has other scopes that your token lacks.\n\n"
+        "This endpoint accepts an `Idempotency-Key` only when you register a public key.",
+        examples={
+            "client secret": {"type": "client_secret"},
+            "public key": {"type": "public_jwk", "public_jwk": schemas.JWK},
+        },
+        response_examples={
+            "client secret": {
+                **_SECRET_EXAMPLE,
+                "client_id": client_id,
+                "client_secret": schemas.CLIENT_SECRET,
+            },
+            "public key": {**_KEY_EXAMPLE, "client_id": client_id},
+        },
+        status=201,
+        problems=(TooManyKeys, *IDEMPOTENCY_PROBLEMS),
+        idempotent=True,
     )
-    _register_route(
-        Endpoint(
-            method="POST",
-            access=any_permission(Permission.CREDENTIALS_WRITE),
-            tag=TAG,
-            summary=f"Create a credential for {noun}",
-            description="Generates a client secret, or registers a public key for "
-            f"`private_key_jwt`. A client can have 2 secrets and {MAX_PUBLIC_KEYS} public keys "
-            "at once. To rotate a secret, create a second one, deploy it and then revoke the "
-            "first.\n\n"
-            "A credential gives access to all of the client's scopes. Your token therefore needs "
-            "every `tenant:` scope that the client has. It also needs `tenant:grants:write` if "
-            "the client has other scopes that your token lacks.\n\n"
-            "This endpoint accepts an `Idempotency-Key` only when you register a public key.",
-            body=CreateCredentialRequest,
-            examples={
-                "client secret": {"type": "client_secret"},
-                "public key": {"type": "public_jwk", "public_jwk": _JWK_EXAMPLE},
-            },
-            response=CreateCredentialResponse,
-            response_examples={
-                "client secret": {
-                    **_SECRET_EXAMPLE,
-                    "client_id": client_id,
-                    "client_secret": "rst_h3Zk8Wm1Qx5vT9bN2cR7yLp4Ds6Ff0Gj-aEiOuKqVMs",
-                },
-                "public key": {**_KEY_EXAMPLE, "client_id": client_id},
-            },
-            status=201,
-            problems=(TooManyKeys, IdempotencyKeyReused, IdempotencyInFlight),
-            idempotent=True,
-        ),
-        f"{prefix}/credentials",
-        f"create_{kind}_credential",
-        create,
-    )
-    _register_route(
-        Endpoint(
-            method="DELETE",
-            access=any_permission(Permission.CREDENTIALS_WRITE),
-            tag=TAG,
-            summary=f"Revoke {noun}'s credential",
-            description="Revokes a credential, together with its access tokens, signing keys, "
-            "A2A push tokens and device login. The change takes effect immediately. You "
-            "can safely retry this request.",
-            response=RevokeCredentialResponse,
-            response_examples={
-                "revoked": {"credential_id": schemas.KEY_ID, "revoked_at": schemas.LATER}
-            },
-        ),
+    def create(
+        session: Session, call: ApiRequest, body: CreateCredentialRequest
+    ) -> CreateCredentialResponse:
+        public_id = call.path[id_parameter]
+        credential = _create_credential(session, call, kind, public_id, body)
+        return CreateCredentialResponse.of(credential, client_id=public_id)
+
+    @router.delete(
         f"{prefix}/credentials/<credential_id>",
-        f"revoke_{kind}_credential",
-        revoke,
+        name=f"revoke_{kind}_credential",
+        access=any_permission(Permission.CREDENTIALS_WRITE),
+        summary=f"Revoke {noun}'s credential",
+        description="Revokes a credential, together with its access tokens, signing keys, "
+        "A2A push tokens and device login. The change takes effect immediately. You "
+        "can safely retry this request.",
+        response_examples={
+            "revoked": {"credential_id": schemas.KEY_ID, "revoked_at": schemas.LATER}
+        },
     )
+    def revoke(session: Session, call: ApiRequest, credential_id: str) -> RevokeCredentialResponse:
+        public_id = call.path[id_parameter]
+        revoked_at = revoke_credential(session, call.admin, kind, public_id, credential_id)
+        return RevokeCredentialResponse(credential_id=credential_id, revoked_at=revoked_at)
 
 
 def _create_credential(
-    session: Session, call: ApiRequest, kind: PrincipalKind, public_id: str
-) -> ApiResponse:
-    body: CreateCredentialRequest = call.body
-    caller = current_admin(call)
+    session: Session,
+    call: ApiRequest,
+    kind: PrincipalKind,
+    public_id: str,
+    body: CreateCredentialRequest,
+) -> Credential:
+    caller = call.admin
     if body.type == "client_secret":
         reject_idempotency_key(call)
         if body.public_jwk is not None:
             raise ValidationFailed.at("/public_jwk", 'is allowed only when type is "public_jwk"')
-        credential = add_secret(session, caller, kind, public_id)
-        secret_fields = {"client_id": public_id, "client_secret": credential.secret}
-        return ApiResponse({**_serialize_credential(credential), **secret_fields}, 201)
+        return add_secret(session, caller, kind, public_id)
     jwk = body.public_jwk
     if jwk is None:
         raise ValidationFailed.at("/public_jwk", 'is required when type is "public_jwk"')
-    return idempotent(
-        session,
-        call,
-        lambda: add_key(session, caller, kind, public_id, public_jwk=jwk).public_id,
-        render=lambda credential_id: {
-            **_serialize_credential(
-                read_credential(session, caller, kind, public_id, credential_id)
-            ),
-            "client_id": public_id,
-        },
+    credential_id = run_once(
+        session, call, lambda: add_key(session, caller, kind, public_id, public_jwk=jwk).public_id
     )
-
-
-def _serialize_credential(credential: Credential) -> dict[str, Any]:
-    return {
-        "credential_id": credential.public_id,
-        "type": credential.kind,
-        "created_at": format_timestamp(credential.created_at),
-        "expires_at": format_timestamp(credential.expires_at),
-        "host": credential.host,
-        "public_jwk": credential.public_jwk,
-        **({"description": credential.description} if credential.description else {}),
-    }
+    return read_credential(session, caller, kind, public_id, credential_id)
 
 
 _register_routes(PrincipalKind.AGENT, "/agents/<agent_id>", "an agent", schemas.AGENT_ID)

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from typing import Literal
 
 from pydantic import Field
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
-from blueprints.admin.jobs import JOB_EXAMPLE, Job, serialize_job
+from blueprints.admin.blueprint import admin, any_permission
+from blueprints.admin.jobs import JOB_EXAMPLE, Job, describe_job
 from blueprints.api import schemas
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, idempotent
-from blueprints.api.fields import Reason, RequestModel, ResponseModel
+from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import Reason, RequestModel
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.responses import ResponseModel
 from restante.erasure import agents, events
-from restante.errors import IdempotencyInFlight, IdempotencyKeyReused
 from restante.permissions.roles import Permission
 from restante.quarantine.jobs import read_job
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
+
+router = Router(admin, tag="Publishing", changes=Affects.ERASURE)
+
 
 _EXAMPLE = {"reason": "Erasure request 4711."}
 
@@ -41,40 +44,36 @@ class ErasedEvent(ResponseModel):
     )
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/events/<event_id>/erase",
     access=any_permission(Permission.DATA_ERASE),
-    tag="Publishing",
     summary="Erase an event",
     description="Permanently deletes an event's payload, result, progress, error texts, "
     "correlation ID and ordering key, with their copies in corrections, delivery reports, "
     "assignments and A2A tasks. An event that is not final is cancelled, even if it is claimed. "
     "IDs, names and audit entries stay. You can safely repeat the request.",
-    body=EraseRequest,
     examples={"basic": _EXAMPLE},
-    response=ErasedEvent,
     response_examples={
         "erased": {"event_id": schemas.EVENT_ID, "status": "cancelled", "copies": []}
     },
-).route(admin, "/events/<event_id>/erase", changes=Affects.ERASURE)
-def erase_event(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def erase_event(
+    session: Session, call: ApiRequest, event_id: str, body: EraseRequest
+) -> ErasedEvent:
     """Erase an event."""
-    event_id = decode_id(Prefix.EVENT, call.path["event_id"])
-    erased = events.erase_event(session, current_admin(call), event_id, call.body.reason)
-    return ApiResponse(asdict(erased))
+    raw_id = decode_id(Prefix.EVENT, event_id)
+    return ErasedEvent.of(events.erase_event(session, call.admin, raw_id, body.reason))
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/agents/<agent_id>/erase",
     access=any_permission(Permission.DATA_ERASE),
     tag="Agents",
     summary="Erase a removed agent",
     description="Starts a job that erases every event that the agent received or published, and "
     "deletes its memory, room posts, schedules and description. If that job is already running, "
     "it is returned. An agent that has not been removed returns 422.",
-    body=EraseRequest,
     examples={"basic": _EXAMPLE},
-    response=Job,
     response_examples={
         "started": {
             **JOB_EXAMPLE,
@@ -87,16 +86,14 @@ def erase_event(session: Session, call: ApiRequest) -> ApiResponse:
         }
     },
     status=202,
-    problems=(IdempotencyKeyReused, IdempotencyInFlight),
+    problems=IDEMPOTENCY_PROBLEMS,
     idempotent=True,
-).route(admin, "/agents/<agent_id>/erase", changes=Affects.ERASURE)
-def erase_agent(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def erase_agent(session: Session, call: ApiRequest, agent_id: str, body: EraseRequest) -> Job:
     """Start a job that erases a removed agent's data."""
-    caller, agent_id = current_admin(call), call.path["agent_id"]
-    return idempotent(
-        session,
-        call,
-        lambda: agents.start_agent_erasure(session, caller, agent_id, call.body.reason).hex(),
-        render=lambda job_id: serialize_job(read_job(session, caller, bytes.fromhex(job_id))),
-        status=202,
-    )
+
+    def start() -> str:
+        return agents.start_agent_erasure(session, call.admin, agent_id, body.reason).hex()
+
+    job_id = bytes.fromhex(run_once(session, call, start))
+    return describe_job(read_job(session, call.admin, job_id))

@@ -7,7 +7,7 @@ from typing import Annotated
 
 from pydantic import Field, model_validator
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.admin.blueprint import admin, any_permission
 from blueprints.admin.jobs import (
     DRY_RUN_DESCRIPTION,
     DRY_RUN_EXAMPLE,
@@ -17,20 +17,19 @@ from blueprints.admin.jobs import (
 )
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, idempotent
-from blueprints.api.fields import AgentAddress, Reason, RequestModel, ResponseModel, Slug
-from restante.errors import (
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
-    RepublishRefused,
-    ValidationFailed,
-)
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import AgentAddress, Reason, RequestModel, Slug
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.responses import ResponseModel
+from restante.errors import RepublishRefused, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.republish import republish
 from restante.quarantine.waiting_events import WaitingFilter
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
+
+router = Router(admin, tag="Publishing", changes=Affects.EVENTS)
 
 
 class RepublishRequest(RequestModel):
@@ -47,18 +46,15 @@ class RepublishResponse(ResponseModel):
     corrects: str = Field(description="The ID of the expired event.")
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/events/<event_id>/republish",
     access=any_permission(Permission.EVENTS_REDRIVE),
-    tag="Publishing",
     summary="Republish an expired event",
     description="Publishes a copy of an event that was still pending when the retention period "
     "ended. The copy has the same recipient, type and payload. You are its producer, and its "
     "`corrects` field is the ID of the expired event. It keeps `expires_at` only if that time is "
     "still in the future. Each event can be republished once.",
-    body=RepublishRequest,
     examples={"basic": {"reason": "The agent is back after six weeks."}},
-    response=RepublishResponse,
     response_examples={
         "republished": {
             "event_id": schemas.OTHER_EVENT_ID,
@@ -67,18 +63,18 @@ class RepublishResponse(ResponseModel):
         }
     },
     status=201,
-    problems=(RepublishRefused, IdempotencyKeyReused, IdempotencyInFlight),
+    problems=(RepublishRefused, *IDEMPOTENCY_PROBLEMS),
     idempotent=True,
-).route(admin, "/events/<event_id>/republish", changes=Affects.EVENTS)
-def republish_event(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def republish_event(
+    session: Session, call: ApiRequest, event_id: str, body: RepublishRequest
+) -> RepublishResponse:
     """Republish an event."""
-    event_id = decode_id(Prefix.EVENT, call.path["event_id"])
-    return idempotent(
-        session,
-        call,
-        lambda: asdict(republish(session, current_admin(call), event_id, reason=call.body.reason)),
-        render=lambda content: content,
+    raw_id = decode_id(Prefix.EVENT, event_id)
+    fields = run_once(
+        session, call, lambda: asdict(republish(session, call.admin, raw_id, reason=body.reason))
     )
+    return RepublishResponse(**fields)
 
 
 class CancelFilter(RequestModel):
@@ -122,32 +118,29 @@ _CANCEL_FIELDS = {
 }
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/events/cancel",
     access=any_permission(Permission.EVENTS_CANCEL),
-    tag="Publishing",
     summary="Cancel events in bulk",
     description="Starts a job that cancels the pending and scheduled events that match the filter "
     "now. Claimed and quarantined events are not affected, and neither are events that are "
     "published later. Set `dry_run` to count the events first.",
-    body=BulkCancelRequest,
     examples={
         "by producer": {"filter": {"producer": "build-server"}, "reason": _CANCEL_REASON},
         "dry_run": {"filter": {"project": "main", "type": "build.finished"}, "dry_run": True},
     },
-    response=Job,
     response_examples={
         "started": {**JOB_EXAMPLE, **_CANCEL_FIELDS},
         "dry_run": {**DRY_RUN_EXAMPLE, **_CANCEL_FIELDS},
     },
     status=202,
     other_statuses={200: (DRY_RUN_DESCRIPTION, "dry_run")},
-    problems=(IdempotencyKeyReused, IdempotencyInFlight),
+    problems=IDEMPOTENCY_PROBLEMS,
     idempotent=True,
-).route(admin, "/events/cancel", changes=Affects.QUARANTINE)
-def cancel_events(session: Session, call: ApiRequest) -> ApiResponse:
+    changes=Affects.QUARANTINE,
+)
+def cancel_events(session: Session, call: ApiRequest, body: BulkCancelRequest) -> ApiResponse[Job]:
     """Start a job that cancels pending and scheduled events."""
-    body: BulkCancelRequest = call.body
     chosen = WaitingFilter(**body.filter.model_dump())
     request = TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=body.reason or "")
-    return start_or_preview_job(session, call, request)
+    return start_or_preview_job(session, call, request, dry_run=body.dry_run)

@@ -5,25 +5,24 @@ The endpoints that start these jobs are in `quarantine`, `events` and `erasure`.
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from typing import Any, Literal
 
 from pydantic import Field
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, idempotent
-from blueprints.api.fields import EmptyRequest, ResponseModel
-from blueprints.api.schemas import TimestampText
+from blueprints.api.endpoint import Router
+from blueprints.api.idempotency import run_once
+from blueprints.api.responses import EventId, ResponseModel, UtcTimestamp
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
-from restante.quarantine.amend import PatchPreview
-from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
-TAG = "Jobs"
+router = Router(admin, tag="Jobs", changes=Affects.QUARANTINE)
+
+
 DRY_RUN_DESCRIPTION = "The counts from a dry run. Nothing was changed."
 
 
@@ -42,8 +41,9 @@ class MergePatchPreview(ResponseModel):
     no_object: int = Field(description="The number of payloads that are not JSON objects.")
     unchanged: int = Field(description="The number of payloads that the patch would not change.")
     too_large: int = Field(description="The number of payloads that would exceed the size limit.")
-    first_event_id: str | None = Field(
-        description="The ID of the first event that the patch would change."
+    first_event_id: EventId | None = Field(
+        description="The ID of the first event that the patch would change.",
+        validation_alias="first",
     )
 
 
@@ -109,8 +109,8 @@ class Job(ResponseModel):
         "claimed (`canary_late`)."
     )
     actor: JobActor | None
-    created_at: TimestampText | None
-    finished_at: TimestampText | None
+    created_at: UtcTimestamp | None
+    finished_at: UtcTimestamp | None
 
 
 JOB_EXAMPLE: dict[str, Any] = {
@@ -161,96 +161,58 @@ PATCH_DRY_RUN_EXAMPLE = {
 }
 
 
-def serialize_job(job: jobs.TriageJob) -> dict[str, Any]:
-    """Serialize a job or a dry run."""
-    return {
-        "job_id": None if job.job_id is None else encode_id(Prefix.JOB, job.job_id),
-        "action": job.action,
-        "agent_id": job.agent_public_id,
-        "state": job.state or "dry_run",
-        "reason": job.reason or None,
-        "matched": job.matched,
-        "later_settled": job.later_settled,
-        "beyond_dedup_horizon": job.beyond_dedup_horizon,
-        "assigned": job.assigned,
-        "removed": job.removed,
-        "capped": job.capped,
-        "total": job.total,
-        "done": job.done,
-        "skipped": job.skipped,
-        "unpatched": job.unpatched,
-        "patch_fit": None if job.fit is None else _serialize_patch_fit(job.fit),
-        "canary": job.canary,
-        "canary_event_id": job.canary_event_id,
-        "stopped_because": job.stop_reason,
-        "actor": job.actor_kind and {"kind": job.actor_kind, "id": job.actor_id},
-        "created_at": format_timestamp(job.created_at),
-        "finished_at": format_timestamp(job.finished_at),
-    }
+def describe_job(job: jobs.TriageJob) -> Job:
+    """Build the response for a job or a dry run."""
+    return Job.of(
+        job,
+        job_id=job.public_id,
+        agent_id=job.agent_public_id,
+        state=job.state or "dry_run",
+        reason=job.reason or None,
+        patch_fit=job.fit,
+        stopped_because=job.stop_reason,
+        actor=job.actor_kind and JobActor(kind=job.actor_kind, id=job.actor_id),
+    )
 
 
 def start_or_preview_job(
-    session: Session, call: ApiRequest, job_request: jobs.TriageRequest
-) -> ApiResponse:
+    session: Session, call: ApiRequest, job_request: jobs.TriageRequest, *, dry_run: bool
+) -> ApiResponse[Job]:
     """Start the job, or only count for a dry run. A retry with the same key returns the same job."""
-    caller = current_admin(call)
-    if call.body.dry_run:
-        return ApiResponse(serialize_job(jobs.preview_job(session, caller, job_request)))
-    return idempotent(
-        session,
-        call,
-        lambda: jobs.start_job(session, caller, job_request).hex(),
-        render=lambda job_id: serialize_job(jobs.read_job(session, caller, bytes.fromhex(job_id))),
-        status=202,
-    )
+    if dry_run:
+        job = jobs.preview_job(session, call.admin, job_request)
+        return ApiResponse(describe_job(job).to_dict())
+    job_id = run_once(session, call, lambda: jobs.start_job(session, call.admin, job_request).hex())
+    job = jobs.read_job(session, call.admin, bytes.fromhex(job_id))
+    return ApiResponse(describe_job(job).to_dict(), 202)
 
 
-def _serialize_patch_fit(fit: PatchPreview) -> dict[str, Any]:
-    fields = asdict(fit)
-    first_event_id = fields.pop("first")
-    del fields["left_out"]
-    return {**fields, "first_event_id": first_event_id and encode_id(Prefix.EVENT, first_event_id)}
-
-
-@Endpoint(
-    method="GET",
+@router.get(
+    "/jobs/<job_id>",
     access=any_permission(Permission.QUARANTINE_READ, *jobs.REQUIRED_PERMISSIONS.values()),
-    tag=TAG,
     summary="Get a job",
     description="Returns the progress of a job. You need `tenant:quarantine:read`, or the scope "
     "that starts such a job. Jobs are kept for 30 days after they finish.",
-    response=Job,
     response_examples={"running": JOB_EXAMPLE},
-).route(admin, "/jobs/<job_id>")
-def get_job(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_job(session: Session, call: ApiRequest, job_id: str) -> Job:
     """Return a job's progress."""
-    return ApiResponse(
-        serialize_job(jobs.read_job(session, current_admin(call), _parse_job_id(call)))
-    )
+    return describe_job(jobs.read_job(session, call.admin, decode_id(Prefix.JOB, job_id)))
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/jobs/<job_id>/cancel",
     access=any_permission(*jobs.REQUIRED_PERMISSIONS.values()),
-    tag=TAG,
     summary="Cancel a job",
     description="Stops a running job. Processed events are not rolled back, and the remaining "
     "events stay as they are. You need the scope that starts such a job. The request has no effect "
     "on a finished job.",
-    body=EmptyRequest,
     body_optional=True,
     examples={"basic": {}},
-    response=Job,
     response_examples={
         "cancelled": {**JOB_EXAMPLE, "state": "cancelled", "finished_at": schemas.LATER},
     },
-).route(admin, "/jobs/<job_id>/cancel", changes=Affects.QUARANTINE)
-def cancel_job(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def cancel_job(session: Session, call: ApiRequest, job_id: str) -> Job:
     """Stop a job. Events that it has already processed stay as they are."""
-    return ApiResponse(
-        serialize_job(jobs.cancel_job(session, current_admin(call), _parse_job_id(call)))
-    )
-
-
-def _parse_job_id(call: ApiRequest) -> bytes | None:
-    return decode_id(Prefix.JOB, call.path["job_id"])
+    return describe_job(jobs.cancel_job(session, call.admin, decode_id(Prefix.JOB, job_id)))

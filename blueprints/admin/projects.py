@@ -4,46 +4,32 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, idempotent
-from blueprints.api.fields import (
-    AgentAddress,
-    ListQuery,
-    NextPageToken,
-    RequestModel,
-    ResponseModel,
-    Slug,
-    coerce_whole_float,
-)
-from blueprints.api.schemas import TimestampText
+from blueprints.admin.blueprint import admin, any_permission
+from blueprints.api.call import ApiRequest
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import JSON_INT, AgentAddress, ListQuery, RequestModel, Slug
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from restante.accounts.projects import (
     MAX_HOPS,
     MAX_KEEP_PAYLOAD_SECONDS,
     MAX_UNREAD_SECONDS,
     OPERATORS,
-    ProjectSettings,
     add_project,
     change_project,
     read_project,
 )
-from restante.accounts.projects import (
-    list_projects as load_projects,
-)
-from restante.errors import (
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
-    PageTokenInvalid,
-    RecipientRefused,
-)
+from restante.accounts.projects import list_projects as load_projects
+from restante.errors import RecipientRefused
 from restante.permissions.principal import DEFAULT_MAX_HOPS
 from restante.permissions.roles import Permission
-from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 
-TAG = "Projects"
+router = Router(admin, tag="Projects")
+
+
 _OnQuarantine = Literal["skip", "hold"]
 _MAX_HOPS_DESCRIPTION = (
     "The loop limit. An event with more `hops` is stored in quarantine with the reason `loop`."
@@ -72,30 +58,29 @@ class UpdateProjectRequest(RequestModel):
         "`skip`, the next event can be claimed. With `hold`, later events wait until the "
         "quarantined event is redriven or discarded.",
     )
-    unread_after_seconds: (
-        Annotated[int, Field(ge=1, le=MAX_UNREAD_SECONDS), BeforeValidator(coerce_whole_float)]
-        | None
-    ) = Field(
-        default=None,
-        description="Escalate a pending event that is neither read nor claimed within this many "
-        "seconds. Null turns escalation off.",
+    unread_after_seconds: Annotated[int, Field(ge=1, le=MAX_UNREAD_SECONDS), JSON_INT] | None = (
+        Field(
+            default=None,
+            description="Escalate a pending event that is neither read nor claimed within this many "
+            "seconds. Null turns escalation off.",
+        )
     )
     unread_escalate_to: AgentAddress = Field(
         default=OPERATORS,
         description="The recipient of escalations: an agent's name or ID, or `operators`.",
     )
-    max_hops: Annotated[int, Field(ge=1, le=MAX_HOPS), BeforeValidator(coerce_whole_float)] = Field(
+    max_hops: Annotated[int, Field(ge=1, le=MAX_HOPS), JSON_INT] = Field(
         default=DEFAULT_MAX_HOPS, description=_MAX_HOPS_DESCRIPTION
     )
-    keep_payload_seconds: Annotated[
-        int, Field(ge=0, le=MAX_KEEP_PAYLOAD_SECONDS), BeforeValidator(coerce_whole_float)
-    ] = Field(default=0, description=_KEEP_PAYLOAD_DESCRIPTION)
+    keep_payload_seconds: Annotated[int, Field(ge=0, le=MAX_KEEP_PAYLOAD_SECONDS), JSON_INT] = (
+        Field(default=0, description=_KEEP_PAYLOAD_DESCRIPTION)
+    )
 
 
 class Project(ResponseModel):
     """A project of the tenant."""
 
-    project_id: str
+    project_id: PublicId
     slug: str
     on_quarantine: _OnQuarantine = Field(
         description="Whether an ordering key continues (`skip`) or waits (`hold`) after one of "
@@ -110,13 +95,13 @@ class Project(ResponseModel):
     )
     max_hops: int = Field(description=_MAX_HOPS_DESCRIPTION)
     keep_payload_seconds: int = Field(description=_KEEP_PAYLOAD_DESCRIPTION)
-    created_at: TimestampText
+    created_at: UtcTimestamp
 
 
 class ProjectList(ResponseModel):
     """A page of projects, sorted by slug."""
 
-    projects: list[Project]
+    projects: PageItems[Project]
     next_page_token: NextPageToken
 
 
@@ -132,59 +117,40 @@ PROJECT_EXAMPLE: dict[str, Any] = {
 }
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/projects",
     access=any_permission(Permission.AGENTS_WRITE),
-    tag=TAG,
     summary="Create a project",
     description="Creates a project. Grants for all projects (`*`) cover it in tokens that are "
     "issued from now on. A slug that is already taken returns 422.",
-    body=CreateProjectRequest,
     examples={"basic": {"slug": "main"}},
-    response=Project,
     response_examples={"created": PROJECT_EXAMPLE},
     status=201,
-    problems=(IdempotencyKeyReused, IdempotencyInFlight),
+    problems=IDEMPOTENCY_PROBLEMS,
     idempotent=True,
-).route(admin, "/projects")
-def create_project(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def create_project(session: Session, call: ApiRequest, body: CreateProjectRequest) -> Project:
     """Create a project."""
-    caller = current_admin(call)
-    return idempotent(
-        session,
-        call,
-        lambda: add_project(session, caller, call.body.slug).slug,
-        render=lambda slug: _serialize_project(read_project(session, caller, slug)),
-    )
+    slug = run_once(session, call, lambda: add_project(session, call.admin, body.slug).slug)
+    return Project.of(read_project(session, call.admin, slug))
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/projects",
     access=any_permission(Permission.AGENTS_READ),
-    tag=TAG,
     summary="List projects",
     description="Returns the tenant's projects, sorted by slug.",
-    query=ListQuery,
-    response=ProjectList,
     response_examples={"basic": {"projects": [PROJECT_EXAMPLE], "next_page_token": None}},
-    problems=(PageTokenInvalid,),
-).route(admin, "/projects")
-def list_projects(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def list_projects(session: Session, call: ApiRequest, query: ListQuery) -> ProjectList:
     """Return a page of the tenant's projects."""
-    query: ListQuery = call.query
-    page = load_projects(session, current_admin(call), limit=query.limit, token=query.page_token)
-    return ApiResponse(
-        {
-            "projects": list(map(_serialize_project, page.items)),
-            "next_page_token": page.next_token,
-        }
-    )
+    page = load_projects(session, call.admin, limit=query.limit, token=query.page_token)
+    return ProjectList.of(page)
 
 
-@Endpoint(
-    method="PATCH",
+@router.patch(
+    "/projects/<slug>",
     access=any_permission(Permission.AGENTS_WRITE),
-    tag=TAG,
     summary="Update a project",
     description="Updates a project's quarantine, escalation and loop settings. Changing "
     "`on_quarantine` does not release ordering keys that are already held.\n\n"
@@ -192,7 +158,6 @@ def list_projects(session: Session, call: ApiRequest) -> ApiResponse:
     "event, and that agent needs a grant in the project. An escalation to `operators` is "
     "recorded for 30 days. The server escalates to operators instead if the agent was removed, "
     "lost its grant or does not read the escalation.",
-    body=UpdateProjectRequest,
     examples={
         "hold": {"on_quarantine": "hold"},
         "escalate to operators": {"unread_after_seconds": 3600, "unread_escalate_to": OPERATORS},
@@ -203,26 +168,12 @@ def list_projects(session: Session, call: ApiRequest) -> ApiResponse:
         "turn escalation off": {"unread_after_seconds": None},
         "loop limit": {"max_hops": 20},
     },
-    response=Project,
     response_examples={"updated": {**PROJECT_EXAMPLE, "on_quarantine": "hold"}},
     problems=(RecipientRefused,),
-).route(admin, "/projects/<slug>")
-def update_project(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def update_project(
+    session: Session, call: ApiRequest, slug: str, body: UpdateProjectRequest
+) -> Project:
     """Update a project's settings."""
-    body: UpdateProjectRequest = call.body
-    changes = {name: getattr(body, name) for name in body.model_fields_set}
-    project = change_project(session, current_admin(call), call.path["slug"], changes)
-    return ApiResponse(_serialize_project(project))
-
-
-def _serialize_project(project: ProjectSettings) -> dict[str, Any]:
-    return {
-        "project_id": project.public_id,
-        "slug": project.slug,
-        "on_quarantine": project.on_quarantine,
-        "unread_after_seconds": project.unread_after_seconds,
-        "unread_escalate_to": project.unread_escalate_to,
-        "max_hops": project.max_hops,
-        "keep_payload_seconds": project.keep_payload_seconds,
-        "created_at": format_timestamp(project.created_at),
-    }
+    changes = body.model_dump(exclude_unset=True)
+    return Project.of(change_project(session, call.admin, slug, changes))

@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import Annotated, Any, ClassVar
 
 from orjson import Fragment
-from pydantic import BaseModel, BeforeValidator, Field, model_validator
+from pydantic import BaseModel, Field, model_validator
 from pydantic_core import PydanticCustomError
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.admin.blueprint import admin, any_permission
 from blueprints.admin.jobs import (
     DRY_RUN_DESCRIPTION,
     DRY_RUN_EXAMPLE,
@@ -24,30 +24,24 @@ from blueprints.admin.jobs import (
 from blueprints.api import schemas
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint
+from blueprints.api.endpoint import Router
 from blueprints.api.fields import (
+    JSON_FLOAT,
     AgentAddress,
     IdText,
     ListQuery,
-    NextPageToken,
     Payload,
     Reason,
     RequestModel,
-    ResponseModel,
     Slug,
     Timestamp,
-    coerce_to_float,
 )
-from blueprints.api.parsing import RAW_FIELDS
-from blueprints.api.schemas import Event, LastError, TimestampText
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS
+from blueprints.api.parsing import RAW_FIELDS, check_payload_size
+from blueprints.api.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
+from blueprints.api.schemas import Event, LastError
 from restante.accounts.names import resolve_agent_id
-from restante.errors import (
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
-    PageTokenInvalid,
-    PayloadTooLarge,
-    ValidationFailed,
-)
+from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import find_duplicate_key
@@ -55,12 +49,12 @@ from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
 from restante.quarantine.selection import FailureFilter
-from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import app_state
 
-TAG = "Quarantine"
+router = Router(admin, tag="Quarantine", changes=Affects.QUARANTINE)
+
+
 MAX_EVENT_IDS = 10_000
 UNKNOWN_ID = bytes(16)
 """An ID that matches no project."""
@@ -118,7 +112,7 @@ class QuarantinedEvent(Event):
     """A quarantined event with its payload, recipient and last error."""
 
     recipient_id: str
-    quarantined_at: TimestampText
+    quarantined_at: UtcTimestamp
     last_error: LastError
     failure_signature: str = Field(description="The signature of the event's failure group.")
 
@@ -131,12 +125,12 @@ class FailureGroup(ResponseModel):
     )
     count: int = Field(description="The number of events in the group, up to 10,000.")
     capped: bool = Field(description="Whether the group has more than 10,000 events.")
-    first_quarantined_at: TimestampText
-    last_quarantined_at: TimestampText
+    first_quarantined_at: UtcTimestamp = Field(validation_alias="first_at")
+    last_quarantined_at: UtcTimestamp = Field(validation_alias="last_at")
     type: str = Field(description="The event type.")
     code: str = Field(description="The error code.")
     message: str = Field(description="The error message of the most recent event.")
-    sample_event_id: str
+    sample_event_id: EventId = Field(validation_alias="sample_id")
 
 
 class QuarantinePage(ResponseModel):
@@ -178,15 +172,12 @@ QUARANTINED_EXAMPLE: dict[str, Any] = {
 }
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/quarantine",
     access=any_permission(Permission.QUARANTINE_READ),
-    tag=TAG,
     summary="List quarantined events",
     description="Returns the tenant's quarantined events with their payloads. The first page "
     "also groups the events by similar errors.",
-    query=QuarantineQuery,
-    response=QuarantinePage,
     response_examples={
         "basic": {
             "events": [QUARANTINED_EXAMPLE],
@@ -194,12 +185,12 @@ QUARANTINED_EXAMPLE: dict[str, Any] = {
             "next_page_token": None,
         },
     },
-    problems=(PageTokenInvalid,),
-).route(admin, "/quarantine")
-def list_quarantined_events(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def list_quarantined_events(
+    session: Session, call: ApiRequest, query: QuarantineQuery
+) -> ApiResponse[QuarantinePage]:
     """Return a page of quarantined events, with the failure groups on the first page."""
-    query: QuarantineQuery = call.query
-    caller, event_filter = current_admin(call), query.to_filter(session, call.principal)
+    caller, event_filter = call.admin, query.to_filter(session, call.principal)
     events, next_page_token = list_quarantined(
         session, caller, event_filter, limit=query.limit, token=query.page_token
     )
@@ -214,17 +205,7 @@ def list_quarantined_events(session: Session, call: ApiRequest) -> ApiResponse:
 
 
 def _serialize_group(group: FailureCause) -> dict[str, Any]:
-    return {
-        "failure_signature": group.failure_signature,
-        "count": min(group.count, COUNT_CAP),
-        "capped": group.capped,
-        "first_quarantined_at": format_timestamp(group.first_at),
-        "last_quarantined_at": format_timestamp(group.last_at),
-        "type": group.type,
-        "code": group.code,
-        "message": group.message,
-        "sample_event_id": encode_id(Prefix.EVENT, group.sample_id),
-    }
+    return FailureGroup.of(group, count=min(group.count, COUNT_CAP)).to_dict()
 
 
 class QuarantineFilter(QuarantineFilterFields, RequestModel):
@@ -258,9 +239,9 @@ class TriageFields(RequestModel):
         description="Also redrive events that might run twice or in the wrong order. A dry run "
         "counts them in `later_settled` and `beyond_dedup_horizon`.",
     )
-    stagger_seconds: Annotated[
-        float, Field(ge=0, le=3600, allow_inf_nan=False), BeforeValidator(coerce_to_float)
-    ] = Field(default=0.0, description="The pause between events, in seconds.")
+    stagger_seconds: Annotated[float, Field(ge=0, le=3600, allow_inf_nan=False), JSON_FLOAT] = (
+        Field(default=0.0, description="The pause between events, in seconds.")
+    )
 
     @model_validator(mode="after")
     def _validate_required_fields(self) -> TriageFields:
@@ -344,18 +325,16 @@ DISCARD_JOB_EXAMPLES = {
     "started": {**JOB_EXAMPLE, **_DISCARD_FIELDS},
     "dry_run": {**DRY_RUN_EXAMPLE, **_DISCARD_FIELDS},
 }
-TRIAGE_PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
+TRIAGE_PROBLEMS = (*IDEMPOTENCY_PROBLEMS, PayloadTooLarge)
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/quarantine/redrive",
     access=any_permission(Permission.EVENTS_REDRIVE),
-    tag=TAG,
     summary="Redrive quarantined events",
     description="Starts a job that returns quarantined events to their inboxes, in sequence "
     "order. Each event keeps its ID, sequence number and claim generation, and its attempt count "
     "is reset. Set `dry_run` to count the events first.",
-    body=RedriveRequest,
     examples={
         "failure group": TRIAGE_EXAMPLE,
         "dry_run": {"filter": {}, "dry_run": True},
@@ -367,66 +346,49 @@ TRIAGE_PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
         },
         "merge_patch": {**TRIAGE_EXAMPLE, "merge_patch": {"currency": "EUR", "price": None}},
     },
-    response=Job,
     response_examples=REDRIVE_JOB_EXAMPLES,
     status=202,
     other_statuses={200: (DRY_RUN_DESCRIPTION, "dry_run", "merge_patch_dry_run")},
     problems=TRIAGE_PROBLEMS,
     idempotent=True,
     body_limit=BodyLimit.BATCH,
-).route(admin, "/quarantine/redrive", changes=Affects.QUARANTINE)
-def redrive_events(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def redrive_events(session: Session, call: ApiRequest, body: RedriveRequest) -> ApiResponse[Job]:
     """Start a job that returns events to their inboxes or publishes corrected copies."""
-    body: RedriveRequest = call.body
     action, options = TriageAction.REDRIVE, dict[str, Any](canary=body.canary)
     if body.amend is not None:
-        payload = _check_payload_size(body.amend.payload.text, "/amend/payload")
+        payload = check_payload_size(body.amend.payload.text, "/amend/payload")
         action, options = TriageAction.AMEND, {"amended_payload": payload}
     elif body.merge_patch is not None:
-        action, options["merge_patch"] = (
-            TriageAction.PATCH,
-            _check_payload_size(body.merge_patch.text, "/merge_patch"),
-        )
-        if (name := find_duplicate_key(options["merge_patch"])) is not None:
+        patch = check_payload_size(body.merge_patch.text, "/merge_patch")
+        action, options["merge_patch"] = TriageAction.PATCH, patch
+        if (name := find_duplicate_key(patch)) is not None:
             raise ValidationFailed.at(
                 "/merge_patch",
                 f"has the field {name[:64]!r} twice in one object. Send each field once.",
             )
-    return start_or_preview_job(
-        session, call, body.to_job_request(session, action, call.principal, **options)
-    )
+    job_request = body.to_job_request(session, action, call.principal, **options)
+    return start_or_preview_job(session, call, job_request, dry_run=body.dry_run)
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/quarantine/discard",
     access=any_permission(Permission.EVENTS_DISCARD),
-    tag=TAG,
     summary="Discard quarantined events",
     description="Starts a job that cancels quarantined events. Their payloads are kept until the "
     "events are archived. Set `dry_run` to count the events first.",
-    body=DiscardRequest,
     examples={
         "failure group": {**TRIAGE_EXAMPLE, "reason": _DISCARD_FIELDS["reason"]},
         "dry_run": {"filter": {}, "dry_run": True},
     },
-    response=Job,
     response_examples=DISCARD_JOB_EXAMPLES,
     status=202,
     other_statuses={200: (DRY_RUN_DESCRIPTION, "dry_run")},
     problems=TRIAGE_PROBLEMS,
     idempotent=True,
     body_limit=BodyLimit.BATCH,
-).route(admin, "/quarantine/discard", changes=Affects.QUARANTINE)
-def discard_events(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def discard_events(session: Session, call: ApiRequest, body: DiscardRequest) -> ApiResponse[Job]:
     """Start a job that cancels quarantined events."""
-    return start_or_preview_job(
-        session, call, call.body.to_job_request(session, TriageAction.DISCARD, call.principal)
-    )
-
-
-def _check_payload_size(text: bytes, pointer: str) -> bytes:
-    """Return `text` unchanged, or raise PayloadTooLarge if it exceeds the payload limit."""
-    limit = app_state().settings.payload_limit_bytes
-    if len(text) > limit:
-        raise PayloadTooLarge.for_payload(len(text), limit, pointer)
-    return text
+    job_request = body.to_job_request(session, TriageAction.DISCARD, call.principal)
+    return start_or_preview_job(session, call, job_request, dry_run=body.dry_run)

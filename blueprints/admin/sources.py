@@ -4,40 +4,30 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import Field
+from pydantic import BaseModel, ConfigDict, Field
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
 from blueprints.api.auth import any_of
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, idempotent
-from blueprints.api.fields import (
-    AgentAddress,
-    ListQuery,
-    NextPageToken,
-    RequestModel,
-    ResponseModel,
-    Slug,
-)
-from blueprints.api.schemas import TimestampText
+from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import AgentAddress, ListQuery, RequestModel, Slug
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from restante.accounts.names import MAX_NAME_LENGTH
-from restante.errors import (
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
-    PageTokenInvalid,
-    RecipientRefused,
-)
+from restante.errors import RecipientRefused
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.sources import manage
 from restante.sources.counts import Outcome
 from restante.sources.schemes import Scheme
 from restante.sources.secrets import MAX_SECRET_LENGTH
-from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-TAG = "Sources"
+router = Router(admin, tag="Sources", changes=Affects.SOURCES)
+
+
 _SchemeName = Literal["github", "stripe", "slack", "standard_webhooks"]
 _Name = Annotated[
     str,
@@ -64,37 +54,39 @@ _Secret = Annotated[
         description="The secret with which the provider signs. The server never returns it.",
     ),
 ]
-_Types = Annotated[
-    list[str] | None,
-    Field(
+
+
+class SourceOptions(BaseModel):
+    """The optional settings of a source. A field here can be set, updated and read.
+
+    Pydantic lists the fields of a model's last base first, so the options follow the main fields.
+    """
+
+    types: list[str] | None = Field(
+        default=None,
         description="The event types to publish, such as `github.push`, or null for every type. "
-        "The scheme's prefix is optional, and a final `*` matches any ending."
-    ),
-]
-_Pointer = Annotated[
-    str | None,
-    Field(
+        "The scheme's prefix is optional, and a final `*` matches any ending.",
+    )
+    ordering_key_pointer: str | None = Field(
+        default=None,
         description="A JSON Pointer (RFC 6901) into the body. A string or number there becomes "
-        "the event's ordering key."
-    ),
-]
+        "the event's ordering key.",
+    )
 
 
-class CreateSourceRequest(RequestModel):
-    """A source to create."""
-
+class _CreateFields(RequestModel):
     name: _Name
     project: _Project
     recipients: _Recipients
     scheme: _SchemeName = Field(description="How the provider signs. It cannot be changed later.")
     secret: _Secret
-    types: _Types = None
-    ordering_key_pointer: _Pointer = None
 
 
-class UpdateSourceRequest(RequestModel):
-    """Changes to a source. Omitted fields are unchanged."""
+class CreateSourceRequest(SourceOptions, _CreateFields):
+    """A source to create."""
 
+
+class _UpdateFields(RequestModel):
     name: _Name = ""
     project: _Project = ""
     recipients: _Recipients = Field(default_factory=list)
@@ -103,15 +95,17 @@ class UpdateSourceRequest(RequestModel):
         default=False,
         description="Reject replaced secrets from now on, instead of after 24 hours.",
     )
-    types: _Types = None
-    ordering_key_pointer: _Pointer = None
+
+
+class UpdateSourceRequest(SourceOptions, _UpdateFields):
+    """Changes to a source. Omitted fields are unchanged."""
 
 
 class DeliveryCount(ResponseModel):
     """The deliveries that had one outcome."""
 
     count: int
-    last_at: TimestampText | None
+    last_at: UtcTimestamp | None
     last_detail: str | None = Field(
         description="The event type of the last delivery, or the error with which it was refused."
     )
@@ -131,29 +125,32 @@ class DeliveryCounts(ResponseModel):
     over_quota: DeliveryCount = Field(description="Refused because of a quota of the tenant.")
 
 
-class Source(ResponseModel):
-    """A URL at which a provider delivers webhooks."""
-
-    source_id: str
+class _SourceFields(ResponseModel):
+    source_id: PublicId
     url: str = Field(description="The URL to give to the provider.")
     name: str
     project: str
     recipients: list[str] = Field(description="The IDs of the agents that get the events.")
     scheme: _SchemeName
-    types: _Types
-    ordering_key_pointer: _Pointer
-    old_secret_expires_at: TimestampText | None = Field(
+
+
+class Source(SourceOptions, _SourceFields):
+    """A URL at which a provider delivers webhooks."""
+
+    model_config = ConfigDict(json_schema_serialization_defaults_required=True)
+
+    old_secret_expires_at: UtcTimestamp | None = Field(
         description="When the last replaced secret expires. Null if only the current one is valid."
     )
-    deliveries: DeliveryCounts
-    created_at: TimestampText
-    updated_at: TimestampText
+    deliveries: DeliveryCounts = Field(validation_alias="counts")
+    created_at: UtcTimestamp
+    updated_at: UtcTimestamp
 
 
 class SourceList(ResponseModel):
     """A page of sources, sorted by name."""
 
-    sources: list[Source]
+    sources: PageItems[Source]
     next_page_token: NextPageToken
 
 
@@ -164,13 +161,15 @@ class DeletedSource(ResponseModel):
     status: Literal["deleted"]
 
 
+_OPTIONS_EXAMPLE = SourceOptions(
+    types=["github.push", "github.pull_request"], ordering_key_pointer="/repository/id"
+)
 _SETTINGS_EXAMPLE: dict[str, Any] = {
     "name": "github",
     "project": "main",
     "recipients": [schemas.AGENT_ID],
     "scheme": "github",
-    "types": ["github.push", "github.pull_request"],
-    "ordering_key_pointer": "/repository/id",
+    **_OPTIONS_EXAMPLE.model_dump(),
 }
 _SOURCE_EXAMPLE: dict[str, Any] = {
     "source_id": schemas.SOURCE_ID,
@@ -183,133 +182,89 @@ _SOURCE_EXAMPLE: dict[str, Any] = {
 }
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/sources",
     access=any_permission(Permission.SOURCES_WRITE),
-    tag=TAG,
     summary="Create a source",
     description="Creates a source and returns the `url` to give to the provider. The token also "
     "needs `tenant:events:publish`. Each recipient needs a grant in the project. A name that is "
     "already taken returns 422.",
-    body=CreateSourceRequest,
     examples={"github": {**_SETTINGS_EXAMPLE, "secret": "replace-with-a-long-random-secret"}},
-    response=Source,
     response_examples={"created": _SOURCE_EXAMPLE},
     status=201,
-    problems=(RecipientRefused, IdempotencyKeyReused, IdempotencyInFlight),
+    problems=(RecipientRefused, *IDEMPOTENCY_PROBLEMS),
     idempotent=True,
-).route(admin, "/sources", changes=Affects.SOURCES)
-def create_source(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def create_source(session: Session, call: ApiRequest, body: CreateSourceRequest) -> Source:
     """Create a source."""
-    caller, secrets = current_admin(call), app_state().source_secrets
-    fields = call.body.model_dump() | {"scheme": Scheme(call.body.scheme)}
-    return idempotent(
-        session,
-        call,
-        lambda: manage.create_source(session, caller, secrets, **fields).public_id,
-        render=lambda source_id: _serialize_source(manage.get_source(session, caller, source_id)),
+    caller, secrets = call.admin, app_state().source_secrets
+    fields = body.model_dump() | {"scheme": Scheme(body.scheme)}
+    source_id = run_once(
+        session, call, lambda: manage.create_source(session, caller, secrets, **fields).public_id
     )
+    return _describe(manage.get_source(session, caller, source_id))
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/sources",
     access=any_of(TenantScope.SOURCES_READ),
-    tag=TAG,
     summary="List sources",
     description="Returns the tenant's sources with their delivery counts, sorted by name.",
-    query=ListQuery,
-    response=SourceList,
     response_examples={"basic": {"sources": [_SOURCE_EXAMPLE], "next_page_token": None}},
-    problems=(PageTokenInvalid,),
-).route(admin, "/sources")
-def list_sources(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def list_sources(session: Session, call: ApiRequest, query: ListQuery) -> SourceList:
     """Return a page of the tenant's sources."""
-    query: ListQuery = call.query
-    sources, token = manage.list_sources(
-        session, current_admin(call), limit=query.limit, token=query.page_token
-    )
-    return ApiResponse({"sources": list(map(_serialize_source, sources)), "next_page_token": token})
+    page = manage.list_sources(session, call.admin, limit=query.limit, token=query.page_token)
+    return SourceList.of(page.map(_describe))
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/sources/<source_id>",
     access=any_permission(Permission.SOURCES_READ),
-    tag=TAG,
     summary="Get a source",
     description="Returns a source's settings, and how many deliveries it accepted and refused.",
-    response=Source,
     response_examples={"basic": _SOURCE_EXAMPLE},
-).route(admin, "/sources/<source_id>")
-def get_source(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_source(session: Session, call: ApiRequest, source_id: str) -> Source:
     """Return one source."""
-    source = manage.get_source(session, current_admin(call), call.path["source_id"])
-    return ApiResponse(_serialize_source(source))
+    return _describe(manage.get_source(session, call.admin, source_id))
 
 
-@Endpoint(
-    method="PATCH",
+@router.patch(
+    "/sources/<source_id>",
     access=any_permission(Permission.SOURCES_WRITE),
-    tag=TAG,
     summary="Update a source",
     description="Updates a source. The token also needs `tenant:events:publish`. After a new "
     "`secret`, the old one stays valid for 24 hours, so that you can update the provider without "
     "losing deliveries. If the old secret has leaked, also send `revoke_old_secrets`.",
-    body=UpdateSourceRequest,
     examples={
         "rotate the secret": {"secret": "replace-with-another-long-random-secret"},
         "publish every type": {"types": None},
     },
-    response=Source,
     response_examples={"updated": {**_SOURCE_EXAMPLE, "types": None}},
     problems=(RecipientRefused,),
-).route(admin, "/sources/<source_id>", changes=Affects.SOURCES)
-def update_source(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def update_source(
+    session: Session, call: ApiRequest, source_id: str, body: UpdateSourceRequest
+) -> Source:
     """Update a source's settings or secret."""
-    source = manage.update_source(
-        session,
-        current_admin(call),
-        app_state().source_secrets,
-        call.path["source_id"],
-        **call.body.model_dump(exclude_unset=True),
-    )
-    return ApiResponse(_serialize_source(source))
+    secrets, changes = app_state().source_secrets, body.model_dump(exclude_unset=True)
+    return _describe(manage.update_source(session, call.admin, secrets, source_id, **changes))
 
 
-@Endpoint(
-    method="DELETE",
+@router.delete(
+    "/sources/<source_id>",
     access=any_permission(Permission.SOURCES_WRITE),
-    tag=TAG,
     summary="Delete a source",
     description="Deletes a source with its secrets and counts. Its URL then returns 404. The "
     "events that it published stay in their inboxes.",
-    response=DeletedSource,
     response_examples={"deleted": {"source_id": schemas.SOURCE_ID, "status": "deleted"}},
-).route(admin, "/sources/<source_id>", changes=Affects.SOURCES)
-def delete_source(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def delete_source(session: Session, call: ApiRequest, source_id: str) -> DeletedSource:
     """Delete a source."""
-    manage.delete_source(session, current_admin(call), call.path["source_id"])
-    return ApiResponse({"source_id": call.path["source_id"], "status": "deleted"})
+    manage.delete_source(session, call.admin, source_id)
+    return DeletedSource(source_id=source_id, status="deleted")
 
 
-def _serialize_source(source: manage.SourceDetails) -> dict[str, Any]:
-    return {
-        "source_id": source.public_id,
-        "url": source.build_url(app_state().settings.public_url),
-        "name": source.name,
-        "project": source.project,
-        "recipients": source.recipients,
-        "scheme": source.scheme,
-        "types": source.types,
-        "ordering_key_pointer": source.ordering_key_pointer,
-        "old_secret_expires_at": format_timestamp(source.old_secret_expires_at),
-        "deliveries": {
-            outcome.value: {
-                "count": count.count,
-                "last_at": format_timestamp(count.last_at),
-                "last_detail": count.last_detail,
-            }
-            for outcome, count in source.counts.items()
-        },
-        "created_at": format_timestamp(source.created_at),
-        "updated_at": format_timestamp(source.updated_at),
-    }
+def _describe(source: manage.SourceDetails) -> Source:
+    return Source.of(source, url=source.build_url(app_state().settings.public_url))

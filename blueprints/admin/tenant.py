@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
-from blueprints.admin.blueprint import admin, any_permission, current_admin
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import RequestModel, ResponseModel, coerce_whole_float
+from blueprints.admin.blueprint import admin, any_permission
+from blueprints.api.call import ApiRequest
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import JSON_INT, RequestModel
+from blueprints.api.responses import ResponseModel
 from restante.accounts.origins import MAX_ORIGINS
 from restante.accounts.quotas import read_own_quotas
 from restante.accounts.redaction import MAX_RULE_LENGTH, MAX_RULES
@@ -18,7 +19,8 @@ from restante.permissions.roles import Permission
 from restante.quotas.limits import DEFAULT_LIMITS
 from restante.storage.transaction import Session
 
-TAG = "Tenant"
+router = Router(admin, tag="Tenant")
+
 
 _Origin = Annotated[
     str,
@@ -36,7 +38,7 @@ _RedactedPath = Annotated[
     ),
 ]
 _Protocol = Literal["mcp", "a2a"]
-_MaxPending = Annotated[int, Field(ge=1, le=MAX_PENDING), BeforeValidator(coerce_whole_float)]
+_MaxPending = Annotated[int, Field(ge=1, le=MAX_PENDING), JSON_INT]
 
 
 class UpdateTenantRequest(RequestModel):
@@ -101,27 +103,23 @@ TENANT_EXAMPLE: dict[str, Any] = {
 }
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/tenant",
     access=any_permission(Permission.SETTINGS_WRITE),
-    tag=TAG,
     summary="Get tenant settings",
     description="Returns the settings of the tenant that your token belongs to.",
-    response=Tenant,
     response_examples={"basic": TENANT_EXAMPLE},
-).route(admin, "/tenant")
-def get_tenant(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_tenant(session: Session, call: ApiRequest) -> Tenant:
     """Return the tenant's settings."""
-    return ApiResponse(read_settings(session, current_admin(call)).to_dict())
+    return Tenant(**read_settings(session, call.admin).to_dict())
 
 
-@Endpoint(
-    method="PATCH",
+@router.patch(
+    "/tenant",
     access=any_permission(Permission.SETTINGS_WRITE),
-    tag=TAG,
     summary="Update tenant settings",
     description="Updates the tenant's settings. Changes take effect within one second.",
-    body=UpdateTenantRequest,
     examples={
         "allowed origins": {
             "allowed_origins": ["https://app.example.com", "http://localhost:3000"]
@@ -131,19 +129,17 @@ def get_tenant(session: Session, call: ApiRequest) -> ApiResponse:
         "no limit": {"max_pending": None},
         "redaction": {"redacted_paths": ["/customer/iban", "/lines/*/price"]},
     },
-    response=Tenant,
     response_examples={"updated": TENANT_EXAMPLE},
-).route(admin, "/tenant")
-def update_tenant(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def update_tenant(session: Session, call: ApiRequest, body: UpdateTenantRequest) -> Tenant:
     """Update the settings that the body names."""
-    body: UpdateTenantRequest = call.body
     changes = {
         name: value
-        for name in body.model_fields_set
+        for name, value in body.model_dump(exclude_unset=True).items()
         # A null `max_pending` removes the limit. Any other null field counts as omitted.
-        if (value := getattr(body, name)) is not None or name == "max_pending"
+        if value is not None or name == "max_pending"
     }
-    return ApiResponse(change_settings(session, current_admin(call), changes).to_dict())
+    return Tenant(**change_settings(session, call.admin, changes).to_dict())
 
 
 class TenantQuotas(ResponseModel):
@@ -159,14 +155,12 @@ class TenantQuotas(ResponseModel):
     )
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/tenant/quotas",
     access=any_permission(Permission.SETTINGS_WRITE),
-    tag=TAG,
     summary="Get tenant quotas",
     description="Returns the tenant's quotas and its usage of them. Only a platform admin can "
     "change a quota.",
-    response=TenantQuotas,
     response_examples={
         "basic": {
             "tenant_id": TENANT_EXAMPLE["tenant_id"],
@@ -183,7 +177,7 @@ class TenantQuotas(ResponseModel):
             },
         }
     },
-).route(admin, "/tenant/quotas")
-def get_tenant_quotas(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_tenant_quotas(session: Session, call: ApiRequest) -> TenantQuotas:
     """Return the tenant's quotas and usage."""
-    return ApiResponse(read_own_quotas(session, current_admin(call)).to_dict())
+    return TenantQuotas(**read_own_quotas(session, call.admin).to_dict())

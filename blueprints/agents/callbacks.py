@@ -8,43 +8,28 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
 from blueprints.api.auth import describe_route, own_agent
-from blueprints.api.call import NO_STORE, Affects, ApiRequest, ApiResponse, build_audit_context
+from blueprints.api.call import Affects, ApiRequest
 from blueprints.api.callback_schemas import (
     CALLBACK_EXAMPLE,
-    TAG,
     Webhook,
+    WebhookAttemptList,
     attempts_endpoint,
-    serialize_attempts,
-    serialize_callback,
 )
-from blueprints.api.endpoint import REPLAY_HEADERS, Endpoint, hash_request, reject_idempotency_key
-from blueprints.api.fields import (
-    ListQuery,
-    NextPageToken,
-    RequestModel,
-    ResponseModel,
-    Slug,
-    coerce_whole_float,
-)
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import JSON_INT, ListQuery, RequestModel, Slug
+from blueprints.api.idempotency import hash_request, reject_idempotency_key
 from blueprints.api.parsing import idempotency_key
-from blueprints.api.schemas import TimestampText
+from blueprints.api.responses import NextPageToken, PageItems, ResponseModel, UtcTimestamp
 from restante.audit.entries import Action
 from restante.auth.denials import DeniedRequest
 from restante.egress.url import Target
-from restante.errors import (
-    CallbackConflict,
-    CallbackRefused,
-    ChallengeFailed,
-    PageTokenInvalid,
-    ValidationFailed,
-)
+from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
 from restante.permissions.scopes import ScopeAction
-from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 from restante.webhooks import registration
 from restante.webhooks.attempts import list_own_attempts
@@ -65,10 +50,13 @@ from restante.webhooks.registration import (
 )
 from restante_server.extensions import app_state
 
+router = Router(agents, tag="Webhooks", changes=Affects.CALLBACKS)
+
+
 ACCESS = own_agent(ScopeAction.CALLBACK)
 MAX_PROJECTS = 50
 Projects = Annotated[list[Slug], Field(min_length=1, max_length=MAX_PROJECTS)]
-MaxInFlight = Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), BeforeValidator(coerce_whole_float)]
+MaxInFlight = Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), JSON_INT]
 CHALLENGE_PROBLEMS = (CallbackRefused, ChallengeFailed, CallbackConflict)
 
 
@@ -111,33 +99,31 @@ class CheckWebhookUrlResponse(ResponseModel):
 class WebhookList(ResponseModel):
     """A page of webhooks, oldest first."""
 
-    callbacks: list[Webhook]
+    callbacks: PageItems[Webhook]
     next_page_token: NextPageToken
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/callbacks/check",
     access=ACCESS,
-    tag=TAG,
     summary="Check a webhook URL",
     description="Checks whether a URL is allowed for a webhook. The server does not resolve the "
     "host name or send a request.",
-    body=CheckWebhookUrlRequest,
     examples={"basic": {"url": "https://hooks.example.com/restante"}},
-    response=CheckWebhookUrlResponse,
     response_examples={"allowed": {"allowed": True}},
     problems=(CallbackRefused,),
-).route(agents, "/callbacks/check", changes=Affects.CALLBACKS)
-def check_webhook_url(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def check_webhook_url(
+    session: Session, call: ApiRequest, body: CheckWebhookUrlRequest
+) -> CheckWebhookUrlResponse:
     """Check a callback URL without resolving or calling it."""
-    check_callback_url(call.body.url, app_state().challenger.policy)
-    return ApiResponse({"allowed": True})
+    check_callback_url(body.url, app_state().challenger.policy)
+    return CheckWebhookUrlResponse(allowed=True)
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/callbacks",
     access=ACCESS,
-    tag=TAG,
     summary="Create a webhook",
     description="Registers a URL to receive the agent's events or notifications. The server "
     "immediately verifies the URL by posting a challenge: "
@@ -147,7 +133,6 @@ def check_webhook_url(session: Session, call: ApiRequest) -> ApiResponse:
     "If the challenge passes, the webhook waits for an administrator's approval. If it fails, "
     "the server saves the webhook and returns 422 `challenge-failed`, and you can retry the "
     "challenge. The server sends at most 10 challenges per hour to one host.",
-    body=CreateWebhookRequest,
     examples={
         "basic": {
             "url": "https://hooks.example.com/restante",
@@ -162,15 +147,13 @@ def check_webhook_url(session: Session, call: ApiRequest) -> ApiResponse:
             "max_in_flight": 5,
         },
     },
-    response=Webhook,
     response_examples={"registered": CALLBACK_EXAMPLE},
     status=201,
     problems=CHALLENGE_PROBLEMS,
     idempotent=True,
-).route_without_transaction(agents, "/callbacks", changes=Affects.CALLBACKS)
-def create_webhook(call: ApiRequest) -> ApiResponse:
+)
+def create_webhook(call: ApiRequest, body: CreateWebhookRequest) -> Webhook:
     """Register a callback and send its verification challenge."""
-    body: CreateWebhookRequest = call.body
     challenger = app_state().challenger
     projects = _authorize_projects(call, body.projects)
     config = CallbackConfig(
@@ -180,80 +163,54 @@ def create_webhook(call: ApiRequest) -> ApiResponse:
         body.max_in_flight or DEFAULT_IN_FLIGHT,
     )
     header_value = idempotency_key(call.http_request)
-    key = None
-    if header_value is not None:
-        key = RegistrationKey(
-            header_value,
-            hash_request(call),
-        )
-    callback, replayed = challenger.register(
-        call.principal,
-        config,
-        secret=body.secret,
-        audit=build_audit_context(call.http_request, call.principal),
-        key=key,
+    key = None if header_value is None else RegistrationKey(header_value, hash_request(call))
+    callback, call.replayed = challenger.register(
+        call.principal, config, secret=body.secret, audit=call.audit, key=key
     )
-    return ApiResponse(serialize_callback(callback), 201, REPLAY_HEADERS if replayed else NO_STORE)
+    return Webhook.of(callback)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/callbacks",
     access=ACCESS,
-    tag=TAG,
     summary="List webhooks",
     description="Returns the agent's webhooks, except deleted ones.",
-    query=ListQuery,
-    response=WebhookList,
     response_examples={"basic": {"callbacks": [CALLBACK_EXAMPLE], "next_page_token": None}},
-    problems=(PageTokenInvalid,),
-).route(agents, "/callbacks")
-def list_webhooks(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def list_webhooks(session: Session, call: ApiRequest, query: ListQuery) -> WebhookList:
     """Return a page of the caller's callbacks."""
-    query: ListQuery = call.query
     page = list_agent_callbacks(session, call.principal, limit=query.limit, token=query.page_token)
-    return ApiResponse(
-        {
-            "callbacks": list(map(serialize_callback, page.items)),
-            "next_page_token": page.next_token,
-        }
-    )
+    return WebhookList.of(page)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/callbacks/<callback_id>",
     access=ACCESS,
-    tag=TAG,
     summary="Get a webhook",
     description="Returns a webhook's settings and delivery status.",
-    response=Webhook,
     response_examples={"basic": CALLBACK_EXAMPLE},
-).route(agents, "/callbacks/<callback_id>")
-def get_webhook(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_webhook(session: Session, call: ApiRequest, callback_id: str) -> Webhook:
     """Return one of the caller's callbacks."""
     agent = call.principal
-    callback = find_callback(session, agent.tenant_id, call.path["callback_id"], agent_id=agent.id)
-    return ApiResponse(serialize_callback(callback))
+    callback = find_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    return Webhook.of(callback)
 
 
-@attempts_endpoint(ACCESS, TAG, "List delivery attempts").route(
-    agents, "/callbacks/<callback_id>/attempts"
-)
-def list_webhook_attempts(session: Session, call: ApiRequest) -> ApiResponse:
+@attempts_endpoint(router, ACCESS, "List delivery attempts")
+def list_webhook_attempts(
+    session: Session, call: ApiRequest, callback_id: str, query: ListQuery
+) -> WebhookAttemptList:
     """Return a page of a callback's delivery attempts."""
-    query: ListQuery = call.query
-    agent, callback_id = call.principal, call.path["callback_id"]
+    agent = call.principal
     page = list_own_attempts(session, agent, callback_id, limit=query.limit, token=query.page_token)
-    return ApiResponse(serialize_attempts(page))
+    return WebhookAttemptList.of(page)
 
 
 def _authorize_projects(call: ApiRequest, slugs: list[str] | None) -> tuple[str, ...] | None:
     """Return the slugs without duplicates. Raise InsufficientScope if the token does not cover one."""
     for slug in slugs or ():
         call.principal.require(ScopeAction.CALLBACK, slug)
-    return _deduplicate(slugs)
-
-
-def _deduplicate(slugs: list[str] | None) -> tuple[str, ...] | None:
     return None if slugs is None else tuple(dict.fromkeys(slugs))
 
 
@@ -269,13 +226,10 @@ def _check_url_and_audit(call: ApiRequest, url: str) -> Target:
     try:
         return check_callback_url(url, state.challenger.policy)
     except CallbackRefused as error:
-        audit, caller_id = (
-            build_audit_context(call.http_request, call.principal),
-            call.principal.public_id,
-        )
+        caller_id = call.principal.public_id
         reason, route = describe_url_error(error), describe_route(call.http_request)
         action = Action.CALLBACK_REGISTER
-        state.denials.record(DeniedRequest(audit, caller_id, route, reason, action))
+        state.denials.record(DeniedRequest(call.audit, caller_id, route, reason, action))
         raise
 
 
@@ -309,7 +263,7 @@ class RotateWebhookSecretResponse(ResponseModel):
     """The time at which the new secret took effect."""
 
     callback_id: str
-    changed_at: TimestampText
+    changed_at: UtcTimestamp
 
 
 class DeleteWebhookResponse(ResponseModel):
@@ -319,49 +273,39 @@ class DeleteWebhookResponse(ResponseModel):
     status: Literal["removed"]
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/callbacks/<callback_id>/challenge",
     access=ACCESS,
-    tag=TAG,
     summary="Retry a webhook's challenge",
     description="Sends a new challenge, which the receiver must sign with the newest secret. If "
     "it passes, a webhook in the `challenge_failed` status moves to `pending_approval`. An "
     "active or suspended webhook keeps its status.",
-    response=Webhook,
     response_examples={"challenged": CALLBACK_EXAMPLE},
     problems=CHALLENGE_PROBLEMS,
-).route_without_transaction(agents, "/callbacks/<callback_id>/challenge", changes=Affects.CALLBACKS)
-def challenge_webhook(call: ApiRequest) -> ApiResponse:
+)
+def challenge_webhook(call: ApiRequest, callback_id: str) -> Webhook:
     """Send a new verification challenge to a callback."""
-    callback = app_state().challenger.rechallenge(
-        call.principal,
-        decode_callback_id(call.path["callback_id"]),
-        audit=build_audit_context(call.http_request, call.principal),
-    )
-    return ApiResponse(serialize_callback(callback))
+    raw_id = decode_callback_id(callback_id)
+    return Webhook.of(app_state().challenger.rechallenge(call.principal, raw_id, audit=call.audit))
 
 
-@Endpoint(
-    method="PATCH",
+@router.patch(
+    "/callbacks/<callback_id>",
     access=ACCESS,
-    tag=TAG,
     summary="Update a webhook",
     description="Updates a webhook. Changing `url`, `mode` or `projects` sends a new challenge "
     "and stops deliveries until an administrator approves the webhook again. If the challenge "
     "fails, the changes are saved and the status becomes `challenge_failed`. Changing only "
     "`max_in_flight` needs no approval.",
-    body=UpdateWebhookRequest,
     examples={
         "new URL": {"url": "https://hooks.example.com/v2"},
         "lower concurrency": {"max_in_flight": 2},
     },
-    response=Webhook,
     response_examples={"updated": CALLBACK_EXAMPLE},
     problems=CHALLENGE_PROBLEMS,
-).route_without_transaction(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
-def update_webhook(call: ApiRequest) -> ApiResponse:
+)
+def update_webhook(call: ApiRequest, callback_id: str, body: UpdateWebhookRequest) -> Webhook:
     """Update a callback. A new URL, mode or project list needs a new challenge and approval."""
-    body: UpdateWebhookRequest = call.body
     if not body.model_fields_set:
         raise ValidationFailed.at(
             "", "The request has no fields to update. Provide url, mode, projects or max_in_flight."
@@ -371,8 +315,7 @@ def update_webhook(call: ApiRequest) -> ApiResponse:
             raise ValidationFailed.at(
                 f"/{name}", "must not be null. Omit the field to keep its current value."
             )
-    if "projects" in body.model_fields_set:
-        _authorize_projects(call, body.projects)
+    projects = _authorize_projects(call, body.projects)
     target = None if body.url is None else _check_url_and_audit(call, body.url)
     policy = app_state().challenger.policy
 
@@ -380,65 +323,53 @@ def update_webhook(call: ApiRequest) -> ApiResponse:
         return CallbackConfig(
             target or check_callback_url(current.url, policy),
             current.mode if body.mode is None else CallbackMode(body.mode),
-            _deduplicate(body.projects)
-            if "projects" in body.model_fields_set
-            else current.projects,
+            projects if "projects" in body.model_fields_set else current.projects,
             current.max_in_flight if body.max_in_flight is None else body.max_in_flight,
         )
 
-    audit = build_audit_context(call.http_request, call.principal)
     callback = app_state().challenger.change(
-        call.principal, call.path["callback_id"], apply_changes, audit=audit
+        call.principal, callback_id, apply_changes, audit=call.audit
     )
-    return ApiResponse(serialize_callback(callback))
+    return Webhook.of(callback)
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/callbacks/<callback_id>/secret",
     access=ACCESS,
-    tag=TAG,
     summary="Rotate a webhook's secret",
     description="Replaces the secret. For the next 24 hours, deliveries are signed with both the "
     "old and the new secret. Challenges use only the new secret. This endpoint does not accept "
     "an `Idempotency-Key`, because the request contains a secret.",
-    body=RotateWebhookSecretRequest,
     examples={"basic": {"secret": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwXR5Cd5rDEPk="}},
-    response=RotateWebhookSecretResponse,
     response_examples={
         "updated": {"callback_id": schemas.CALLBACK_ID, "changed_at": schemas.LATER}
     },
-).route(agents, "/callbacks/<callback_id>/secret", changes=Affects.CALLBACKS)
-def rotate_webhook_secret(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def rotate_webhook_secret(
+    session: Session, call: ApiRequest, callback_id: str, body: RotateWebhookSecretRequest
+) -> RotateWebhookSecretResponse:
     """Rotate a callback's secret."""
     reject_idempotency_key(call)
     changed_at = registration.change_secret(
         session,
         call.principal,
-        decode_callback_id(call.path["callback_id"]),
+        decode_callback_id(callback_id),
         app_state().challenger.secrets,
-        secret=call.body.secret,
-        audit=build_audit_context(call.http_request, call.principal),
+        secret=body.secret,
+        audit=call.audit,
     )
-    return ApiResponse(
-        {"callback_id": call.path["callback_id"], "changed_at": format_timestamp(changed_at)}
-    )
+    return RotateWebhookSecretResponse(callback_id=callback_id, changed_at=changed_at)
 
 
-@Endpoint(
-    method="DELETE",
+@router.delete(
+    "/callbacks/<callback_id>",
     access=ACCESS,
-    tag=TAG,
     summary="Delete a webhook",
     description="Permanently deletes a webhook and its secrets. Undelivered events stay in the "
     "inbox, where the agent can claim them.",
-    response=DeleteWebhookResponse,
     response_examples={"removed": {"callback_id": schemas.CALLBACK_ID, "status": "removed"}},
-).route(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
-def delete_webhook(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def delete_webhook(session: Session, call: ApiRequest, callback_id: str) -> DeleteWebhookResponse:
     """Remove a callback permanently."""
-    callback_id, audit = (
-        decode_callback_id(call.path["callback_id"]),
-        build_audit_context(call.http_request, call.principal),
-    )
-    registration.remove(session, call.principal, callback_id, audit=audit)
-    return ApiResponse({"callback_id": call.path["callback_id"], "status": "removed"})
+    registration.remove(session, call.principal, decode_callback_id(callback_id), audit=call.audit)
+    return DeleteWebhookResponse(callback_id=callback_id, status="removed")

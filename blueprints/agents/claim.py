@@ -20,28 +20,27 @@ from blueprints.agents.settle import SettleRequest, SettleResult, settle_then_cl
 from blueprints.api import schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.call import Affects, ApiRequest, ApiResponse, Settled
 from blueprints.api.cloud_events import prefers_cloud_events
-from blueprints.api.endpoint import Endpoint
+from blueprints.api.endpoint import Router
 from blueprints.api.fields import (
     Consumer,
     Cursor,
     Epoch,
     LeaseSeconds,
     Limit,
-    NextPageToken,
     PageToken,
     PrintableText,
     QueryLimit,
     QueryModel,
     RequestModel,
-    ResponseModel,
     Slug,
     WaitSeconds,
 )
 from blueprints.api.parsing import traceparent
-from blueprints.api.schemas import ClaimedEvent, TimestampText
-from restante.errors import CursorGone, PageTokenInvalid, ValidationFailed
+from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
+from blueprints.api.schemas import ClaimedEvent
+from restante.errors import CursorGone, ValidationFailed
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
@@ -51,13 +50,15 @@ from restante.storage.clock import format_timestamp
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
+router = Router(agents, tag="Claims", changes=Affects.EVENTS)
+
+
 _MAX_EVENTS = 1_000
 _QUOTA_POLL_MS = 1_000
 _LOCKED_RECHECK_SECONDS = 1.0
 """When a long poll tries locked events again. No notification comes if their lock simply ends."""
+_NO_SETTLEMENTS = SettleRequest()
 _SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
-_RESULTS_KEY = "restante.settle_results"
-"""The WSGI environ key for the time and results of the settlements that a long poll has committed."""
 
 
 class ClaimRequest(SettleRequest):
@@ -99,11 +100,7 @@ class ClaimRequest(SettleRequest):
         description="The agent's saved cursor. It does not filter events. The server returns 410 "
         "if the cursor has expired.",
     )
-    epoch: Epoch | None = Field(
-        default=None,
-        description="The epoch that was returned with the cursor. The server returns 410 if it "
-        "has changed.",
-    )
+    epoch: Epoch = None
 
 
 class ClaimResponse(ResponseModel):
@@ -127,7 +124,7 @@ class ClaimResponse(ResponseModel):
         "`max_claims_per_hour` (`throttled`) or holds its maximum number of events (`in_flight`). "
         "It is `quota` if the settlements were applied, but a quota of the tenant refused the claim.",
     )
-    throttled_until: TimestampText | None = Field(
+    throttled_until: UtcTimestamp | None = Field(
         default=None, description="Present if `reason` is `throttled`. The time when the hour ends."
     )
     spent: bool = Field(
@@ -166,10 +163,9 @@ class ReleaseClaimsResponse(ResponseModel):
     released: int
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/inbox/claim",
     access=own_agent(ScopeAction.CLAIM),
-    tag="Claims",
     summary="Claim events",
     description="Claims the next available events and leases them to the caller. Other consumers "
     "cannot claim an event until its lease (visibility timeout) expires. Acknowledge, release or "
@@ -180,7 +176,6 @@ class ReleaseClaimsResponse(ResponseModel):
     "To save a request, include `ack`, `release`, `reject` or `renew` as you would to settle "
     "events in a batch. The server applies them first and commits them before a long poll waits. "
     "They stand even if nothing can be claimed, and a 410 response includes their `results`.",
-    body=ClaimRequest,
     examples={
         "basic": {"limit": 10, "lease_seconds": 60},
         "with an idempotency key": {
@@ -195,7 +190,6 @@ class ReleaseClaimsResponse(ResponseModel):
             "limit": 1,
         },
     },
-    response=ClaimResponse,
     response_examples={
         "claimed": {
             "events": [schemas.CLAIMED_EVENT],
@@ -211,27 +205,26 @@ class ReleaseClaimsResponse(ResponseModel):
         },
     },
     problems=(CursorGone,),
-    wait_seconds=lambda call: call.body.wait_seconds,
-    settles=lambda call: bool(call.body.settlements()),
+    settles=lambda body: bool(body.settlements()),
     traced=True,
     cloud_events=True,
     body_limit=BodyLimit.BATCH,
-).route_grouped(agents, "/inbox/claim", changes=Affects.EVENTS)
-def claim_events(call: ApiRequest) -> ApiResponse:
+    grouped=True,
+)
+def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimResponse]:
     """Settle the events that the body lists, then claim events from the caller's inbox.
 
     A response marked `empty` makes a long poll wait and run this view again, without the
     settlements. A response with a `reason` or a spent `claim_id` is sent at once.
     """
-    body: ClaimRequest = call.body
-    environ, items = call.http_request.environ, body.settlements()
+    items = body.settlements()
     if items and prefers_cloud_events(call.http_request):
         raise ValidationFailed.at(
             "Accept",
             "asks for CloudEvents, but that format cannot carry the results of settlements. Send "
             "Accept: application/json, or settle the events in a separate request.",
         )
-    request = ClaimOptions(
+    options = ClaimOptions(
         projects=resolve_projects(call.principal, ScopeAction.CLAIM, body.projects),
         limit=body.limit,
         prefetch=min(body.prefetch, _MAX_EVENTS - body.limit),
@@ -247,12 +240,13 @@ def claim_events(call: ApiRequest) -> ApiResponse:
     is_abandoned = body.wait_seconds > 0 and call.is_client_gone()
     results, result = settle_then_claim(
         call,
-        () if _RESULTS_KEY in environ else items,
-        None if call.settle_only or refusal or is_abandoned else request,
+        _NO_SETTLEMENTS if call.settled else body,
+        None if call.settle_only or refusal or is_abandoned else options,
     )
     if refusal and not items:  # The transaction has confirmed that the refusal is up to date.
         raise refusal
-    settled_at, results = environ.setdefault(_RESULTS_KEY, (started_at, results))
+    call.settled = call.settled or Settled(started_at, results)
+    settled_at, results = call.settled
     if body.renew and settled_at < started_at:
         results = _subtract_wait(results, monotonic() - settled_at)
     if result is not None and result.error is not None:
@@ -299,22 +293,19 @@ def _subtract_wait(results: list[dict[str, Any]], seconds: float) -> list[dict[s
     ]
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/inbox/claims",
     access=own_agent(ScopeAction.CLAIM),
-    tag="Claims",
     summary="List active claims",
     description="Returns the events that the agent currently holds, with their payloads. Use it "
     "to resume work after a restart.",
-    query=ClaimListQuery,
-    response=ClaimList,
     response_examples={"basic": {"events": [schemas.CLAIMED_EVENT], "next_page_token": None}},
-    problems=(PageTokenInvalid,),
     cloud_events=True,
-).route(agents, "/inbox/claims")
-def list_claims(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def list_claims(
+    session: Session, call: ApiRequest, query: ClaimListQuery
+) -> ApiResponse[ClaimList]:
     """Return a page of the events on which the caller holds a live lease."""
-    query: ClaimListQuery = call.query
     events, next_page_token = list_live_claims(
         session, call.principal, consumer=query.consumer, limit=query.limit, token=query.page_token
     )
@@ -323,18 +314,18 @@ def list_claims(session: Session, call: ApiRequest) -> ApiResponse:
     )
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/inbox/release",
     access=own_agent(ScopeAction.CLAIM),
-    tag="Claims",
     summary="Release all claims of a consumer",
     description="Immediately returns all of a consumer's claimed events to the inbox, without "
     "counting a failed attempt. Use it when a process shuts down.",
-    body=ReleaseClaimsRequest,
     examples={"consumer": {"consumer": "laptop-a"}},
-    response=ReleaseClaimsResponse,
     response_examples={"basic": {"released": 3}},
-).route(agents, "/inbox/release", changes=Affects.QUARANTINE)
-def release_claims(session: Session, call: ApiRequest) -> ApiResponse:
+    changes=Affects.QUARANTINE,
+)
+def release_claims(
+    session: Session, call: ApiRequest, body: ReleaseClaimsRequest
+) -> ReleaseClaimsResponse:
     """Release every live claim of one consumer, for example when it shuts down."""
-    return ApiResponse({"released": release_consumer(session, call.principal, call.body.consumer)})
+    return ReleaseClaimsResponse(released=release_consumer(session, call.principal, body.consumer))

@@ -4,27 +4,26 @@ from __future__ import annotations
 
 from typing import Annotated, Any, ClassVar, Literal
 
-from pydantic import BeforeValidator, Field, WithJsonSchema
+from pydantic import Field, WithJsonSchema
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.read import QueryProjects
 from blueprints.api import schemas
 from blueprints.api.auth import Access, own_agent
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import NO_STORE, Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint
+from blueprints.api.call import NO_STORE, REVALIDATE_HEADERS, Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Router
 from blueprints.api.fields import (
     MAX_INT64,
+    QUERY_INT,
     QueryLimit,
     QueryModel,
     RawObject,
     RawValue,
     RequestModel,
-    ResponseModel,
-    parse_query_int,
 )
 from blueprints.api.parsing import RAW_FIELDS, read_precondition
-from blueprints.api.schemas import TimestampText
+from blueprints.api.responses import ResponseModel, UtcTimestamp
 from restante.accounts.names import resolve_agent_id
 from restante.coordination.memory import (
     MAX_VALUE_BYTES,
@@ -55,6 +54,8 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
+router = Router(agents, tag="Memory", changes=Affects.MEMORY)
+
 
 class WriterAccess(Access):
     """Access to memory writes. The required scope depends on whose memory the path names."""
@@ -69,7 +70,6 @@ class WriterAccess(Access):
 WRITE_ACCESS = WriterAccess(
     scopes=(ScopeAction.MEMORY, ScopeAction.PEER_MEMORY, TenantScope.MEMORY_WRITE)
 )
-REVALIDATE_HEADERS = {"Cache-Control": "private, no-cache"}
 _KEY_RULE = "/memory/<project>/<key:key>"
 
 Value = Annotated[
@@ -121,9 +121,7 @@ class NotifyQuery(QueryModel):
 class ChangesQuery(QueryModel):
     """The query parameters that select a page of memory changes."""
 
-    after_revision: Annotated[
-        int | None, Field(ge=0, le=MAX_INT64), BeforeValidator(parse_query_int)
-    ] = Field(
+    after_revision: Annotated[int | None, Field(ge=0, le=MAX_INT64), QUERY_INT] = Field(
         default=None,
         description="The `memory_revision` of the previous page or of the agent's state. Omit it "
         "to start at the oldest retained change.",
@@ -143,7 +141,7 @@ class MemoryEntry(ResponseModel):
         "within an agent's memory."
     )
     memory_revision: int = Field(description="The same number as `version`.")
-    updated_at: TimestampText
+    updated_at: UtcTimestamp
     deleted: bool
 
 
@@ -192,110 +190,100 @@ _WRITE_DESCRIPTION = (
 _WRITE_PROBLEMS = (VersionConflict, RecipientRefused, PayloadTooLarge, TooManyKeys, InboxFull)
 
 
-def _apply_change(session: Session, call: ApiRequest, change: Put | Merge | Delete) -> ApiResponse:
-    agent_id = resolve_agent_id(session, call.principal.tenant_id, call.path["agent_id"])
-    project = require_writable_project(call.principal, agent_id, call.path["project"])
-    key = call.path["key"]
+def _apply_change(
+    session: Session, call: ApiRequest, query: NotifyQuery, change: Put | Merge | Delete
+) -> ApiResponse[MemoryWriteResponse]:
+    """Apply a change to the key that the path names."""
+    writer, key = call.principal, call.path["key"]
+    agent_id = resolve_agent_id(session, writer.tenant_id, call.path["agent_id"])
+    project = require_writable_project(writer, agent_id, call.path["project"])
     check_key(key, "key")
-    written = write_one(
-        session,
-        call.principal,
-        agent_id,
-        KeyWrite(
-            project=project, key=key, change=change, expect=read_precondition(call.http_request)
-        ),
-        notify=call.query.notify == "true",
-    )
-    return _entry_response(
-        written, NO_STORE, with_value=may_read(call.principal, agent_id, project)
-    )
+    expect = read_precondition(call.http_request)
+    write = KeyWrite(project=project, key=key, change=change, expect=expect)
+    written = write_one(session, writer, agent_id, write, notify=query.notify == "true")
+    return _entry_response(written, NO_STORE, with_value=may_read(writer, agent_id, project))
 
 
 def _entry_response(
     entry: StoredEntry, headers: dict[str, str], *, with_value: bool = True
-) -> ApiResponse:
+) -> ApiResponse[Any]:
     content = entry.to_dict() if with_value else entry.to_summary_dict()
     return ApiResponse(content, 200, {"ETag": f'"{entry.version}"', **headers})
 
 
-@Endpoint(
-    method="PUT",
+@router.put(
+    _KEY_RULE,
     access=WRITE_ACCESS,
-    tag="Memory",
     summary="Set a memory key",
     description="Creates a key or replaces its value. An agent can store up to 10,000 keys per "
     "project.\n\n"
     f"{_WRITE_DESCRIPTION}",
-    query=NotifyQuery,
-    body=SetMemoryRequest,
     examples={"object": {"value": ENTRY_EXAMPLE["value"]}, "null": {"value": None}},
-    response=MemoryWriteResponse,
     response_examples={"written": ENTRY_EXAMPLE},
     problems=_WRITE_PROBLEMS,
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
-).route(agents, _KEY_RULE, changes=Affects.MEMORY)
-def set_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def set_memory_key(
+    session: Session, call: ApiRequest, query: NotifyQuery, body: SetMemoryRequest
+) -> ApiResponse[MemoryWriteResponse]:
     """Set a key's value."""
-    return _apply_change(session, call, Put(call.body.value.text))
+    return _apply_change(session, call, query, Put(body.value.text))
 
 
-@Endpoint(
-    method="PATCH",
+@router.patch(
+    _KEY_RULE,
     access=WRITE_ACCESS,
-    tag="Memory",
     summary="Merge into a memory key",
     description="Applies a JSON Merge Patch to a key's value. If the key is missing or its value "
     "is not an object, the patch is applied to an empty object. Numbers that the patch does not "
     "change keep their exact digits.\n\n"
     f"{_WRITE_DESCRIPTION}",
-    query=NotifyQuery,
-    body=MergeMemoryRequest,
     examples={"set and remove fields": {"merge": {"builds": 12, "failing": None}}},
-    response=MemoryWriteResponse,
     response_examples={"written": ENTRY_EXAMPLE},
     problems=_WRITE_PROBLEMS,
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
-).route(agents, _KEY_RULE, changes=Affects.MEMORY)
-def merge_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def merge_memory_key(
+    session: Session, call: ApiRequest, query: NotifyQuery, body: MergeMemoryRequest
+) -> ApiResponse[MemoryWriteResponse]:
     """Apply a JSON Merge Patch (RFC 7396) to a key's value."""
-    return _apply_change(session, call, Merge(call.body.merge.text))
+    return _apply_change(session, call, query, Merge(body.merge.text))
 
 
-@Endpoint(
-    method="DELETE",
+@router.delete(
+    _KEY_RULE,
     access=WRITE_ACCESS,
-    tag="Memory",
     summary="Delete a memory key",
     description="Deletes a key. The deletion appears in the list of memory changes for the event "
     "retention period.\n\n"
     f"{_WRITE_DESCRIPTION}",
-    query=NotifyQuery,
-    response=MemoryWriteResponse,
     response_examples={"deleted": TOMBSTONE_EXAMPLE},
     problems=_WRITE_PROBLEMS,
     conditional=True,
-).route(agents, _KEY_RULE, changes=Affects.MEMORY)
-def delete_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def delete_memory_key(
+    session: Session, call: ApiRequest, query: NotifyQuery
+) -> ApiResponse[MemoryWriteResponse]:
     """Delete a key, leaving a tombstone."""
-    return _apply_change(session, call, Delete())
+    return _apply_change(session, call, query, Delete())
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    _KEY_RULE,
     access=own_agent(ScopeAction.READ),
-    tag="Memory",
     summary="Get a memory key",
     description="Returns a key's value exactly as it was stored. The `ETag` header contains the "
     "key's version.",
-    response=MemoryEntry,
     response_examples={"basic": ENTRY_EXAMPLE},
     supports_etag=True,
-).route(agents, _KEY_RULE)
-def get_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_memory_key(
+    session: Session, call: ApiRequest, project: str, key: str
+) -> ApiResponse[MemoryEntry]:
     """Return one key, or 304 if its version matches `If-None-Match`."""
-    entry = read_entry(session, call.principal, call.path["project"], call.path["key"])
+    entry = read_entry(session, call.principal, project, key)
     response = _entry_response(entry, REVALIDATE_HEADERS)
     if_none_match = call.http_request.environ.get("HTTP_IF_NONE_MATCH", "")
     if response.headers["ETag"] in if_none_match or if_none_match.strip() == "*":
@@ -303,15 +291,12 @@ def get_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     return response
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/memory",
     access=own_agent(ScopeAction.READ),
-    tag="Memory",
     summary="List memory changes",
     description="Returns the keys that changed after a revision, including deleted keys. If the "
     "revision is too old, the server returns 410. In that case, reload the agent's state.",
-    query=ChangesQuery,
-    response=MemoryChangeList,
     response_examples={
         "basic": {
             "entries": [ENTRY_EXAMPLE, TOMBSTONE_EXAMPLE],
@@ -320,10 +305,11 @@ def get_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
         }
     },
     problems=(CursorGone,),
-).route(agents, "/memory")
-def list_memory_changes(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def list_memory_changes(
+    session: Session, call: ApiRequest, query: ChangesQuery
+) -> ApiResponse[MemoryChangeList]:
     """Return a page of the keys that changed after a revision."""
-    query: ChangesQuery = call.query
     changes = read_changes(
         session,
         call.principal,

@@ -15,8 +15,8 @@ from pydantic_core import PydanticCustomError
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.api import schemas
 from blueprints.api.auth import own_agent
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint
+from blueprints.api.call import REVALIDATE_HEADERS, Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Router
 from blueprints.api.fields import (
     Cursor,
     Epoch,
@@ -25,19 +25,21 @@ from blueprints.api.fields import (
     QueryModel,
     QueryWait,
     RequestModel,
-    ResponseModel,
 )
-from blueprints.api.schemas import Event, LastError, LastProgress, StoredResult, TimestampText
+from blueprints.api.parsing import parse_id
+from blueprints.api.responses import ResponseModel, UtcTimestamp
+from blueprints.api.schemas import Event, LastError, LastProgress, StoredResult
 from restante.cooperation import cooperative
 from restante.errors import CursorGone
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.read import ReadRequest, read_event, read_page
 from restante.inbox.stats import load_stats
 from restante.permissions.scopes import SLUG, ScopeAction
+from restante.storage.ids import Prefix
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-REVALIDATE_HEADERS = {"Cache-Control": "private, no-cache"}
+router = Router(agents, tag="Inbox", changes=Affects.EVENTS)
 
 
 def _parse_slugs(value: Any) -> list[str]:
@@ -77,11 +79,7 @@ class InboxQuery(QueryModel):
         default=None, description="Set to `open` to omit events that have reached a final status."
     )
     wait_seconds: QueryWait = 0
-    epoch: Epoch | None = Field(
-        default=None,
-        description="The epoch that was returned with the cursor. The server returns 410 if it "
-        "has changed.",
-    )
+    epoch: Epoch = None
 
 
 class StatsQuery(QueryModel):
@@ -114,11 +112,7 @@ class CommitRequest(RequestModel):
     through_cursor: Cursor = Field(
         description="The sequence number of the last event that you processed."
     )
-    epoch: Epoch | None = Field(
-        default=None,
-        description="The epoch that was returned with the cursor. The server returns 410 if it "
-        "has changed.",
-    )
+    epoch: Epoch = None
 
 
 class CommitResponse(ResponseModel):
@@ -131,7 +125,7 @@ class CommitResponse(ResponseModel):
 class TimelineEntry(ResponseModel):
     """An entry in an event's timeline, such as a release."""
 
-    at: TimestampText
+    at: UtcTimestamp
     kind: str = Field(
         description="The kind of entry, such as `lease_expired`, `released`, `quarantined` or "
         "`redriven`."
@@ -182,32 +176,29 @@ class InboxStats(ResponseModel):
         description="Identifies the inbox's history, and changes when the database is restored."
     )
     streams: int = Field(description="The number of notification streams that the agent has open.")
-    last_seen_at: TimestampText | None
-    last_claimed_at: TimestampText | None = Field(
+    last_seen_at: UtcTimestamp | None
+    last_claimed_at: UtcTimestamp | None = Field(
         default=None,
         description="Present with `last_claim`. When the agent last claimed an event, or completed "
         "one without a claim. Only the latest 10,000 events count. For an event that was released "
         "twice in a row without a delay, only the first claim counts.",
     )
     capped: bool | None = Field(default=None, description="Present if a count stopped at 10,000.")
-    throttled_until: TimestampText | None = Field(
+    throttled_until: UtcTimestamp | None = Field(
         default=None,
         description="Present if the agent has reached its `max_claims_per_hour`. It can claim "
         "again at this time.",
     )
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/inbox",
     access=own_agent(ScopeAction.READ),
-    tag="Inbox",
     summary="List inbox events",
     description="Returns the events after a cursor, in any status, without claiming them. Set "
     "`wait_seconds` to long-poll.\n\n"
     "The server sets `read_at` in the receipts of the returned events and of the events up to "
     "`after_cursor`. This applies only to the selected projects.",
-    query=InboxQuery,
-    response=InboxPage,
     response_examples={
         "basic": {
             "events": [schemas.EVENT],
@@ -219,13 +210,11 @@ class InboxStats(ResponseModel):
         }
     },
     problems=(CursorGone,),
-    wait_seconds=lambda call: call.query.wait_seconds,
     supports_etag=True,
     cloud_events=True,
-).route(agents, "/inbox")
-def read_inbox(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def read_inbox(session: Session, call: ApiRequest, query: InboxQuery) -> ApiResponse[InboxPage]:
     """Return a page of events after a cursor, or 304 if the page matches `If-None-Match`."""
-    query: InboxQuery = call.query
     page = read_page(
         session,
         call.principal,
@@ -266,37 +255,29 @@ def _compute_etag(events: list[bytes], *, has_more: bool, claimable: int) -> str
     return f'"{digest.hexdigest()}"'
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/inbox/commit",
     access=own_agent(ScopeAction.CLAIM),
-    tag="Inbox",
     summary="Commit a cursor",
     description="Completes the pending events up to and including a cursor, at most 1,000 per "
     "request. Use it instead of acks if your agent reads the inbox without claiming. Events that "
     "have ever been claimed are not affected.",
-    body=CommitRequest,
     examples={"basic": {"through_cursor": 1045, "epoch": schemas.EPOCH}},
-    response=CommitResponse,
     response_examples={"all fields": {"completed": 12, "has_more": False}},
     problems=(CursorGone,),
-).route(agents, "/inbox/commit", changes=Affects.EVENTS)
-def commit_cursor(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def commit_cursor(session: Session, call: ApiRequest, body: CommitRequest) -> CommitResponse:
     """Complete the pending, never-claimed events at or below a cursor."""
-    completed, has_more = commit_through(
-        session, call.principal, call.body.through_cursor, call.body.epoch
-    )
-    return ApiResponse({"completed": completed, "has_more": has_more})
+    completed, has_more = commit_through(session, call.principal, body.through_cursor, body.epoch)
+    return CommitResponse(completed=completed, has_more=has_more)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/inbox/stats",
     access=own_agent(ScopeAction.READ),
-    tag="Inbox",
     summary="Get inbox statistics",
     description="Returns the numbers of pending, scheduled, claimed and quarantined events. "
     "Counts stop at 10,000.",
-    query=StatsQuery,
-    response=InboxStats,
     response_examples={
         "basic": {
             "pending": 12,
@@ -312,21 +293,21 @@ def commit_cursor(session: Session, call: ApiRequest) -> ApiResponse:
             "last_seen_at": schemas.CREATED_AT,
         }
     },
-).route(agents, "/inbox/stats")
-def get_inbox_stats(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_inbox_stats(
+    session: Session, call: ApiRequest, query: StatsQuery
+) -> ApiResponse[InboxStats]:
     """Return the statistics of the caller's inbox."""
-    projects = resolve_projects(call.principal, ScopeAction.READ, call.query.projects)
-    stats = load_stats(session, call.principal, projects, last_claim=call.query.last_claim)
+    projects = resolve_projects(call.principal, ScopeAction.READ, query.projects)
+    stats = load_stats(session, call.principal, projects, last_claim=query.last_claim)
     return ApiResponse(stats)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/inbox/<event:event_id>",
     access=own_agent(ScopeAction.READ),
-    tag="Inbox",
     summary="Get an event",
     description="Returns an event with its result, progress, last error and timeline.",
-    response=EventDetail,
     response_examples={
         "released once": {
             **schemas.EVENT,
@@ -348,7 +329,7 @@ def get_inbox_stats(session: Session, call: ApiRequest) -> ApiResponse:
         }
     },
     cloud_events=True,
-).route(agents, "/inbox/<event:event_id>")
-def get_event(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_event(session: Session, call: ApiRequest, event_id: str) -> ApiResponse[EventDetail]:
     """Return one event with its result and timeline."""
-    return ApiResponse(read_event(session, call.principal, call.event_id()))
+    return ApiResponse(read_event(session, call.principal, parse_id(Prefix.EVENT, event_id)))

@@ -15,7 +15,6 @@ This module only translates HTTP. The logic is in `restante.inbox.leasing`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, WithJsonSchema, model_validator
@@ -26,7 +25,7 @@ from blueprints.api import schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, grouped
+from blueprints.api.endpoint import Router, grouped
 from blueprints.api.fields import (
     Generation,
     IdText,
@@ -34,34 +33,25 @@ from blueprints.api.fields import (
     RawObject,
     RawValue,
     RequestModel,
-    ResponseModel,
     Seconds,
 )
+from blueprints.api.parsing import parse_id
 from blueprints.api.problems import serialize_problem
 from blueprints.api.raw_json import RawJson
-from blueprints.api.schemas import Problem, Status, TimestampText
+from blueprints.api.responses import ResponseModel, UtcTimestamp
+from blueprints.api.schemas import Problem, Status
 from restante.context import PROGRESS_BYTES
-from restante.errors import (
-    NotFound,
-    PayloadTooLarge,
-    RestanteError,
-    StaleClaim,
-    ValidationFailed,
-)
+from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim, ValidationFailed
 from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
-from restante.inbox.leasing.settle import (
-    Ack,
-    Reject,
-    Release,
-    Renew,
-    Settlement,
-    SettleOutcome,
-)
+from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, SettleOutcome
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
+
+router = Router(agents, tag="Claims", changes=Affects.EVENTS)
+
 
 MAX_SETTLEMENTS = 1000
 
@@ -245,7 +235,7 @@ class AckResponse(ResponseModel):
 
     event_id: str
     status: Literal["completed"]
-    completed_at: TimestampText
+    completed_at: UtcTimestamp
     cancel_requested: Literal[True] | None = Field(
         default=None,
         description="Present if cancellation was requested. The event is completed anyway.",
@@ -257,7 +247,7 @@ class ReleaseResponse(ResponseModel):
 
     event_id: str
     status: Status
-    not_before: TimestampText | None = Field(
+    not_before: UtcTimestamp | None = Field(
         description="When the event can be claimed again. Null if there is no delay."
     )
 
@@ -267,7 +257,7 @@ class RenewResponse(ResponseModel):
 
     event_id: str
     status: Literal["claimed"]
-    claim_expires_at: TimestampText = Field(description="When the lease expires.")
+    claim_expires_at: UtcTimestamp = Field(description="When the lease expires.")
     lease_remaining_ms: int = Field(description="The time left on the lease, in milliseconds.")
     cancel_requested: bool = Field(
         description="Whether cancellation was requested. If true, stop working and release the "
@@ -302,9 +292,9 @@ class SettleResult(ResponseModel):
     event_id: str
     status: Status | None = None
     problem: Problem | None = Field(default=None, description="The error, if this item failed.")
-    completed_at: TimestampText | None = None
-    not_before: TimestampText | None = None
-    claim_expires_at: TimestampText | None = None
+    completed_at: UtcTimestamp | None = None
+    not_before: UtcTimestamp | None = None
+    claim_expires_at: UtcTimestamp | None = None
     lease_remaining_ms: int | None = None
     cancel_requested: bool | None = None
     deadline_passed: bool | None = None
@@ -330,17 +320,21 @@ def _run(call: ApiRequest, request: ExchangeRequest) -> ExchangeResult:
     return _exchange(call, request, size)
 
 
-def _settle_event(call: ApiRequest) -> ApiResponse:
+def _settle_event(
+    call: ApiRequest,
+    event_id: str,
+    body: AckRequest | ReleaseRequest | RejectRequest | RenewRequest,
+) -> ApiResponse[Any]:
     """Apply the request body's settlement to the event in the URL."""
-    request = ExchangeRequest(call.principal, [call.body.to_settlement(call.event_id())])
-    (outcome,) = _run(call, request).settled
+    settlement = body.to_settlement(parse_id(Prefix.EVENT, event_id))
+    (outcome,) = _run(call, ExchangeRequest(call.principal, [settlement])).settled
     if isinstance(outcome, RestanteError):
         raise outcome
     return ApiResponse(outcome)
 
 
 def settle_then_claim(
-    call: ApiRequest, items: Sequence[BatchItem], claim: ClaimOptions | None = None
+    call: ApiRequest, body: SettleRequest, claim: ClaimOptions | None = None
 ) -> tuple[list[dict[str, Any]], ClaimResult | None]:
     """Apply a batch of settlements and then a claim, in one transaction.
 
@@ -348,6 +342,7 @@ def settle_then_claim(
         The response's `results`, and the claim's outcome. A malformed event ID does not fail the
         request. Its result is a `NotFound` problem.
     """
+    items = body.settlements()
     event_ids = [decode_id(Prefix.EVENT, item.event_id) for item in items]
     settlements: list[Settlement] = [
         item.to_settlement(event_id)
@@ -355,7 +350,7 @@ def settle_then_claim(
         if event_id is not None
     ]
     settled, claimed = _run(call, ExchangeRequest(call.principal, settlements, claim))
-    if items and (call.body.release or call.body.reject):
+    if body.release or body.reject:
         app_state().console_changes.record(call.principal.tenant_id, Affects.QUARANTINE)
     outcomes = iter(settled)
     results = [
@@ -365,43 +360,33 @@ def settle_then_claim(
     return results, claimed
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/inbox/<event_id>/ack",
     access=own_agent(ScopeAction.CLAIM),
-    tag="Claims",
     summary="Acknowledge an event",
     description="Marks a claimed event as completed, stores the optional result and deletes the "
     "payload. You can safely retry this request.",
-    body=AckRequest,
     examples={
         "basic": _MINIMAL_EXAMPLE,
         "with a result": {**_MINIMAL_EXAMPLE, "result": {"pull_request": 17}},
     },
-    response=AckResponse,
-    response_examples={
-        "completed": {
-            "event_id": schemas.EVENT_ID,
-            "status": "completed",
-            "completed_at": schemas.LATER,
-        }
-    },
+    response_examples={"completed": schemas.COMPLETED},
     problems=(StaleClaim, PayloadTooLarge),
     body_limit=BodyLimit.PAYLOAD,
-).route_grouped(agents, "/inbox/<event_id>/ack", changes=Affects.EVENTS)
-def ack_event(call: ApiRequest) -> ApiResponse:
+    grouped=True,
+)
+def ack_event(call: ApiRequest, event_id: str, body: AckRequest) -> ApiResponse[AckResponse]:
     """Complete a claimed event."""
-    return _settle_event(call)
+    return _settle_event(call, event_id, body)
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/inbox/<event_id>/release",
     access=own_agent(ScopeAction.CLAIM),
-    tag="Claims",
     summary="Release an event",
     description="Returns a claimed event to the inbox (nack). If you send an `error`, the "
     "attempt counts as failed and the event is retried after a delay. After `max_attempts` "
     "failures, the event moves to quarantine.",
-    body=ReleaseRequest,
     examples={
         "basic": _MINIMAL_EXAMPLE,
         "failed": {
@@ -414,7 +399,6 @@ def ack_event(call: ApiRequest) -> ApiResponse:
             },
         },
     },
-    response=ReleaseResponse,
     response_examples={
         "delayed": {
             "event_id": schemas.EVENT_ID,
@@ -423,46 +407,48 @@ def ack_event(call: ApiRequest) -> ApiResponse:
         }
     },
     problems=(StaleClaim,),
-).route_grouped(agents, "/inbox/<event_id>/release", changes=Affects.QUARANTINE)
-def release_event(call: ApiRequest) -> ApiResponse:
+    changes=Affects.QUARANTINE,
+    grouped=True,
+)
+def release_event(
+    call: ApiRequest, event_id: str, body: ReleaseRequest
+) -> ApiResponse[ReleaseResponse]:
     """Return a claimed event to the inbox."""
-    return _settle_event(call)
+    return _settle_event(call, event_id, body)
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/inbox/<event_id>/reject",
     access=own_agent(ScopeAction.CLAIM),
-    tag="Claims",
     summary="Reject an event",
     description="Moves a claimed event to quarantine (dead-letter queue) without further "
     "attempts. Use it when a retry cannot succeed.",
-    body=RejectRequest,
     examples={"basic": {**_MINIMAL_EXAMPLE, "reason": "The repository no longer exists."}},
-    response=ReleaseResponse,
     response_examples={
         "quarantined": {"event_id": schemas.EVENT_ID, "status": "quarantined", "not_before": None}
     },
     problems=(StaleClaim,),
-).route_grouped(agents, "/inbox/<event_id>/reject", changes=Affects.QUARANTINE)
-def reject_event(call: ApiRequest) -> ApiResponse:
+    changes=Affects.QUARANTINE,
+    grouped=True,
+)
+def reject_event(
+    call: ApiRequest, event_id: str, body: RejectRequest
+) -> ApiResponse[ReleaseResponse]:
     """Move a claimed event to quarantine."""
-    return _settle_event(call)
+    return _settle_event(call, event_id, body)
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/inbox/<event_id>/renew",
     access=own_agent(ScopeAction.CLAIM),
-    tag="Claims",
     summary="Renew a lease",
     description="Extends the lease on a claimed event, up to 24 hours in total. The response "
     "tells you whether cancellation was requested. You can also report `progress`, which appears "
     "in the receipt and in the event's next claim.",
-    body=RenewRequest,
     examples={
         "basic": _MINIMAL_EXAMPLE,
         "with progress": {**_MINIMAL_EXAMPLE, "lease_seconds": 120, "progress": {"step": 3}},
     },
-    response=RenewResponse,
     response_examples={
         "renewed": {
             "event_id": schemas.EVENT_ID,
@@ -474,21 +460,20 @@ def reject_event(call: ApiRequest) -> ApiResponse:
         }
     },
     problems=(StaleClaim,),
-).route_grouped(agents, "/inbox/<event_id>/renew", changes=Affects.EVENTS)
-def renew_event(call: ApiRequest) -> ApiResponse:
+    grouped=True,
+)
+def renew_event(call: ApiRequest, event_id: str, body: RenewRequest) -> ApiResponse[RenewResponse]:
     """Extend the lease on a claimed event."""
-    return _settle_event(call)
+    return _settle_event(call, event_id, body)
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/inbox/settle",
     access=own_agent(ScopeAction.CLAIM),
-    tag="Claims",
     summary="Settle events in a batch",
     description=f"Acknowledges, releases, rejects or renews up to {MAX_SETTLEMENTS:,} events in "
     "one request. Each item succeeds or fails independently. A duplicate event ID fails the "
     "whole request.",
-    body=SettleRequest,
     examples={
         "mixed": {
             "ack": [{"event_id": schemas.EVENT_ID, "claim_generation": 1, "result": {"ok": True}}],
@@ -497,24 +482,20 @@ def renew_event(call: ApiRequest) -> ApiResponse:
             ],
         }
     },
-    response=SettleResponse,
     response_examples={
         "mixed": {
             "results": [
-                {
-                    "event_id": schemas.EVENT_ID,
-                    "status": "completed",
-                    "completed_at": schemas.LATER,
-                },
+                schemas.COMPLETED,
                 {"event_id": schemas.OTHER_EVENT_ID, "problem": schemas.STALE_PROBLEM},
             ]
         }
     },
     body_limit=BodyLimit.BATCH,
-).route_grouped(agents, "/inbox/settle", changes=Affects.EVENTS)
-def settle_events(call: ApiRequest) -> ApiResponse:
+    grouped=True,
+)
+def settle_events(call: ApiRequest, body: SettleRequest) -> ApiResponse[SettleResponse]:
     """Apply a batch of settlements, each of which succeeds or fails independently."""
-    results, _ = settle_then_claim(call, call.body.settlements())
+    results, _ = settle_then_claim(call, body)
     return ApiResponse({"results": results})
 
 

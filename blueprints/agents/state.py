@@ -2,42 +2,33 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Any
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
 from blueprints.agents.blueprint import agents
 from blueprints.agents.memory import ENTRY_EXAMPLE, MemoryEntry
 from blueprints.api import schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.call import ApiRequest, ApiResponse, GzippedResponse, accepts_gzip
-from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import (
-    NextPageToken,
-    PageToken,
-    QueryModel,
-    ResponseModel,
-    parse_query_int,
-)
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import PageToken, QueryLimit, QueryModel
+from blueprints.api.responses import NextPageToken, ResponseModel
 from restante.coordination.state import read_state
-from restante.errors import PageTokenInvalid
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Session
+
+router = Router(agents, tag="Inbox")
 
 
 class StateQuery(QueryModel):
     """The query parameters that select a page of the state."""
 
-    limit: Annotated[
-        int,
-        Field(
-            ge=1,
-            le=1000,
-            description="The maximum number of keys to return. The server returns fewer if their "
-            "values exceed 4 MiB.",
-        ),
-        BeforeValidator(parse_query_int),
-    ] = 1000
+    limit: QueryLimit = Field(
+        default=1000,
+        description="The maximum number of keys to return. The server returns fewer if their "
+        "values exceed 4 MiB.",
+    )
     page_token: PageToken | None = None
 
 
@@ -68,10 +59,9 @@ class AgentState(ResponseModel):
 _POSITION_EXAMPLE = {"cursor": 1045, "epoch": schemas.EPOCH, "memory_revision": 18, "claimable": 3}
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/state",
     access=own_agent(ScopeAction.READ),
-    tag="Inbox",
     summary="Get the agent's state",
     description="Returns the agent's cursor, epoch and memory. Call it when the agent first "
     "starts, and after a 410 response.\n\n"
@@ -81,8 +71,6 @@ _POSITION_EXAMPLE = {"cursor": 1045, "epoch": schemas.EPOCH, "memory_revision": 
     "pages.\n"
     "4. Start claiming events.\n\n"
     "The response is compressed if the client accepts gzip.",
-    query=StateQuery,
-    response=AgentState,
     response_examples={
         "single page": {
             **_POSITION_EXAMPLE,
@@ -96,11 +84,11 @@ _POSITION_EXAMPLE = {"cursor": 1045, "epoch": schemas.EPOCH, "memory_revision": 
             "next_page_token": "q83vEjRWeJCrze8SNFZ4kA",
         },
     },
-    problems=(PageTokenInvalid,),
-).route(agents, "/state")
-def get_agent_state(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def get_agent_state(
+    session: Session, call: ApiRequest, query: StateQuery
+) -> ApiResponse[AgentState]:
     """Return a page of the caller's state, compressed if the client accepts gzip."""
-    query: StateQuery = call.query
     state = read_state(session, call.principal, limit=query.limit, token=query.page_token)
     content: dict[str, Any] = {
         "cursor": state.cursor,

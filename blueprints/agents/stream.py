@@ -29,11 +29,13 @@ from blueprints.api.auth import (
     requires,
 )
 from blueprints.api.body_limits import SMALL_BODY_BYTES
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, reject_idempotency_key
-from blueprints.api.fields import EmptyRequest, QueryCursor, QueryModel, ResponseModel
+from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import QueryCursor, QueryModel
+from blueprints.api.idempotency import reject_idempotency_key
 from blueprints.api.parsing import read_content, read_query
 from blueprints.api.quotas import attach_slots, count_request, take_slot
+from blueprints.api.responses import ResponseModel
 from blueprints.api.stream_socket import StreamSocket
 from restante.accounts.names import ME
 from restante.auth.authenticator import Caller
@@ -49,6 +51,9 @@ from restante.storage.clock import to_unix_time
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
+
+router = Router(agents, tag="Notifications", changes=Affects.AGENTS)
+
 
 TICKET_PARAMETER = "ticket"
 
@@ -70,10 +75,9 @@ class StreamTicket(ResponseModel):
     expires_in_seconds: int = Field(description="How long the ticket is valid, in seconds.")
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/subscribe-tickets",
     access=own_agent(ScopeAction.READ),
-    tag="Notifications",
     summary="Create a stream ticket",
     description="Creates a ticket for a browser's `EventSource`, which cannot send an "
     "`Authorization` header. Pass it to `GET /api/v1/agents/{agent_id}/subscribe?ticket=` within "
@@ -81,10 +85,8 @@ class StreamTicket(ResponseModel):
     "token expires or is revoked.\n\n"
     "A ticket works only once, so create a new one each time you reconnect. This endpoint does "
     "not accept an `Idempotency-Key`, because the response contains a secret.",
-    body=EmptyRequest,
     body_optional=True,
     examples={"basic": {}},
-    response=StreamTicket,
     response_examples={
         "basic": {
             "ticket": "rstt_4kQyT0cJm1x8VbN2sWfLz7RdPe6HgA9uYoKiXqC3MnE",
@@ -92,12 +94,12 @@ class StreamTicket(ResponseModel):
         }
     },
     status=201,
-).route(agents, "/subscribe-tickets", changes=Affects.AGENTS)
-def create_stream_ticket(session: Session, call: ApiRequest) -> ApiResponse:
+)
+def create_stream_ticket(session: Session, call: ApiRequest) -> StreamTicket:
     """Issue a single-use ticket that stands in for the caller's access token."""
     reject_idempotency_key(call)
     ticket = issue_ticket(session, call.claims)
-    return ApiResponse({"ticket": ticket, "expires_in_seconds": TICKET_SECONDS}, 201)
+    return StreamTicket(ticket=ticket, expires_in_seconds=TICKET_SECONDS)
 
 
 def _authenticate_subscriber(http_request: Request, agent_id: str) -> tuple[Caller, str | None]:
@@ -211,6 +213,7 @@ class FrameIterator(Generic[SubscriberT]):
     __del__ = close
 
 
+@agents.get("/subscribe")
 @requires(ACCESS)
 def subscribe(agent_id: str) -> Response:
     """Open an agent's SSE stream."""
@@ -271,9 +274,6 @@ def _start_stream(session: Session, principal: Principal, ticket: str | None) ->
     if ticket is not None and not consume_ticket(session, ticket):
         raise Unauthenticated("ticket_spent", presented=True)
     return initial
-
-
-agents.add_url_rule("/subscribe", "subscribe", subscribe, methods=["GET"])
 
 
 def ready_frame(initial: InitialState, heartbeat_seconds: float) -> bytes:

@@ -6,10 +6,10 @@ If any part fails, nothing is applied, and the `TurnConflict` response lists the
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Annotated, Any, ClassVar
 
 from pydantic import (
-    BeforeValidator,
     Field,
     GetCoreSchemaHandler,
     GetJsonSchemaHandler,
@@ -32,12 +32,13 @@ from blueprints.api import schemas
 from blueprints.api.auth import Access
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, idempotent
-from blueprints.api.fields import MAX_INT64, RequestModel, ResponseModel, Slug, coerce_whole_float
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import JSON_INT, MAX_INT64, RequestModel, Slug
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.middleware import get_event_traceparent
-from blueprints.api.parsing import RAW_FIELDS, idempotency_key
+from blueprints.api.parsing import RAW_FIELDS, idempotency_key, rewrite_pointers
 from blueprints.api.problems import serialize_problem
-from blueprints.api.schemas import TimestampText
+from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.producers import publish as publishing
 from blueprints.producers.schemas import (
     MAX_EVENTS,
@@ -56,15 +57,7 @@ from restante.coordination.memory import (
     check_key,
 )
 from restante.coordination.turn import Turn, TurnErrors, require_scopes, take_turn
-from restante.errors import (
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
-    InboxFull,
-    NotFound,
-    PayloadTooLarge,
-    TurnConflict,
-    ValidationFailed,
-)
+from restante.errors import InboxFull, NotFound, PayloadTooLarge, TurnConflict, ValidationFailed
 from restante.inbox.publishing.publication import Publication, serialize_published
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal
@@ -72,6 +65,9 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
+
+router = Router(agents, tag="Claims", changes=Affects.TURN)
+
 
 MAX_MEMORY_WRITES = 1000
 
@@ -103,9 +99,7 @@ class MemoryWrite(RequestModel):
         description="The memory key."
     )
     value: Value = Field(description="The new JSON value. Null deletes the key if it exists.")
-    if_version: Annotated[
-        int | None, Field(ge=0, le=MAX_INT64), BeforeValidator(coerce_whole_float)
-    ] = Field(
+    if_version: Annotated[int | None, Field(ge=0, le=MAX_INT64), JSON_INT] = Field(
         default=None,
         description="Write only if the key has this version. Use 0 to write only if the key does "
         "not exist.",
@@ -172,6 +166,10 @@ class TurnRequest(RequestModel):
             keys.add((write.project, write.key))
         return self
 
+    def has_settlements(self) -> bool:
+        """Return whether the turn ends any lease."""
+        return bool(self.ack or self.release or self.reject)
+
 
 def _build_turn(body: TurnRequest, agent: Principal, publications: Sequence[Publication]) -> Turn:
     """Convert a request body to a turn.
@@ -204,14 +202,15 @@ def _build_settlements(part: str, items: Sequence[Any] | None, failures: TurnErr
     return settlements
 
 
-def _build_publications(call: ApiRequest, agent_ids: Mapping[str, bytes]) -> list[Publication]:
+def _build_publications(
+    call: ApiRequest, messages: list[AddressedPublication], agent_ids: Mapping[str, bytes]
+) -> list[Publication]:
     """Return the publications for the request's `publish` list.
 
     Raises:
         ValidationFailed: A message is invalid.
         PayloadTooLarge: A payload exceeds the limit.
     """
-    messages = call.body.publish
     if not messages:
         return []
     try:
@@ -223,24 +222,15 @@ def _build_publications(call: ApiRequest, agent_ids: Mapping[str, bytes]) -> lis
             traceparent=get_event_traceparent(call.http_request),
         )
     except ValidationFailed as error:
-        raise _rewrite_error_pointers(error) from None
+        raise rewrite_pointers(error, _rewrite_pointer) from None
     except PayloadTooLarge as error:
         if "pointer" in error.members:
             error.members["pointer"] = _rewrite_pointer(error.members["pointer"])
         raise
 
 
-def _rewrite_error_pointers(error: ValidationFailed) -> ValidationFailed:
-    """Return a copy of the error whose JSON pointers start with `/publish/` instead of `/events/`."""
-    return ValidationFailed(
-        errors=[
-            {**field_error, "pointer": _rewrite_pointer(field_error["pointer"])}
-            for field_error in error.members["errors"]
-        ]
-    )
-
-
 def _rewrite_pointer(pointer: str) -> str:
+    """Make a JSON pointer start with `/publish/` instead of `/events/`."""
     return pointer.replace("/events/", "/publish/", 1)
 
 
@@ -251,7 +241,7 @@ class MemoryWriteResult(ResponseModel):
     key: str
     version: int = Field(description="The key's new version.")
     memory_revision: int = Field(description="The memory revision of this write.")
-    updated_at: TimestampText
+    updated_at: UtcTimestamp
     deleted: bool
 
 
@@ -277,11 +267,6 @@ _FOLLOW_UP_EXAMPLE = {
     "project": "main",
     "payload": {"type": "review.wanted", "pull_request": 17},
 }
-_COMPLETED_EXAMPLE = {
-    "event_id": schemas.EVENT_ID,
-    "status": "completed",
-    "completed_at": schemas.LATER,
-}
 _WRITTEN_EXAMPLE = {name: value for name, value in ENTRY_EXAMPLE.items() if name != "value"}
 _PUBLISHED_EXAMPLE = {
     "event_id": schemas.OTHER_EVENT_ID,
@@ -291,12 +276,11 @@ _PUBLISHED_EXAMPLE = {
 }
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/inbox/turn",
     access=Access(
         scopes=(ScopeAction.CLAIM, ScopeAction.MEMORY, ScopeAction.PUBLISH), own_agent_only=True
     ),
-    tag="Claims",
     summary="Settle, write memory and publish atomically",
     description="Settles claimed events, writes to the agent's memory and publishes events in "
     "one transaction, called a turn. If any part fails, nothing changes and the error's "
@@ -304,7 +288,6 @@ _PUBLISHED_EXAMPLE = {
     "A turn with `memory` or `publish` requires an `Idempotency-Key`. A retry with the same key "
     "returns the original response, even after the lease has ended. With a new key, the turn "
     "fails if it acknowledges a completed event.",
-    body=TurnRequest,
     examples={
         "reply and memory write": {
             "ack": [_ACK_EXAMPLE],
@@ -313,35 +296,27 @@ _PUBLISHED_EXAMPLE = {
         },
         "single ack": {"ack": {"event_id": schemas.EVENT_ID, "claim_generation": 1}},
     },
-    response=TurnResponse,
     response_examples={
         "reply and memory write": {
-            "ack": [_COMPLETED_EXAMPLE],
+            "ack": [schemas.COMPLETED],
             "release": [],
             "reject": [],
             "memory": [_WRITTEN_EXAMPLE],
             "publish": [_PUBLISHED_EXAMPLE],
         }
     },
-    problems=(
-        TurnConflict,
-        IdempotencyKeyReused,
-        IdempotencyInFlight,
-        InboxFull,
-        PayloadTooLarge,
-    ),
+    problems=(TurnConflict, *IDEMPOTENCY_PROBLEMS, InboxFull, PayloadTooLarge),
     idempotent=True,
     traced=True,
     body_limit=BodyLimit.BATCH,
-    settles=lambda call: bool(call.body.ack or call.body.release or call.body.reject),
-).route(agents, "/inbox/turn", changes=Affects.TURN)
-def commit_turn(session: Session, call: ApiRequest) -> ApiResponse:
+    settles=TurnRequest.has_settlements,
+)
+def commit_turn(session: Session, call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse]:
     """Apply a turn atomically. A turn that writes memory or publishes needs an idempotency key."""
-    body: TurnRequest = call.body
     memory, publish = body.memory or [], body.publish or []
     require_scopes(
         call.principal,
-        settles=bool(body.ack or body.release or body.reject),
+        settles=body.has_settlements(),
         memory=[write.project for write in memory],
         publish=[message.project for message in publish],
     )
@@ -354,10 +329,10 @@ def commit_turn(session: Session, call: ApiRequest) -> ApiResponse:
     def create() -> dict[str, Any]:
         addresses = list_addresses(publish, None)
         agent_ids = resolve_addresses(session, call.principal.tenant_id, addresses)
-        publications.extend(_build_publications(call, agent_ids))
+        publications.extend(_build_publications(call, publish, agent_ids))
         try:
             with report_addresses_as_given(agent_ids):
-                return _apply_turn(session, call, publications)
+                return _apply_turn(session, call, _build_turn(body, call.principal, publications))
         except TurnConflict as conflict:
             conflict.members["failures"] = [
                 {"part": part, "index": index, "problem": serialize_problem(error)}
@@ -365,24 +340,15 @@ def commit_turn(session: Session, call: ApiRequest) -> ApiResponse:
             ]
             raise
 
-    return idempotent(
-        session,
-        call,
-        create,
-        render=lambda content: content,
-        last_available_at=lambda: publishing.get_last_available_at(session, publications),
-        status=200,
-    )
+    last_available_at = partial(publishing.get_last_available_at, session, publications)
+    return ApiResponse(run_once(session, call, create, last_available_at=last_available_at))
 
 
-def _apply_turn(
-    session: Session, call: ApiRequest, publications: Sequence[Publication]
-) -> dict[str, Any]:
-    turn = _build_turn(call.body, call.principal, publications)
+def _apply_turn(session: Session, call: ApiRequest, turn: Turn) -> dict[str, Any]:
     try:
         result = take_turn(session, call.principal, turn)
     except ValidationFailed as error:
-        raise _rewrite_error_pointers(error) from None
+        raise rewrite_pointers(error, _rewrite_pointer) from None
     return {
         "ack": result.ack,
         "release": result.release,

@@ -2,19 +2,24 @@
 
 To add an endpoint, decorate a handler with its declaration:
 
-    @Endpoint(
-        method="GET",
-        access=any_of(TenantScope.EVENTS_READ),
-        tag="Receipts",
-        summary="Get a receipt",
-        description="Returns the progress and result of an event.",
-        response=Receipt,
-        response_examples={"completed": RECEIPT_EXAMPLE},
-    ).route(blueprint, "/<event_id>")
-    def get_receipt(session: Session, request: ApiRequest) -> ApiResponse:
-        return ApiResponse(load_receipt(session, request.principal, request.event_id()))
+    router = Router(admin, tag="Projects")
 
-The handler runs in one transaction, after the request has been authorized and validated. To fail,
-it raises a `RestanteError`, which `problems` renders. The endpoint appears in the OpenAPI document
-with the handler's name as its operation id, and with the models' class names as schema names.
+    @router.patch(
+        "/projects/<slug>",
+        access=any_permission(Permission.AGENTS_WRITE),
+        summary="Update a project",
+        description="Updates a project's settings.",
+        examples={"loop limit": {"max_hops": 20}},
+        response_examples={"updated": PROJECT_EXAMPLE},
+    )
+    def update_project(
+        session: Session, call: ApiRequest, slug: str, body: UpdateProjectRequest
+    ) -> Project:
+        changes = body.model_dump(exclude_unset=True)
+        return Project.of(change_project(session, call.admin, slug, changes))
+
+The handler's signature names its path variables, body, query and response; see `handler`. It runs in
+one transaction, after the request has been authorized and validated. To fail, it raises a
+`RestanteError`, which `problems` renders. The endpoint appears in the OpenAPI document with the
+handler's name as its operation id, and with the models' class names as schema names.
 """

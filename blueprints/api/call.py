@@ -11,26 +11,33 @@ import re
 import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from flask import Request, Response
 from orjson import dumps
+from pydantic import BaseModel
 from werkzeug.datastructures import ImmutableMultiDict
 from werkzeug.exceptions import BadRequest, HTTPException, RequestEntityTooLarge
 
 from blueprints.api.admission import read_admitted
 from blueprints.api.body_limits import SMALL_BODY_BYTES
 from blueprints.api.stream_socket import StreamSocket
+from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Caller
-from restante.errors import NotFound, Overloaded
+from restante.errors import Overloaded
 from restante.notifications.console_feed import Topic
 from restante.permissions.principal import Principal
-from restante.storage.ids import Prefix, decode_id
+
+Model = TypeVar("Model", bound=BaseModel)
 
 JSON = "application/json"
 NO_STORE = {"Cache-Control": "no-store"}
+REVALIDATE_HEADERS = {"Cache-Control": "private, no-cache"}
+
+LATENCY_START_KEY = "restante.began"
+"""The WSGI environ key for the `perf_counter()` start time of a request whose latency is measured."""
 
 MIN_GZIP_BYTES = 1_024
 # The lowest level already shrinks JSON to a fifth, and the worker has other requests to serve.
@@ -44,6 +51,14 @@ MAX_FORM_FIELDS = 10_000
 _FORM_READ_KEY = "restante.form_read"
 
 
+class Settled(NamedTuple):
+    """The results of a request's settlements, and the `monotonic()` time at which they started."""
+
+    at: float
+    results: list[dict[str, Any]]
+
+
+@dataclass(slots=True, eq=False, repr=False)
 class ApiRequest:
     """An API request that has been authenticated, authorized and parsed.
 
@@ -51,33 +66,25 @@ class ApiRequest:
         http_request: The underlying Flask request.
         caller: The sender, whose assumed state the request's transaction confirms.
         path: The variables of the URL rule.
+        query: The parsed query string. A handler takes it as an argument, with its exact type.
+        body: The parsed body, which a handler takes in the same way.
         raw_body: The body as it was received.
         may_wait: Whether the handler may return `ApiResponse.no_outcome` instead of a result.
         settle_only: Whether a quota has refused everything but the request's settlements.
+        settled: The settlements that the first attempt of a long poll has committed.
+        replayed: Whether the response repeats an earlier one with the same Idempotency-Key.
     """
 
-    __slots__ = (
-        "body",
-        "caller",
-        "http_request",
-        "may_wait",
-        "path",
-        "query",
-        "raw_body",
-        "settle_only",
-    )
-
-    # Instances of the endpoint's `body` and `query` models. Each handler knows their types.
-    body: Any
-    query: Any
-
-    def __init__(self, http_request: Request, caller: Caller, path: dict[str, str]) -> None:
-        self.http_request = http_request
-        self.caller = caller
-        self.path = path
-        self.raw_body = b""
-        self.may_wait = False
-        self.settle_only = False
+    http_request: Request
+    caller: Caller
+    path: dict[str, str]
+    query: BaseModel | None = None
+    body: BaseModel | None = None
+    raw_body: bytes = b""
+    may_wait: bool = False
+    settle_only: bool = False
+    settled: Settled | None = None
+    replayed: bool = False
 
     @property
     def claims(self) -> Claims:
@@ -89,22 +96,25 @@ class ApiRequest:
         """The agent or service that sent the request, with its permissions."""
         return self.caller.principal
 
+    @property
+    def audit(self) -> AuditContext:
+        """The actor, IP address and request id for the audit log."""
+        return build_audit_context(self.http_request, self.principal)
+
+    @property
+    def admin(self) -> Administrator:
+        """The calling service, as the `Administrator` that administrative operations take."""
+        return Administrator.from_service(self.principal, self.audit)
+
     def is_client_gone(self) -> bool:
         """Return whether the client has disconnected, and so cannot get the response."""
         connection = self.http_request.environ.get("gunicorn.socket")
         return connection is not None and StreamSocket(connection).is_gone()
 
-    def event_id(self) -> bytes:
-        """Return the event id from the path. Raises NotFound if it is malformed."""
-        raw = decode_id(Prefix.EVENT, self.path["event_id"])
-        if raw is None:
-            raise NotFound
-        return raw
-
 
 @dataclass(frozen=True, slots=True)
-class ApiResponse:
-    """The result of an API handler.
+class ApiResponse(Generic[Model]):
+    """A response with its status and headers. `Model` documents the content.
 
     Attributes:
         content: A value for orjson to serialize, or bytes to send unchanged.
@@ -120,7 +130,7 @@ class ApiResponse:
     recheck_seconds: float | None = None
 
     @classmethod
-    def no_outcome(cls, recheck_seconds: float | None) -> ApiResponse:
+    def no_outcome(cls, recheck_seconds: float | None) -> ApiResponse[Model]:
         """Return the result that keeps a request waiting for an outcome. It is never sent."""
         return cls(None, empty=True, recheck_seconds=recheck_seconds)
 
@@ -133,7 +143,7 @@ class ApiResponse:
 
 
 @dataclass(frozen=True, slots=True)
-class GzippedResponse(ApiResponse):
+class GzippedResponse(ApiResponse[Model]):
     """A response that is compressed if the client accepts gzip. Use it for large, rare responses."""
 
     use_gzip: bool = False

@@ -1,32 +1,31 @@
-"""Schemas and serializers for callbacks and their delivery attempts, in the agent and admin APIs."""
+"""Responses for callbacks and their delivery attempts, in the agent and admin APIs."""
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
 from pydantic import Field
 
 from blueprints.api import schemas
 from blueprints.api.auth import Access
-from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import ListQuery, NextPageToken, ResponseModel
-from blueprints.api.schemas import TimestampText
-from restante.errors import PageTokenInvalid
-from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.pagination import Page
-from restante.webhooks.attempts import DeliveryAttempt
-from restante.webhooks.callbacks import Callback
+from blueprints.api.endpoint import Endpoint, Router
+from blueprints.api.responses import (
+    AgentId,
+    NextPageToken,
+    PageItems,
+    PublicId,
+    ResponseModel,
+    UtcTimestamp,
+)
 
-TAG = "Webhooks"
 CallbackStatus = Literal["challenge_failed", "pending_approval", "active", "suspended", "rejected"]
 
 
 class Webhook(ResponseModel):
     """A webhook. Its secret is never returned."""
 
-    callback_id: str
-    agent_id: str
+    callback_id: PublicId
+    agent_id: AgentId
     url: str = Field(description="The URL that the server posts to, in normalized form.")
     mode: Literal["notify", "deliver"] = Field(
         description="`notify` sends notifications only. `deliver` sends the events."
@@ -44,12 +43,12 @@ class Webhook(ResponseModel):
         description="Why the last challenge failed: no connection, or a wrong status, body or "
         "signature. Null if it passed or has not finished."
     )
-    challenged_at: TimestampText | None = Field(
+    challenged_at: UtcTimestamp | None = Field(
         description="When the webhook last passed a challenge."
     )
-    approved_at: TimestampText | None
+    approved_at: UtcTimestamp | None
     failures: int = Field(description="The number of consecutive failed deliveries.")
-    failing_since: TimestampText | None = Field(
+    failing_since: UtcTimestamp | None = Field(
         description="When the current series of failures began."
     )
     circuit: Literal["closed", "open", "half_open"] = Field(
@@ -57,14 +56,14 @@ class Webhook(ResponseModel):
         "`open`: deliveries are paused until `next_try_at`. `half_open`: the server sends one "
         "trial delivery."
     )
-    next_try_at: TimestampText | None = Field(
+    next_try_at: UtcTimestamp | None = Field(
         description="When the server will retry after a failure."
     )
-    suspended_at: TimestampText | None
-    delivered_at: TimestampText | None = Field(
+    suspended_at: UtcTimestamp | None
+    delivered_at: UtcTimestamp | None = Field(
         description="When the last successful delivery was made."
     )
-    created_at: TimestampText
+    created_at: UtcTimestamp
 
 
 class ChallengeDetails(ResponseModel):
@@ -75,10 +74,8 @@ class ChallengeDetails(ResponseModel):
         "RESTANTE_EGRESS_ALLOW permits the address."
     )
     certificate_names: list[str] = Field(description="The host names in the TLS certificate.")
-    certificate_expires_at: TimestampText | None
-    latency_ms: Annotated[int, Field(ge=0)] = Field(
-        description="The response time, in milliseconds."
-    )
+    certificate_expires_at: UtcTimestamp | None
+    latency_ms: int = Field(ge=0, description="The response time, in milliseconds.")
 
 
 class TenantWebhook(Webhook):
@@ -86,7 +83,8 @@ class TenantWebhook(Webhook):
 
     agent_name: str
     seen: ChallengeDetails | None = Field(
-        description="The details of the last successful challenge, or null."
+        description="The details of the last successful challenge, or null.",
+        validation_alias="endpoint",
     )
 
 
@@ -122,59 +120,10 @@ ADMIN_CALLBACK_EXAMPLE: dict[str, Any] = {
 }
 
 
-def serialize_callback(callback: Callback) -> dict[str, Any]:
-    """Serialize a callback for its agent."""
-    return {
-        "callback_id": callback.public_id,
-        "agent_id": encode_id(Prefix.AGENT, callback.agent_id),
-        "url": callback.url,
-        "mode": callback.mode,
-        "projects": callback.projects,
-        "max_in_flight": callback.max_in_flight,
-        "status": callback.status,
-        "status_reason": callback.status_reason,
-        "challenge_reason": callback.challenge_reason,
-        "challenged_at": format_timestamp(callback.challenged_at),
-        "approved_at": format_timestamp(callback.approved_at),
-        "failures": callback.failures,
-        "failing_since": format_timestamp(callback.failing_since),
-        "circuit": callback.circuit,
-        "next_try_at": format_timestamp(callback.next_try_at),
-        "suspended_at": format_timestamp(callback.suspended_at),
-        "delivered_at": format_timestamp(callback.delivered_at),
-        "created_at": format_timestamp(callback.created_at),
-    }
-
-
-def serialize_admin_callback(callback: Callback) -> dict[str, Any]:
-    """Serialize a callback for an administrator."""
-    challenge = callback.endpoint
-    challenge_fields = None
-    if challenge is not None:
-        challenge_fields = {
-            "address": challenge.address,
-            "certificate_names": challenge.certificate_names,
-            "certificate_expires_at": format_timestamp(challenge.certificate_expires_at),
-            "latency_ms": challenge.latency_ms,
-        }
-    return {
-        **serialize_callback(callback),
-        "agent_name": callback.agent_name,
-        "seen": challenge_fields,
-    }
-
-
-ATTEMPTS_DESCRIPTION = (
-    "Returns a webhook's delivery attempts, newest first. Attempts are kept for the event "
-    "retention period. Response bodies are not included, and every network error appears as "
-    "`failed` with no duration."
-)
-
-
 class WebhookAttempt(ResponseModel):
     """A delivery attempt."""
 
-    at: TimestampText
+    at: UtcTimestamp
     event_id: str | None = Field(
         description="The ID of the delivered event. Null for a notification."
     )
@@ -191,15 +140,16 @@ class WebhookAttempt(ResponseModel):
         description="The duration in milliseconds. Null after a network error."
     )
     attempt: int = Field(description="The event's attempt number.")
-    next_try_at: TimestampText | None = Field(
-        description="When the server retries the webhook, or null if no retry was scheduled."
+    next_try_at: UtcTimestamp | None = Field(
+        description="When the server retries the webhook, or null if no retry was scheduled.",
+        validation_alias="next_at",
     )
 
 
 class WebhookAttemptList(ResponseModel):
     """A page of delivery attempts, newest first."""
 
-    attempts: list[WebhookAttempt]
+    attempts: PageItems[WebhookAttempt]
     next_page_token: NextPageToken
 
 
@@ -219,34 +169,14 @@ ATTEMPTS_EXAMPLE: dict[str, Any] = {
 }
 
 
-def attempts_endpoint(access: Access, tag: str, summary: str) -> Endpoint:
+def attempts_endpoint(router: Router, access: Access, summary: str) -> Endpoint:
     """Declare an endpoint that lists a callback's delivery attempts."""
-    return Endpoint(
-        method="GET",
+    return router.get(
+        "/callbacks/<callback_id>/attempts",
         access=access,
-        tag=tag,
         summary=summary,
-        description=ATTEMPTS_DESCRIPTION,
-        query=ListQuery,
-        response=WebhookAttemptList,
+        description="Returns a webhook's delivery attempts, newest first. Attempts are kept for the event "
+        "retention period. Response bodies are not included, and every network error appears as "
+        "`failed` with no duration.",
         response_examples={"basic": ATTEMPTS_EXAMPLE},
-        problems=(PageTokenInvalid,),
     )
-
-
-def serialize_attempts(page: Page[DeliveryAttempt]) -> dict[str, Any]:
-    """Serialize a page of delivery attempts."""
-    attempts, token = page
-    return {"attempts": list(map(_serialize_attempt, attempts)), "next_page_token": token}
-
-
-def _serialize_attempt(attempt: DeliveryAttempt) -> dict[str, Any]:
-    return {
-        "at": format_timestamp(attempt.at),
-        "event_id": attempt.event_id,
-        "outcome": attempt.outcome,
-        "status": attempt.status,
-        "duration_ms": attempt.duration_ms,
-        "attempt": attempt.attempt,
-        "next_try_at": format_timestamp(attempt.next_at),
-    }

@@ -15,7 +15,12 @@ from pydantic import BaseModel, ConfigDict, Field, RootModel
 from blueprints.api import schemas
 from blueprints.api.call import ApiResponse
 from blueprints.api.fields import RequestModel
-from blueprints.api.parsing import MAX_FIELD_ERRORS, parse_json_object, validate_object
+from blueprints.api.parsing import (
+    MAX_FIELD_ERRORS,
+    parse_json_object,
+    rewrite_pointers,
+    validate_object,
+)
 from blueprints.api.raw_json import RawJson
 from restante.bridges import cloud_events
 from restante.bridges.cloud_events import MEDIA_TYPE, RESERVED_PREFIX
@@ -191,16 +196,11 @@ def _parse_cloud_event(text: bytes, message: type[RequestModel]) -> RequestModel
         }
         body: RequestModel = validate_object(fields, message)
     except ValidationFailed as error:
-        raise ValidationFailed(
-            errors=[
-                {**field_error, "pointer": cloud_events.translate_pointer(field_error["pointer"])}
-                for field_error in error.members["errors"]
-            ]
-        ) from None
+        raise rewrite_pointers(error, cloud_events.translate_pointer) from None
     return body
 
 
-def negotiate_cloud_events(response: ApiResponse, request: Request) -> ApiResponse:
+def negotiate_cloud_events(response: ApiResponse[Any], request: Request) -> ApiResponse[Any]:
     """Convert a response's events to CloudEvents if the Accept header prefers them.
 
     A list of events becomes a batch, and the response's other fields become `Restante-*` headers.

@@ -1,7 +1,8 @@
-"""Base models and field types for request bodies, query strings and responses.
+"""Base models and field types for request bodies and query strings.
 
 Validation is strict: an invalid value is rejected, never clamped or guessed. `Field(ge=...)` must
-come before a `BeforeValidator`, or pydantic leaves the minimum out of the JSON schema.
+come before `JSON_INT` or any other `BeforeValidator`, or pydantic leaves the minimum out of the JSON
+schema.
 """
 
 from __future__ import annotations
@@ -39,20 +40,6 @@ class QueryModel(BaseModel):
     """The base of query strings. Each parameter may appear only once."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
-
-
-class ResponseModel(BaseModel):
-    """The base of response schemas.
-
-    These models only document and test responses. Handlers build plain dicts, which is faster.
-    """
-
-    # Tests reject unknown fields, but the OpenAPI document allows them, because v1 may add fields.
-    model_config = ConfigDict(
-        extra="forbid",
-        strict=True,
-        json_schema_extra=lambda schema: schema.pop("additionalProperties", None),
-    )
 
 
 class EmptyRequest(RequestModel):
@@ -105,24 +92,6 @@ _RFC3339 = re.compile(
 _MIN_TIMESTAMP, _MAX_TIMESTAMP = datetime(1970, 1, 1), datetime(9000, 1, 1)
 
 
-class RawObject(RawJson):
-    """A JSON object that is kept as the bytes that were received."""
-
-    __slots__ = ()
-
-    @classmethod
-    def __get_pydantic_core_schema__(
-        cls, source: Any, handler: GetCoreSchemaHandler
-    ) -> core_schema.CoreSchema:
-        return core_schema.no_info_plain_validator_function(cls._validate)
-
-    @staticmethod
-    def _validate(value: Any) -> RawJson:
-        if type(value) is RawJson and type(value.value) is dict:
-            return value
-        raise PydanticCustomError("dict_type", "Input should be a JSON object")
-
-
 class RawValue(RawJson):
     """A JSON value of any kind that is kept as the bytes that were received; null is one."""
 
@@ -139,7 +108,23 @@ class RawValue(RawJson):
         return value if type(value) is RawJson else RawJson(b"null", None, [])
 
 
-Cursor = Annotated[int, Field(ge=0, le=MAX_INT64), BeforeValidator(coerce_whole_float)]
+class RawObject(RawValue):
+    """A JSON object that is kept as the bytes that were received."""
+
+    __slots__ = ()
+
+    @staticmethod
+    def _validate(value: Any) -> RawJson:
+        if type(value) is RawJson and type(value.value) is dict:
+            return value
+        raise PydanticCustomError("dict_type", "Input should be a JSON object")
+
+
+JSON_INT = BeforeValidator(coerce_whole_float)
+JSON_FLOAT = BeforeValidator(coerce_to_float)
+QUERY_INT = BeforeValidator(parse_query_int)
+
+Cursor = Annotated[int, Field(ge=0, le=MAX_INT64), JSON_INT]
 Generation = Annotated[
     int,
     Field(
@@ -147,41 +132,27 @@ Generation = Annotated[
         le=MAX_INT64,
         description="The `claim_generation` that the claim returned for this event.",
     ),
-    BeforeValidator(coerce_whole_float),
+    JSON_INT,
 ]
-Limit = Annotated[
-    int,
-    Field(
-        ge=1,
-        le=1000,
-        description="The maximum number of events to return. The server returns fewer if their "
-        "payloads exceed 4 MiB.",
-    ),
-    BeforeValidator(coerce_whole_float),
-]
-WaitSeconds = Annotated[
-    int,
-    Field(
-        ge=0,
-        le=30,
-        description="How long to wait for events if there are none, in seconds (long polling).",
-    ),
-    BeforeValidator(coerce_whole_float),
-]
+_EVENT_LIMIT = Field(
+    ge=1,
+    le=1000,
+    description="The maximum number of events to return. The server returns fewer if their "
+    "payloads exceed 4 MiB.",
+)
+_WAIT = Field(
+    ge=0,
+    le=30,
+    description="How long to wait for events if there are none, in seconds (long polling).",
+)
+Limit = Annotated[int, _EVENT_LIMIT, JSON_INT]
+WaitSeconds = Annotated[int, _WAIT, JSON_INT]
 LeaseSeconds = Annotated[
-    int,
-    Field(ge=1, le=43_200, description="The length of the lease, in seconds."),
-    BeforeValidator(coerce_whole_float),
+    int, Field(ge=1, le=43_200, description="The length of the lease, in seconds."), JSON_INT
 ]
-Seconds = Annotated[
-    float,
-    Field(ge=0, le=MAX_DURATION_SECONDS, allow_inf_nan=False),
-    BeforeValidator(coerce_to_float),
-]
+Seconds = Annotated[float, Field(ge=0, le=MAX_DURATION_SECONDS, allow_inf_nan=False), JSON_FLOAT]
 PositiveSeconds = Annotated[
-    float,
-    Field(gt=0, le=MAX_DURATION_SECONDS, allow_inf_nan=False),
-    BeforeValidator(coerce_to_float),
+    float, Field(gt=0, le=MAX_DURATION_SECONDS, allow_inf_nan=False), JSON_FLOAT
 ]
 Timestamp = Annotated[
     datetime,
@@ -200,8 +171,10 @@ Payload = Annotated[
     WithJsonSchema({"type": "object", "description": "Any JSON object."}),
 ]
 Slug = Annotated[str, Field(pattern=r"^[A-Za-z0-9_-]{1,64}$")]
+_EPOCH = "The epoch that was returned with the cursor."
 Epoch = Annotated[
-    str, Field(max_length=64, description="The epoch that was returned with the cursor.")
+    Annotated[str, Field(max_length=64, description=_EPOCH)] | None,
+    Field(description=f"{_EPOCH} The server returns 410 if it has changed."),
 ]
 PrintableText = Annotated[str, Field(pattern=NO_CONTROLS_PATTERN)]
 """A string without control characters, for names and keys."""
@@ -224,36 +197,14 @@ AgentAddress = Annotated[PrintableText, Field(max_length=MAX_NAME_LENGTH)]
 
 Key = Annotated[PrintableText, Field(min_length=1, max_length=128)]
 
-QueryCursor = Annotated[int, Field(ge=0, le=MAX_INT64), BeforeValidator(parse_query_int)]
-QueryLimit = Annotated[
-    int,
-    Field(
-        ge=1,
-        le=1000,
-        description="The maximum number of events to return. The server returns fewer if their "
-        "payloads exceed 4 MiB.",
-    ),
-    BeforeValidator(parse_query_int),
-]
-QueryWait = Annotated[
-    int,
-    Field(
-        ge=0,
-        le=30,
-        description="How long to wait for events if there are none, in seconds (long polling).",
-    ),
-    BeforeValidator(parse_query_int),
-]
+QueryCursor = Annotated[int, Field(ge=0, le=MAX_INT64), QUERY_INT]
+QueryLimit = Annotated[int, _EVENT_LIMIT, QUERY_INT]
+QueryWait = Annotated[int, _WAIT, QUERY_INT]
 ListLimit = Annotated[
-    int,
-    Field(ge=1, le=1000, description="The maximum number of items to return."),
-    BeforeValidator(parse_query_int),
+    int, Field(ge=1, le=1000, description="The maximum number of items to return."), QUERY_INT
 ]
 PageToken = Annotated[
     str, Field(max_length=2048, description="The `next_page_token` of the previous page.")
-]
-NextPageToken = Annotated[
-    str | None, Field(description="The `page_token` for the next page, or null on the last page.")
 ]
 
 

@@ -26,7 +26,7 @@ def call_endpoint(
     query: Mapping[str, Any],
     body: Mapping[str, Any] | None,
     headers: Mapping[str, str],
-) -> ApiResponse:
+) -> ApiResponse[Any]:
     """Run an endpoint as the caller of `outer`, and return its response.
 
     Args:
@@ -57,9 +57,8 @@ def call_endpoint(
         CONTENT_KEY: content,
         **{f"HTTP_{key.upper().replace('-', '_')}": value for key, value in headers.items()},
     }
-    req = ApiRequest(Request(environ), outer.caller, dict(path))
-    req.may_wait = outer.may_wait
-    response = run_view(view, req)
+    call = ApiRequest(Request(environ), outer.caller, dict(path), may_wait=outer.may_wait)
+    response = run_view(view, call)
     if published := environ.get(PUBLISHED_KEY):
         record_published(outer.http_request, published)
     return response

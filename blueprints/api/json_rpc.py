@@ -137,10 +137,10 @@ def check_origin(http_request: Request) -> None:
         )
 
 
-def read_body(req: ApiRequest, raw: frozenset[str]) -> dict[str, Any]:
+def read_body(call: ApiRequest, raw: frozenset[str]) -> dict[str, Any]:
     """Read a body of one payload plus 64 KiB, and parse it with `parse_body`."""
     try:
-        req.raw_body = read_bytes(req.http_request, BodyLimit.PAYLOAD.size(app_state().settings))
+        call.raw_body = read_bytes(call.http_request, BodyLimit.PAYLOAD.size(app_state().settings))
     except MalformedJson as error:
         raise ParseError(error.detail) from None
-    return parse_body(req.raw_body, raw)
+    return parse_body(call.raw_body, raw)

@@ -13,20 +13,20 @@ from restante.permissions.scopes import SLUG
 _PROJECT_FIELDS = ("project", "projects", "restanteproject")
 
 
-def peek_project(req: ApiRequest) -> str | None:
+def peek_project(call: ApiRequest) -> str | None:
     """Return the first project slug in the query string or JSON body, or None.
 
     The request is not validated and the project is not looked up, so the result reveals nothing.
     The caller is not authorized, so only a small body with a Content-Length is read.
     """
-    request = req.http_request
+    request = call.http_request
     query = {name: request.args.get(name, "").split(",") for name in _PROJECT_FIELDS}
     slug = _find_slug(query)
     if slug is not None or not request.content_length:
         return slug
     try:
         body = orjson.loads(
-            req.raw_body or read_bytes(request, SMALL_BODY_BYTES, (media_type(request),))
+            call.raw_body or read_bytes(request, SMALL_BODY_BYTES, (media_type(request),))
         )
     except (RestanteError, orjson.JSONDecodeError):
         return None

@@ -33,8 +33,10 @@ from restante.accounts.names import (
 )
 from restante.cooperation import checkpoint
 from restante.coordination.memory import Precondition
-from restante.errors import RestanteError, ValidationFailed
+from restante.errors import NotFound, PayloadTooLarge, RestanteError, ValidationFailed
 from restante.instrumentation import read_traceparent
+from restante.storage.ids import Prefix, decode_id
+from restante_server.extensions import app_state
 
 M = TypeVar("M", bound=BaseModel)
 RAW_FIELDS = frozenset({"payload", "result", "progress"})
@@ -251,7 +253,7 @@ def validate_object(value: dict[str, Any], model: type[BaseModel]) -> Any:
         return model.__pydantic_validator__.validate_python(value)
     except ValidationError as error:
         checkpoint()
-        raise ValidationFailed(errors=_convert_errors(error, "")) from None
+        raise ValidationFailed(errors=_convert_errors(error, is_query=False)) from None
 
 
 def read_query(request: Request, model: type[M], *, repeatable: Container[str] = ()) -> M:
@@ -280,8 +282,24 @@ def read_query(request: Request, model: type[M], *, repeatable: Container[str] =
     try:
         query: M = model.__pydantic_validator__.validate_python(values)
     except ValidationError as error:
-        raise ValidationFailed(errors=_convert_errors(error, None)) from None
+        raise ValidationFailed(errors=_convert_errors(error, is_query=True)) from None
     return query
+
+
+def parse_id(prefix: Prefix, public_id: str) -> bytes:
+    """Decode an id from the path. Raises NotFound if it is malformed."""
+    raw_id = decode_id(prefix, public_id)
+    if raw_id is None:
+        raise NotFound
+    return raw_id
+
+
+def check_payload_size(text: bytes, pointer: str) -> bytes:
+    """Return `text` unchanged, or raise PayloadTooLarge if it exceeds the payload limit."""
+    limit = app_state().settings.payload_limit_bytes
+    if len(text) > limit:
+        raise PayloadTooLarge.for_payload(len(text), limit, pointer)
+    return text
 
 
 def idempotency_key(request: Request) -> str | None:
@@ -309,20 +327,20 @@ def build_pointer(parts: tuple[int | str, ...]) -> str:
     return "".join("/" + str(part).replace("~", "~0").replace("/", "~1") for part in parts)
 
 
-def _convert_errors(error: ValidationError, root: str | None) -> list[dict[str, str]]:
-    """Convert pydantic's errors. With `root=None`, pointers are plain parameter names."""
-    field_errors = []
-    for field_error in error.errors(include_url=False, include_input=False)[:MAX_FIELD_ERRORS]:
-        location = field_error["loc"]
-        field_errors.append(
-            {
-                "pointer": str(location[0] if location else "")
-                if root is None
-                else root + build_pointer(location),
-                "detail": _format_message(field_error, is_query=root is None),
-            }
-        )
-    return field_errors
+def rewrite_pointers(error: ValidationFailed, rewrite: Callable[[str], str]) -> ValidationFailed:
+    """Return a copy of the error, with `rewrite` applied to the pointer of each field."""
+    errors = [{**item, "pointer": rewrite(item["pointer"])} for item in error.members["errors"]]
+    return ValidationFailed(errors=errors)
+
+
+def _convert_errors(error: ValidationError, *, is_query: bool) -> list[dict[str, str]]:
+    """Convert pydantic's errors. For a query string, pointers are plain parameter names."""
+    errors = []
+    for item in error.errors(include_url=False, include_input=False)[:MAX_FIELD_ERRORS]:
+        location = item["loc"]
+        pointer = str(location[0]) if is_query and location else build_pointer(location)
+        errors.append({"pointer": pointer, "detail": _format_message(item, is_query=is_query)})
+    return errors
 
 
 def _format_message(field_error: ErrorDetails, *, is_query: bool) -> str:

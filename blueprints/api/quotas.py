@@ -55,18 +55,18 @@ def take_slot(caller: Caller, quota: Quota) -> Slot:
 
 
 @contextmanager
-def hold_request(req: ApiRequest) -> Iterator[Slot]:
+def hold_request(call: ApiRequest) -> Iterator[Slot]:
     """Count a request against `held_requests` during the block. Nested blocks share one slot.
 
     Raises:
         QuotaExceeded: Too many of the tenant's requests are waiting.
     """
-    environ = req.http_request.environ
+    environ = call.http_request.environ
     if _SLOT_KEY in environ:
         yield environ[_SLOT_KEY]
         return
-    with take_slot(req.caller, Quota.HELD_REQUESTS) as slot:
-        slot.is_gone = req.is_client_gone
+    with take_slot(call.caller, Quota.HELD_REQUESTS) as slot:
+        slot.is_gone = call.is_client_gone
         environ[_SLOT_KEY] = slot
         try:
             yield slot

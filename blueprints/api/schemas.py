@@ -4,19 +4,12 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import ConfigDict, Field
+from pydantic import Field
 
-from blueprints.api.fields import ResponseModel
+from blueprints.api.responses import ResponseModel, UtcTimestamp
 
 Status = Literal[
     "scheduled", "pending", "claimed", "completed", "quarantined", "cancelled", "expired"
-]
-TimestampText = Annotated[
-    str,
-    Field(
-        pattern=r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z$",
-        description="An RFC 3339 timestamp in UTC, with microseconds.",
-    ),
 ]
 LastProgress = Annotated[
     dict[str, Any] | None,
@@ -71,7 +64,7 @@ class ScheduleOccurrence(ResponseModel):
     """The schedule that published an event."""
 
     schedule_id: str
-    occurrence_at: TimestampText = Field(
+    occurrence_at: UtcTimestamp = Field(
         description="The time that the cron expression gave. If the event stands for several "
         "missed occurrences, this is the earliest."
     )
@@ -93,13 +86,13 @@ class Event(ResponseModel):
     ordering_sequence: int | None = Field(
         description="The event's position among the events with its ordering key, or null."
     )
-    available_at: TimestampText = Field(
+    available_at: UtcTimestamp = Field(
         description="When the event first became available, or when it is scheduled to."
     )
-    not_before: TimestampText | None = Field(
+    not_before: UtcTimestamp | None = Field(
         description="When the current retry delay ends, or null if there is none."
     )
-    expires_at: TimestampText | None = Field(
+    expires_at: UtcTimestamp | None = Field(
         description="When the event expires if it is still waiting, or null."
     )
     redriven: bool = Field(description="Whether the event was redriven from quarantine.")
@@ -118,7 +111,7 @@ class Event(ResponseModel):
         description="Events with the same key are processed one at a time, in order."
     )
     producer: Producer
-    created_at: TimestampText
+    created_at: UtcTimestamp
     corrects: str | None = Field(
         description="The ID of the earlier event that this event corrects."
     )
@@ -140,7 +133,7 @@ class LastError(ResponseModel):
     outcome: Literal["none", "unknown", "failed"] = Field(
         description="The consumer's report of the attempt's side effects."
     )
-    at: TimestampText
+    at: UtcTimestamp
     attempt: int = Field(
         description="The number of the attempt that failed, starting at 1. It is 0 for `loop`."
     )
@@ -161,15 +154,13 @@ class ClaimedEvent(Event):
         description="A fencing token that increases with every claim in the event's ordering "
         "key. Null if the event has no ordering key."
     )
-    claim_expires_at: TimestampText = Field(description="When the lease expires.")
+    claim_expires_at: UtcTimestamp = Field(description="When the lease expires.")
     lease_remaining_ms: int = Field(description="The time left on the lease, in milliseconds.")
     progress: LastProgress
 
 
 class Problem(ResponseModel):
     """An error in the format of RFC 9457. `type` is the path of a page that explains it."""
-
-    model_config = ConfigDict(extra="allow")
 
     type: str = Field(description="The error's stable identifier, such as `/problems/stale-claim`.")
     title: str = Field(description="A short summary of the error type.")
@@ -191,6 +182,8 @@ EPOCH = "0198c5a1f3e87c2493b5d7f9012a4c6e"
 CLAIM_ID = "laptop-a-7f3c1d52e9"
 CREATED_AT = "2031-05-01T09:30:00.125000Z"
 LATER = "2031-05-01T09:31:00.125000Z"
+CLIENT_SECRET = "rst_h3Zk8Wm1Qx5vT9bN2cR7yLp4Ds6Ff0Gj-aEiOuKqVMs"
+JWK = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
 
 PAYLOAD: dict[str, Any] = {"type": "build.finished", "repository": "acme/site", "passed": True}
 
@@ -229,6 +222,7 @@ CLAIMED_EVENT: dict[str, Any] = {
     "lease_remaining_ms": 60000,
     "progress": None,
 }
+COMPLETED = {"event_id": EVENT_ID, "status": "completed", "completed_at": LATER}
 STALE_PROBLEM: dict[str, Any] = {
     "type": "/problems/stale-claim",
     "title": "Stale claim",

@@ -16,8 +16,7 @@ from mcp_types import SERVER_INFO_META_KEY
 from mcp_types.methods import CACHEABLE_METHODS, CLIENT_REQUESTS
 
 from blueprints.api.auth import Access, requires
-from blueprints.api.call import NO_STORE, ApiRequest
-from blueprints.api.endpoint import LATENCY_START_KEY
+from blueprints.api.call import LATENCY_START_KEY, NO_STORE, ApiRequest
 from blueprints.api.json_rpc import (
     InvalidParams,
     Message,
@@ -58,11 +57,11 @@ def serve_mcp() -> Response:
     body: dict[str, Any] = {}
     try:
         check_origin(request)
-        req = authenticate(request, AgentProtocol.MCP)
-        app_state().rate_limiter.acquire(req.principal.id)
-        if req.principal.kind is PrincipalKind.AGENT:
-            app_state().presence.record(req.principal.id)
-        body = read_body(req, tools.RAW_ARGUMENTS)
+        call = authenticate(request, AgentProtocol.MCP)
+        app_state().rate_limiter.acquire(call.principal.id)
+        if call.principal.kind is PrincipalKind.AGENT:
+            app_state().presence.record(call.principal.id)
+        body = read_body(call, tools.RAW_ARGUMENTS)
         message = read_message(body)
         version = select_version(message, request.headers)
     except RpcError as error:
@@ -70,14 +69,14 @@ def serve_mcp() -> Response:
     if message.id is None:
         return Response(status=202, headers=NO_STORE)
     try:
-        return respond(message.id, 200, result=_dispatch(req, message, version))
+        return respond(message.id, 200, result=_dispatch(call, message, version))
     except RpcError as error:
         # Older clients do not read the body of an error status, and take 404 for a lost session.
         status = error.status if version == CURRENT_VERSION else 200
         return respond(message.id, status, error=error.serialize())
 
 
-def _dispatch(req: ApiRequest, message: Message, version: str) -> Result:
+def _dispatch(call: ApiRequest, message: Message, version: str) -> Result:
     """Run a request's method and return the result in the form of the revision."""
     method = message.method
     if method not in METHODS or (method, version) not in CLIENT_REQUESTS:
@@ -85,8 +84,8 @@ def _dispatch(req: ApiRequest, message: Message, version: str) -> Result:
         raise MethodNotFound(f"The method {method[:100]!r} is not supported. Use one of: {known}.")
     check_params(message, version)
     if method != "tools/call" or message.params["name"] not in tools.QUOTA_EXEMPT_TOOLS:
-        count_request(req.caller)
-    result = METHODS[method](req, message.params, version)
+        count_request(call.caller)
+    result = METHODS[method](call, message.params, version)
     if version != CURRENT_VERSION:
         return result
     caching = {"ttlMs": CACHE_MS, "cacheScope": "private"} if method in CACHEABLE_METHODS else {}
@@ -94,7 +93,7 @@ def _dispatch(req: ApiRequest, message: Message, version: str) -> Result:
     return {"resultType": "complete", **caching, **result, "_meta": meta}
 
 
-def _discover(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
+def _discover(call: ApiRequest, params: dict[str, Any], version: str) -> Result:
     return {
         "supportedVersions": VERSIONS,
         "capabilities": CAPABILITIES,
@@ -102,7 +101,7 @@ def _discover(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
     }
 
 
-def _initialize(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
+def _initialize(call: ApiRequest, params: dict[str, Any], version: str) -> Result:
     return {
         "protocolVersion": version,
         "capabilities": CAPABILITIES,
@@ -111,18 +110,18 @@ def _initialize(req: ApiRequest, params: dict[str, Any], version: str) -> Result
     }
 
 
-def _list_tools(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
+def _list_tools(call: ApiRequest, params: dict[str, Any], version: str) -> Result:
     if params.get("cursor"):
         raise InvalidParams("The cursor is invalid. The list has only one page, so leave it out.")
     return {"tools": tools.list_tools()}
 
 
-def _call_tool(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
-    return tools.call_tool(req, params["name"], params.get("arguments") or {})
+def _call_tool(call: ApiRequest, params: dict[str, Any], version: str) -> Result:
+    return tools.call_tool(call, params["name"], params.get("arguments") or {})
 
 
-def _read_resource(req: ApiRequest, params: dict[str, Any], version: str) -> Result:
-    result = resources.read_resource(req, params["uri"])
+def _read_resource(call: ApiRequest, params: dict[str, Any], version: str) -> Result:
+    result = resources.read_resource(call, params["uri"])
     return {**result, "ttlMs": 0} if version == CURRENT_VERSION else result
 
 

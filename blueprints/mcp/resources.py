@@ -26,7 +26,7 @@ MAX_EVENTS = 10
 PREVIEW_CHARACTERS = 400
 
 
-def read_resource(req: ApiRequest, uri: str) -> dict[str, Any]:
+def read_resource(call: ApiRequest, uri: str) -> dict[str, Any]:
     """Return an MCP `ReadResourceResult` with the start of each of the oldest open events.
 
     Raises:
@@ -34,7 +34,7 @@ def read_resource(req: ApiRequest, uri: str) -> dict[str, Any]:
     """
     if uri != PENDING_URI:
         raise InvalidParams(f"There is no such resource. Use {PENDING_URI}.", uri=uri[:200])
-    context = ToolContext(req)
+    context = ToolContext(call)
     projects = ",".join(context.options.project) or None
     query = {"status": "open", "limit": MAX_EVENTS, "projects": projects}
     try:
@@ -42,7 +42,7 @@ def read_resource(req: ApiRequest, uri: str) -> dict[str, Any]:
     except ToolFailure as failure:
         raise InvalidParams(failure.to_result()["error"], uri=uri) from None
     except InsufficientScope as error:
-        audit_denial(error, req.http_request)
+        audit_denial(error, call.http_request)
         raise InvalidParams("Reading the inbox needs the read scope.", uri=uri) from None
     events = [_describe(parse_event(event)) for event in page["events"]]
     step = "Call claim to get a whole event and work on it." if events else "Call wait."

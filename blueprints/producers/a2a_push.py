@@ -16,14 +16,15 @@ from pydantic import Field
 from blueprints.api import schemas
 from blueprints.api.auth import any_of, authenticate_claims, public, requires
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse, build_audit_context
-from blueprints.api.endpoint import Endpoint, reject_idempotency_key
-from blueprints.api.fields import AgentAddress, RequestModel, ResponseModel, Slug
+from blueprints.api.call import ApiRequest
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import AgentAddress, RequestModel, Slug
+from blueprints.api.idempotency import reject_idempotency_key
 from blueprints.api.parsing import read_bytes
 from blueprints.api.problems import MalformedJson
 from blueprints.api.quotas import count_request
 from blueprints.api.raw_json import InvalidJsonObject, RawJson, read_object
-from blueprints.api.schemas import TimestampText
+from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.producers.schemas import check_size
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls, resolve_agent_id
 from restante.auth.signatures.errors import SignatureMissing
@@ -41,12 +42,13 @@ from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients, report_addresses_as_given
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.clock import format_timestamp, from_unix_time
+from restante.storage.clock import from_unix_time
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("a2a_push", __name__, url_prefix="/api/v1/a2a")
+router = Router(blueprint, tag="A2A")
 NOTIFICATIONS_PATH = "/notifications"
 A2A_JSON = "application/a2a+json"
 MAX_LIFETIME_DAYS = 30
@@ -76,13 +78,12 @@ class CreatePushTokenResponse(ResponseModel):
     url: str = Field(description="The URL that the A2A server posts notifications to.")
     token: str = Field(description="The push token, which is returned only once.")
     credential_id: str = Field(description="The ID that an administrator uses to revoke the token.")
-    expires_at: TimestampText
+    expires_at: UtcTimestamp
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/receivers",
     access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
-    tag="A2A",
     summary="Create an A2A push token",
     description="Returns a `url` and a `token` for an A2A server's push notification "
     "configuration. Each notification becomes an event in the recipient's inbox, with the type "
@@ -95,9 +96,7 @@ class CreatePushTokenResponse(ResponseModel):
     "The access token must be at most 60 seconds old. If the tenant requires signatures, only "
     "services can create push tokens. This endpoint does not accept an `Idempotency-Key`, "
     "because the response contains a secret.",
-    body=CreatePushTokenRequest,
     examples={"basic": {"recipient": schemas.AGENT_ID, "project": "main"}},
-    response=CreatePushTokenResponse,
     response_examples={
         "created": {
             "url": "https://inbox.example/api/v1/a2a/notifications",
@@ -108,12 +107,13 @@ class CreatePushTokenResponse(ResponseModel):
     },
     status=201,
     problems=(RecipientRefused, TokenTooOld, TooManyKeys),
-).route(blueprint, "/receivers")
-def create_push_token(session: Session, req: ApiRequest) -> ApiResponse:
+)
+def create_push_token(
+    session: Session, call: ApiRequest, body: CreatePushTokenRequest
+) -> CreatePushTokenResponse:
     """Create a push token."""
-    reject_idempotency_key(req)
-    body: CreatePushTokenRequest = req.body
-    principal = req.principal
+    reject_idempotency_key(call)
+    principal = call.principal
     if principal.must_sign:
         raise ValidationFailed.at(
             "",
@@ -127,20 +127,17 @@ def create_push_token(session: Session, req: ApiRequest) -> ApiResponse:
     receiver = create_push_credential(
         session,
         principal,
-        claims=req.claims,
+        claims=call.claims,
         recipient_id=recipient_id,
         project=body.project,
         lifetime_seconds=body.expires_in_seconds,
-        audit=build_audit_context(req.http_request, principal),
+        audit=call.audit,
     )
-    return ApiResponse(
-        {
-            "url": f"{app_state().settings.public_url}{blueprint.url_prefix}{NOTIFICATIONS_PATH}",
-            "token": PushTokenCodec(app_state().settings.secret_keys).encode(receiver),
-            "credential_id": encode_id(Prefix.KEY, receiver.claims.credential_id),
-            "expires_at": format_timestamp(from_unix_time(receiver.expires_at)),
-        },
-        201,
+    return CreatePushTokenResponse(
+        url=f"{app_state().settings.public_url}{blueprint.url_prefix}{NOTIFICATIONS_PATH}",
+        token=PushTokenCodec(app_state().settings.secret_keys).encode(receiver),
+        credential_id=encode_id(Prefix.KEY, receiver.claims.credential_id),
+        expires_at=from_unix_time(receiver.expires_at),
     )
 
 

@@ -5,14 +5,16 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 from orjson import Fragment
-from pydantic import BeforeValidator, Field, model_validator
+from pydantic import Field, model_validator
 
 from blueprints.api import schemas
 from blueprints.api.auth import any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.endpoint import Router
 from blueprints.api.fields import (
+    JSON_FLOAT,
+    JSON_INT,
     AgentAddress,
     OutcomeQuery,
     Payload,
@@ -20,12 +22,12 @@ from blueprints.api.fields import (
     PrintableText,
     Reason,
     RequestModel,
-    ResponseModel,
     Slug,
-    coerce_to_float,
-    coerce_whole_float,
 )
-from blueprints.api.schemas import StoredResult, TimestampText
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.parsing import check_payload_size
+from blueprints.api.responses import ResponseModel, UtcTimestamp
+from blueprints.api.schemas import StoredResult
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.rooms import WRITE_ACCESS
 from blueprints.producers.schemas import CausationId
@@ -33,8 +35,6 @@ from restante.coordination import assignments
 from restante.coordination.routing import MAX_CANDIDATES, RoutingPolicy, list_decisions
 from restante.errors import (
     EventFinal,
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
     InboxFull,
     PayloadTooLarge,
     RecipientRefused,
@@ -46,7 +46,9 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import app_state
+
+router = Router(coordination, tag="Assignments", changes=Affects.ASSIGNMENTS)
+
 
 EndState = Literal["completed", "unroutable", "cancelled", "expired"]
 AssignmentState = Literal["assigned", EndState]
@@ -68,7 +70,7 @@ class RoutingCandidate(ResponseModel):
 class RoutingDecision(ResponseModel):
     """A routing decision: the candidates, the chosen agent and the reason."""
 
-    at: TimestampText
+    at: UtcTimestamp
     chosen: str | None = Field(
         description="The ID of the chosen agent, or null if no agent was eligible."
     )
@@ -95,11 +97,11 @@ class Assignment(ResponseModel):
     created_by: str = Field(
         description="The ID of the agent or service that created the assignment."
     )
-    created_at: TimestampText
-    deadline_at: TimestampText | None = Field(
+    created_at: UtcTimestamp
+    deadline_at: UtcTimestamp | None = Field(
         description="When the assignment expires if no agent has started it."
     )
-    ended_at: TimestampText | None
+    ended_at: UtcTimestamp | None
 
 
 ASSIGNMENT_EXAMPLE: dict[str, Any] = {
@@ -168,7 +170,6 @@ def render_assignment(
     }
 
 
-TAG = "Assignments"
 READ_ACCESS = any_of(ScopeAction.READ, ScopeAction.PUBLISH, TenantScope.EVENTS_READ)
 CANCEL_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH, TenantScope.EVENTS_CANCEL)
 MAX_UNREAD_SECONDS = 14 * 86_400
@@ -206,20 +207,13 @@ class CreateAssignmentRequest(RequestModel):
         None, description="The assignment expires if no agent starts it within this many seconds."
     )
     unread_timeout_seconds: (
-        Annotated[
-            float,
-            Field(gt=0, le=MAX_UNREAD_SECONDS, allow_inf_nan=False),
-            BeforeValidator(coerce_to_float),
-        ]
-        | None
+        Annotated[float, Field(gt=0, le=MAX_UNREAD_SECONDS, allow_inf_nan=False), JSON_FLOAT] | None
     ) = Field(
         default=None,
         description="The assignment moves to the next candidate if the agent does not claim it "
         "within this many seconds.",
     )
-    max_candidates: Annotated[
-        int, Field(ge=1, le=MAX_CANDIDATES), BeforeValidator(coerce_whole_float)
-    ] = Field(
+    max_candidates: Annotated[int, Field(ge=1, le=MAX_CANDIDATES), JSON_INT] = Field(
         default=2,
         description="The assignment becomes `unroutable` after this many agents have failed it.",
     )
@@ -246,17 +240,15 @@ class CancelAssignmentRequest(RequestModel):
     reason: Reason = Field(description="The reason for the cancellation.")
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/assignments",
     access=WRITE_ACCESS,
-    tag=TAG,
     summary="Create an assignment",
     description="Chooses an agent and sends it a `work_assignment` event. The assignment is "
     "completed when the agent acknowledges the event.\n\n"
     "If the event moves to quarantine or is not claimed within `unread_timeout_seconds`, the "
     "server tries the next candidate. If no candidate is left, the assignment becomes "
     "`unroutable`.",
-    body=CreateAssignmentRequest,
     examples={
         "capability": {"project": "main", "capability": "build", "payload": {"ref": "main"}},
         "in order": {
@@ -267,27 +259,19 @@ class CancelAssignmentRequest(RequestModel):
             "unread_timeout_seconds": 300,
         },
     },
-    response=Assignment,
     response_examples={"created": ASSIGNMENT_EXAMPLE},
     status=201,
-    problems=(
-        RecipientRefused,
-        InboxFull,
-        PayloadTooLarge,
-        IdempotencyKeyReused,
-        IdempotencyInFlight,
-    ),
+    problems=(RecipientRefused, InboxFull, PayloadTooLarge, *IDEMPOTENCY_PROBLEMS),
     idempotent=True,
     body_limit=BodyLimit.PAYLOAD,
-).route(coordination, "/assignments", changes=Affects.ASSIGNMENTS)
-def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def create_assignment(
+    session: Session, call: ApiRequest, body: CreateAssignmentRequest
+) -> ApiResponse[Assignment]:
     """Create an assignment and route it to an agent."""
-    body: CreateAssignmentRequest = request.body
-    limit = app_state().settings.payload_limit_bytes
-    if len(body.payload.text) > limit:
-        raise PayloadTooLarge.for_payload(len(body.payload.text), limit, "/payload")
+    check_payload_size(body.payload.text, "/payload")
     addresses = body.candidates
-    agent_ids = resolve_addresses(session, request.principal.tenant_id, addresses or ())
+    agent_ids = resolve_addresses(session, call.principal.tenant_id, addresses or ())
     candidates = None if addresses is None else tuple(agent_ids[text] for text in addresses)
     work = assignments.AssignmentRequest(
         project=body.project,
@@ -302,71 +286,56 @@ def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
         causation_id=body.causation_id,
         report=frozenset(body.report or ()),
     )
-    with report_addresses_as_given(agent_ids):
-        return idempotent(
-            session,
-            request,
-            lambda: assignments.assign(session, request.principal, work).hex(),
-            render=lambda hex_id: render_assignment(
-                session, request.principal, bytes.fromhex(hex_id)
-            ),
-            ignored_field="causation_id",
-        )
+
+    def create() -> str:
+        with report_addresses_as_given(agent_ids):
+            return assignments.assign(session, call.principal, work).hex()
+
+    raw_id = bytes.fromhex(run_once(session, call, create, ignored_field="causation_id"))
+    return ApiResponse(render_assignment(session, call.principal, raw_id), 201)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/assignments/<assignment_id>",
     access=READ_ACCESS,
-    tag=TAG,
     summary="Get an assignment",
     description="Returns an assignment with its routing history and result. You must be its "
     "creator or its current agent, or have the `tenant:events:read` scope.\n\n"
     "With `wait_seconds`, the server responds as soon as the state is no longer `assigned`. "
     "Otherwise it returns the assignment when the time is up, or when it shuts down.",
-    query=OutcomeQuery,
-    wait_seconds=lambda request: request.query.wait_seconds,
-    awaited_id=lambda request: _path_assignment_id(request) or b"",
-    response=Assignment,
+    awaited_id=lambda call: decode_id(Prefix.ASSIGNMENT, call.path["assignment_id"]),
     response_examples={"basic": ASSIGNMENT_EXAMPLE},
-).route(coordination, "/assignments/<assignment_id>")
-def get_assignment(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def get_assignment(
+    session: Session, call: ApiRequest, assignment_id: str, query: OutcomeQuery
+) -> ApiResponse[Assignment]:
     """Return an assignment, or keep waiting while it is assigned."""
-    principal, assignment_id = request.principal, _path_assignment_id(request)
-    if request.may_wait and (
-        waiting := assignments.watch_assignment(session, principal, assignment_id)
-    ):
+    raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
+    if call.may_wait and (waiting := assignments.watch_assignment(session, call.principal, raw_id)):
         return ApiResponse.no_outcome(waiting.recheck_seconds)
-    return ApiResponse(render_assignment(session, principal, assignment_id))
+    return ApiResponse(render_assignment(session, call.principal, raw_id))
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/assignments/<assignment_id>/cancel",
     access=CANCEL_ACCESS,
-    tag=TAG,
     summary="Cancel an assignment",
     description="Cancels an assignment. You must be its creator or have the "
     "`tenant:events:cancel` scope. If its event is claimed, the server asks the agent to stop "
     "and returns 202. The assignment is then cancelled unless the agent acknowledges the event.",
-    body=CancelAssignmentRequest,
     examples={"basic": {"reason": "The task was done manually."}},
-    response=Assignment,
     response_examples={
         "cancelled": {**ASSIGNMENT_EXAMPLE, "state": "cancelled", "ended_at": schemas.LATER},
         "requested": ASSIGNMENT_EXAMPLE,
     },
     other_statuses={202: ("The event is claimed, so the agent was asked to stop.", "requested")},
     problems=(EventFinal,),
-).route(coordination, "/assignments/<assignment_id>/cancel", changes=Affects.ASSIGNMENTS)
-def cancel_assignment(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def cancel_assignment(
+    session: Session, call: ApiRequest, assignment_id: str, body: CancelAssignmentRequest
+) -> ApiResponse[Assignment]:
     """Cancel an assignment, or request its cancellation if its event is claimed."""
-    cancelled = assignments.cancel(
-        session, request.principal, _path_assignment_id(request), request.body.reason
-    )
-    return ApiResponse(
-        render_assignment(session, request.principal, _path_assignment_id(request)),
-        200 if cancelled else 202,
-    )
-
-
-def _path_assignment_id(request: ApiRequest) -> bytes | None:
-    return decode_id(Prefix.ASSIGNMENT, request.path["assignment_id"])
+    raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
+    cancelled = assignments.cancel(session, call.principal, raw_id, body.reason)
+    content = render_assignment(session, call.principal, raw_id)
+    return ApiResponse(content, 200 if cancelled else 202)

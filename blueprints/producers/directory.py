@@ -9,15 +9,17 @@ from pydantic import Field
 from blueprints.api import schemas
 from blueprints.api.auth import any_of
 from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import ListQuery, NextPageToken, PrintableText, ResponseModel, Slug
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import ListQuery, PrintableText, Slug
+from blueprints.api.responses import NextPageToken, ResponseModel
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.publish import Presence
 from restante.context import PAGE_EXAMINED
-from restante.errors import PageTokenInvalid
 from restante.inbox.publishing import directory
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.transaction import Session
+
+router = Router(coordination, tag="Publishing")
 
 
 class DirectoryQuery(ListQuery):
@@ -51,18 +53,15 @@ class Directory(ResponseModel):
     next_page_token: NextPageToken
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/agents",
     access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
-    tag="Publishing",
     summary="List the agents that you may publish to",
     description="Returns the directory: the agents that may read or claim in a project in which "
     "your token may publish. It includes offline, paused and disabled agents, because their "
     "inboxes accept events.\n\n"
     f"One request examines at most {PAGE_EXAMINED:,} agents, so a page can be short or empty. "
     "Continue until `next_page_token` is null.",
-    query=DirectoryQuery,
-    response=Directory,
     response_examples={
         "basic": {
             "agents": [
@@ -78,10 +77,11 @@ class Directory(ResponseModel):
             "next_page_token": None,
         }
     },
-    problems=(PageTokenInvalid,),
-).route(coordination, "/agents")
-def list_directory(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def list_directory(
+    session: Session, call: ApiRequest, query: DirectoryQuery
+) -> ApiResponse[Directory]:
     """Return a page of the agents that the caller may publish to."""
-    query = directory.DirectoryQuery(**request.query.model_dump())
-    agents, token = directory.list_directory(session, request.principal, query)
+    filters = directory.DirectoryQuery(**query.model_dump())
+    agents, token = directory.list_directory(session, call.principal, filters)
     return ApiResponse({"agents": agents, "next_page_token": token})

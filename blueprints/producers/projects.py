@@ -5,13 +5,15 @@ from __future__ import annotations
 from pydantic import Field
 
 from blueprints.api.auth import any_of
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import ResponseModel
+from blueprints.api.call import ApiRequest
+from blueprints.api.endpoint import Router
+from blueprints.api.responses import ResponseModel
 from blueprints.producers.blueprint import coordination
 from restante.accounts.grants import list_publishable_projects
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.transaction import Session
+
+router = Router(coordination, tag="Publishing")
 
 
 class PublishableProjectList(ResponseModel):
@@ -20,18 +22,16 @@ class PublishableProjectList(ResponseModel):
     projects: list[str] = Field(description="The project slugs, in alphabetical order.")
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/publishable-projects",
     access=any_of(
         ScopeAction.PUBLISH, ScopeAction.READ, ScopeAction.CLAIM, TenantScope.EVENTS_PUBLISH
     ),
-    tag="Publishing",
     summary="List the projects that you may publish in",
     description="The list follows the caller's grants, so the token does not need the `publish` "
     "scope. If the list has one project, the SDKs use it for events that name no project.",
-    response=PublishableProjectList,
     response_examples={"one": {"projects": ["main"]}},
-).route(coordination, "/publishable-projects")
-def list_projects_for_publishing(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def list_projects_for_publishing(session: Session, call: ApiRequest) -> PublishableProjectList:
     """Return the projects in which the caller's grants allow publishing."""
-    return ApiResponse({"projects": list_publishable_projects(session, request.principal)})
+    return PublishableProjectList(projects=list_publishable_projects(session, call.principal))

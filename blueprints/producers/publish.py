@@ -26,44 +26,36 @@ from blueprints.api.cloud_events import (
     PublishCloudEventToAgentRequest,
     cloud_event_parsers,
 )
-from blueprints.api.endpoint import REPLAY_HEADERS, Endpoint, get_request_key, grouped
+from blueprints.api.endpoint import Router, grouped
 from blueprints.api.fields import (
     AgentAddress,
-    NextPageToken,
     OutcomeQuery,
     PageToken,
     QueryLimit,
     QueryModel,
     Reason,
     RequestModel,
-    ResponseModel,
 )
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, get_request_key
 from blueprints.api.middleware import get_event_traceparent, record_published
-from blueprints.api.schemas import (
-    LastError,
-    LastProgress,
-    Producer,
-    Status,
-    StoredResult,
-    TimestampText,
-)
+from blueprints.api.parsing import parse_id, rewrite_pointers
+from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
+from blueprints.api.schemas import LastError, LastProgress, Producer, Status, StoredResult
 from blueprints.producers.schemas import (
     MAX_EVENTS,
     MAX_TOTAL_BYTES,
     AddressedPublication,
     AgentPublication,
-    PublishRequest,
-    PublishToAgentRequest,
+    PublishBody,
+    PublishToAgentBody,
     build_publications,
     list_addresses,
+    list_messages,
 )
 from restante.accounts.names import resolve_agent_id
 from restante.errors import (
     EventFinal,
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
     InboxFull,
-    PageTokenInvalid,
     PayloadTooLarge,
     RecipientRefused,
     ValidationFailed,
@@ -83,13 +75,7 @@ from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session, run_before_commit
 from restante_server.extensions import app_state
 
-PUBLISH_ERRORS = (
-    RecipientRefused,
-    IdempotencyKeyReused,
-    IdempotencyInFlight,
-    InboxFull,
-    PayloadTooLarge,
-)
+PUBLISH_ERRORS = (RecipientRefused, *IDEMPOTENCY_PROBLEMS, InboxFull, PayloadTooLarge)
 PUBLISH_DESCRIPTION = (
     "The request is atomic: the server stores all of the events or none. It can create up to "
     f"{MAX_EVENTS:,} events with {MAX_TOTAL_BYTES // 2**20} MiB of payloads, counting each "
@@ -114,6 +100,8 @@ PUBLISHED_EXAMPLE: dict[str, Any] = {
 }
 
 blueprint = Blueprint("events", __name__, url_prefix="/api/v1/events")
+router = Router(blueprint, tag="Publishing", changes=Affects.EVENTS)
+agent_router = Router(agents, tag="Publishing", changes=Affects.EVENTS)
 
 
 class Presence(ResponseModel):
@@ -124,7 +112,7 @@ class Presence(ResponseModel):
         "polling (`poll`) or by webhook (`callback`). `away` means that it is offline. "
         "`people` means that operators answer its events in the console."
     )
-    last_seen_at: TimestampText | None
+    last_seen_at: UtcTimestamp | None
 
 
 class Reachability(Presence):
@@ -168,11 +156,11 @@ class PublishResponse(ResponseModel):
     events: list[PublishedEvent]
 
 
-def handle_publish(call: ApiRequest, *, path_agent_id: str | None = None) -> ApiResponse:
+def handle_publish(
+    call: ApiRequest, body: PublishBody | PublishToAgentBody, *, path_agent_id: str | None = None
+) -> ApiResponse[PublishResponse]:
     """Publish the events in the body. `path_agent_id` is the recipient, if the path names one."""
-    body = call.body
-    is_batch = not isinstance(body, AgentPublication)
-    messages: Sequence[AgentPublication] = body.events if is_batch else [body]
+    messages = list_messages(body)
     request = requests.PublishRequest(
         producer=call.principal,
         addresses=list_addresses(messages, path_agent_id),
@@ -191,13 +179,15 @@ def handle_publish(call: ApiRequest, *, path_agent_id: str | None = None) -> Api
         for message in messages
     )
     try:
-        events, replayed = _publish(call, request, event_count)
+        events, call.replayed = _publish(call, request, event_count)
     except ValidationFailed as error:
-        raise (error if is_batch else _strip_batch_pointers(error)) from None
-    if replayed:
-        return ApiResponse({"events": events}, 201, REPLAY_HEADERS)
-    record_published(call.http_request, events)
-    record_write(sum(len(m.payload.text) * (len(m.named_recipients()) or 1) for m in messages))
+        if not isinstance(body, AgentPublication):
+            raise
+        # The engine reports a single publication as the first of a batch.
+        raise rewrite_pointers(error, lambda pointer: pointer.removeprefix("/events/0")) from None
+    if not call.replayed:
+        record_published(call.http_request, events)
+        record_write(sum(len(m.payload.text) * (len(m.named_recipients()) or 1) for m in messages))
     return ApiResponse({"events": events}, 201)
 
 
@@ -235,16 +225,6 @@ def get_last_available_at(session: Session, publications: Sequence[Publication])
     return max(now, *times)
 
 
-def _strip_batch_pointers(error: ValidationFailed) -> ValidationFailed:
-    """Remove the engine's `/events/0` prefix from pointers, for a body with a single publication."""
-    return ValidationFailed(
-        errors=[
-            {**field_error, "pointer": field_error["pointer"].removeprefix("/events/0")}
-            for field_error in error.members["errors"]
-        ]
-    )
-
-
 class Receipt(ResponseModel):
     """The delivery status and result of a published event."""
 
@@ -273,27 +253,27 @@ class Receipt(ResponseModel):
         "and `available` means that the recipient has not read it yet."
     )
     attempts: int
-    accepted_at: TimestampText = Field(description="When the event was published.")
-    available_at: TimestampText = Field(
+    accepted_at: UtcTimestamp = Field(description="When the event was published.")
+    available_at: UtcTimestamp = Field(
         description="When the event first became available, or when it is scheduled to."
     )
-    read_at: TimestampText | None = Field(
+    read_at: UtcTimestamp | None = Field(
         description="When the recipient first listed the event or moved its cursor past it. This "
         "time can be up to 10 seconds late."
     )
-    claimed_at: TimestampText | None
-    completed_at: TimestampText | None
-    cancelled_at: TimestampText | None
+    claimed_at: UtcTimestamp | None
+    completed_at: UtcTimestamp | None
+    cancelled_at: UtcTimestamp | None
     cancel_reason: str | None = Field(
         description="The reason that was given when the event was cancelled or discarded, or "
         "`superseded`."
     )
-    expired_at: TimestampText | None
+    expired_at: UtcTimestamp | None
     expiry_reason: Literal["expires_at", "retention"] | None = Field(
         description="Why the event expired: its deadline passed (`expires_at`), or it was still "
         "pending when the retention period ended (`retention`)."
     )
-    quarantined_at: TimestampText | None
+    quarantined_at: UtcTimestamp | None
     result: StoredResult
     answered_by: schemas.StoredAnsweredBy
     progress: LastProgress
@@ -377,14 +357,12 @@ READ_ACCESS = any_of(
 )
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "",
     access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
-    tag="Publishing",
     summary="Publish events",
     description="Publishes one event or a batch to the inboxes of one or more agents. "
     f"{PUBLISH_DESCRIPTION}",
-    body=PublishRequest,
     examples={
         "basic": {"recipients": [schemas.AGENT_ID], **MESSAGE_EXAMPLE},
         "batch": {
@@ -397,21 +375,21 @@ READ_ACCESS = any_of(
     body_parsers=cloud_event_parsers(
         AddressedPublication, PublishCloudEventRequest, restanterecipients=schemas.AGENT_ID
     ),
-    response=PublishResponse,
     response_examples={"basic": {"events": [PUBLISHED_EXAMPLE]}},
     status=201,
     problems=PUBLISH_ERRORS,
     idempotent=True,
     traced=True,
     body_limit=BodyLimit.BATCH,
-).route_grouped(blueprint, "", changes=Affects.EVENTS)
-def publish_events(request: ApiRequest) -> ApiResponse:
+    grouped=True,
+)
+def publish_events(call: ApiRequest, body: PublishBody) -> ApiResponse[PublishResponse]:
     """Publish to the recipients that the body names."""
-    return handle_publish(request)
+    return handle_publish(call, body)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "",
     access=READ_ACCESS,
     tag="Receipts",
     summary="List receipts",
@@ -419,20 +397,18 @@ def publish_events(request: ApiRequest) -> ApiResponse:
     "either `correlation_id` or `recipient`. With the `tenant:events:read` scope, the list "
     "includes the events of all producers. Archived events appear only when you filter by "
     "`correlation_id`.",
-    query=ReceiptsQuery,
-    response=ReceiptList,
     response_examples={"basic": {"events": [RECEIPT_EXAMPLE], "next_page_token": None}},
-    problems=(PageTokenInvalid,),
-).route(blueprint, "")
-def list_receipts(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def list_receipts(
+    session: Session, call: ApiRequest, query: ReceiptsQuery
+) -> ApiResponse[ReceiptList]:
     """List receipts by correlation id or by recipient."""
-    query: ReceiptsQuery = request.query
     recipient_id = None
     if query.recipient is not None:
-        recipient_id = resolve_agent_id(session, request.principal.tenant_id, query.recipient)
+        recipient_id = resolve_agent_id(session, call.principal.tenant_id, query.recipient)
     receipts, token = load_receipts(
         session,
-        request.principal,
+        call.principal,
         ReceiptQuery(
             correlation_id=query.correlation_id,
             recipient_id=recipient_id,
@@ -443,8 +419,8 @@ def list_receipts(session: Session, request: ApiRequest) -> ApiResponse:
     return ApiResponse({"events": receipts, "next_page_token": token})
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/<event_id>",
     access=READ_ACCESS,
     tag="Receipts",
     summary="Get a receipt",
@@ -452,63 +428,61 @@ def list_receipts(session: Session, request: ApiRequest) -> ApiResponse:
     "With `wait_seconds`, the server responds as soon as the event is completed, quarantined, "
     "cancelled or expired. Otherwise it returns the current receipt when the time is up, or when "
     "it shuts down. Check `status`, and repeat the request to keep waiting.",
-    query=OutcomeQuery,
-    wait_seconds=lambda request: request.query.wait_seconds,
-    awaited_id=lambda request: decode_id(Prefix.EVENT, request.path["event_id"]) or b"",
-    response=Receipt,
+    awaited_id=lambda call: decode_id(Prefix.EVENT, call.path["event_id"]),
     response_examples={"completed": RECEIPT_EXAMPLE},
-).route(blueprint, "/<event_id>")
-def get_receipt(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def get_receipt(
+    session: Session, call: ApiRequest, event_id: str, query: OutcomeQuery
+) -> ApiResponse[Receipt]:
     """Return the receipt of one event, or keep waiting if the event has no outcome yet."""
-    load = watch_receipt if request.may_wait else load_receipt
-    receipt = load(session, request.principal, request.event_id())
+    load = watch_receipt if call.may_wait else load_receipt
+    receipt = load(session, call.principal, parse_id(Prefix.EVENT, event_id))
     if isinstance(receipt, NoOutcome):
         return ApiResponse.no_outcome(receipt.recheck_seconds)
     return ApiResponse(receipt)
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/<event_id>/cancel",
     access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_CANCEL, TenantScope.EVENTS_PUBLISH),
-    tag="Publishing",
     summary="Cancel an event",
     description="Cancels a waiting event immediately and returns 200. If the event is claimed, "
     "the server asks the consumer to stop and returns 202. The event is then cancelled unless "
     "the consumer acknowledges it.",
-    body=CancelEventRequest,
     examples={"basic": {"reason": "Replaced by a newer build."}},
-    response=CancelEventResponse,
     response_examples={
         "cancelled": {"event_id": schemas.EVENT_ID, "status": "cancelled"},
         "requested": {"event_id": schemas.EVENT_ID, "status": "cancel_requested"},
     },
     other_statuses={202: ("The event is claimed, so the consumer was asked to stop.", "requested")},
     problems=(EventFinal,),
-).route(blueprint, "/<event_id>/cancel", changes=Affects.EVENTS)
-def cancel_event(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def cancel_event(
+    session: Session, call: ApiRequest, event_id: str, body: CancelEventRequest
+) -> ApiResponse[CancelEventResponse]:
     """Cancel an event, or request its cancellation if it is claimed."""
-    status = cancel(session, request.principal, request.event_id(), request.body.reason)
-    content = {"event_id": request.path["event_id"], "status": status}
+    status = cancel(session, call.principal, parse_id(Prefix.EVENT, event_id), body.reason)
+    content = {"event_id": event_id, "status": status}
     return ApiResponse(content, 202 if status == CANCEL_REQUESTED else 200)
 
 
-@Endpoint(
-    method="POST",
+@agent_router.post(
+    "/events",
     access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
-    tag="Publishing",
     summary="Publish events to one agent",
     description=f"Publishes one event or a batch to the agent in the URL. {PUBLISH_DESCRIPTION}",
-    body=PublishToAgentRequest,
     examples={"basic": MESSAGE_EXAMPLE, "batch": {"events": [MESSAGE_EXAMPLE]}},
     body_parsers=cloud_event_parsers(AgentPublication, PublishCloudEventToAgentRequest),
-    response=PublishResponse,
     response_examples={"basic": {"events": [PUBLISHED_EXAMPLE]}},
     status=201,
     problems=PUBLISH_ERRORS,
     idempotent=True,
     traced=True,
     body_limit=BodyLimit.BATCH,
-).route_grouped(agents, "/events", changes=Affects.EVENTS)
-def publish_to_agent(request: ApiRequest) -> ApiResponse:
+    grouped=True,
+)
+def publish_to_agent(
+    call: ApiRequest, agent_id: str, body: PublishToAgentBody
+) -> ApiResponse[PublishResponse]:
     """Publish to the agent that the path names."""
-    return handle_publish(request, path_agent_id=request.path["agent_id"])
+    return handle_publish(call, body, path_agent_id=agent_id)

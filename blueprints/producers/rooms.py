@@ -5,42 +5,41 @@ from __future__ import annotations
 from typing import Annotated, Any, ClassVar
 
 from orjson import Fragment
-from pydantic import AfterValidator, BeforeValidator, Field, WithJsonSchema
+from pydantic import AfterValidator, AliasPath, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
 from blueprints.api import schemas
 from blueprints.api.auth import any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.endpoint import Router
 from blueprints.api.fields import (
     AgentAddress,
     ListQuery,
-    NextPageToken,
     PrintableText,
     QueryCursor,
+    QueryLimit,
     QueryModel,
     RawValue,
     RequestModel,
-    ResponseModel,
     Slug,
-    parse_query_int,
 )
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.parsing import RAW_FIELDS
 from blueprints.api.raw_json import RawJson
-from blueprints.api.schemas import TimestampText
+from blueprints.api.responses import (
+    AgentId,
+    NextPageToken,
+    PageItems,
+    ResponseModel,
+    RoomId,
+    UtcTimestamp,
+)
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import CausationId
 from restante.accounts.names import resolve_agent_id
 from restante.coordination import posts, rooms
-from restante.errors import (
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
-    InboxFull,
-    PageTokenInvalid,
-    PayloadTooLarge,
-    RecipientRefused,
-)
+from restante.errors import InboxFull, PayloadTooLarge, RecipientRefused
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import format_timestamp
@@ -48,7 +47,9 @@ from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-TAG = "Rooms"
+router = Router(coordination, tag="Rooms", changes=Affects.ROOMS)
+
+
 READ_ACCESS = any_of(ScopeAction.READ, TenantScope.EVENTS_READ)
 WRITE_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
 
@@ -68,8 +69,8 @@ class CreateRoomRequest(RequestModel):
 class RoomMember(ResponseModel):
     """A member of a room, with its read position."""
 
-    agent_id: str
-    joined_at: TimestampText
+    agent_id: AgentId
+    joined_at: UtcTimestamp
     read_number: int = Field(
         description="The number of the last post that the member has read, or 0."
     )
@@ -84,25 +85,25 @@ class Room(ResponseModel):
     members: list[str] = Field(description="The IDs of the member agents.")
     read: list[RoomMember] = Field(description="The read position of each member.")
     created_by: str = Field(description="The ID of the agent or service that created the room.")
-    created_at: TimestampText
+    created_at: UtcTimestamp
     last_number: int = Field(description="The number of the latest post, or 0.")
 
 
 class RoomSummary(ResponseModel):
     """A room without its members."""
 
-    room_id: str
-    project: str
+    room_id: RoomId = Field(validation_alias="id")
+    project: str = Field(validation_alias=AliasPath("project", "slug"))
     name: str
     created_by: str = Field(description="The ID of the agent or service that created the room.")
-    created_at: TimestampText
+    created_at: UtcTimestamp
     last_number: int = Field(description="The number of the latest post, or 0.")
 
 
 class RoomList(ResponseModel):
     """A page of rooms, oldest first."""
 
-    rooms: list[RoomSummary]
+    rooms: PageItems[RoomSummary]
     next_page_token: NextPageToken
 
 
@@ -125,154 +126,113 @@ ROOM_EXAMPLE: dict[str, Any] = {
 }
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/rooms",
     access=WRITE_ACCESS,
-    tag=TAG,
     summary="Create a room",
     description="Creates a room. Its posts are delivered to the members' inboxes, in the same "
     "order for every member.",
-    body=CreateRoomRequest,
     examples={
         "basic": {"project": "main", "name": "release", "members": [schemas.WORKER_ID]},
     },
-    response=Room,
     response_examples={"created": ROOM_EXAMPLE},
     status=201,
-    problems=(RecipientRefused, IdempotencyKeyReused, IdempotencyInFlight),
+    problems=(RecipientRefused, *IDEMPOTENCY_PROBLEMS),
     idempotent=True,
-).route(coordination, "/rooms", changes=Affects.ROOMS)
-def create_room(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def create_room(session: Session, call: ApiRequest, body: CreateRoomRequest) -> ApiResponse[Room]:
     """Create a room."""
-    body: CreateRoomRequest = request.body
 
     def create() -> str:
-        agent_ids = resolve_addresses(session, request.principal.tenant_id, body.members)
+        agent_ids = resolve_addresses(session, call.principal.tenant_id, body.members)
         with report_addresses_as_given(agent_ids):
             room_id = rooms.create_room(
                 session,
-                request.principal,
+                call.principal,
                 project=body.project,
                 name=body.name,
                 members=list(agent_ids.values()),
             )
         return room_id.hex()
 
-    def render(hex_id: str) -> dict[str, Any]:
-        room_id = bytes.fromhex(hex_id)
-        return serialize_room(
-            session, rooms.find_room(session, request.principal, room_id, ScopeAction.PUBLISH)
-        )
-
-    return idempotent(session, request, create, render=render)
+    room_id = bytes.fromhex(run_once(session, call, create))
+    room = rooms.find_room(session, call.principal, room_id, ScopeAction.PUBLISH)
+    return ApiResponse(serialize_room(session, room), 201)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/rooms",
     access=READ_ACCESS,
-    tag=TAG,
     summary="List rooms",
     description="Returns the rooms that you are a member of. With the `tenant:events:read` "
     "scope, it returns all rooms in the tenant.",
-    query=ListQuery,
-    response=RoomList,
     response_examples={"basic": {"rooms": [SUMMARY_EXAMPLE], "next_page_token": None}},
-    problems=(PageTokenInvalid,),
-).route(coordination, "/rooms")
-def list_rooms(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def list_rooms(session: Session, call: ApiRequest, query: ListQuery) -> RoomList:
     """List the rooms that the caller may read."""
-    page, token = rooms.list_rooms(
-        session, request.principal, limit=request.query.limit, token=request.query.page_token
-    )
-    return ApiResponse({"rooms": list(map(_serialize_summary, page)), "next_page_token": token})
+    page = rooms.list_rooms(session, call.principal, limit=query.limit, token=query.page_token)
+    return RoomList.of(page)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/rooms/<room_id>",
     access=READ_ACCESS,
-    tag=TAG,
     summary="Get a room",
     description="Returns a room with its members. You must be a member or have the "
     "`tenant:events:read` scope.",
-    response=Room,
     response_examples={"basic": ROOM_EXAMPLE},
-).route(coordination, "/rooms/<room_id>")
-def get_room(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def get_room(session: Session, call: ApiRequest, room_id: str) -> ApiResponse[Room]:
     """Return a room with its members."""
-    room = rooms.find_room(session, request.principal, _path_room_id(request), ScopeAction.READ)
+    raw_id = decode_id(Prefix.ROOM, room_id)
+    room = rooms.find_room(session, call.principal, raw_id, ScopeAction.READ)
     return ApiResponse(serialize_room(session, room))
 
 
-@Endpoint(
-    method="PUT",
+@router.put(
+    "/rooms/<room_id>/members/<agent_id>",
     access=WRITE_ACCESS,
-    tag=TAG,
     summary="Add a room member",
     description="Adds an agent to a room. Any member can add agents. Adding an existing member "
     "has no effect.",
-    response=Room,
     response_examples={"basic": ROOM_EXAMPLE},
     problems=(RecipientRefused,),
-).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
-def add_room_member(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def add_room_member(
+    session: Session, call: ApiRequest, room_id: str, agent_id: str
+) -> ApiResponse[Room]:
     """Add an agent to a room."""
+    raw_id = decode_id(Prefix.ROOM, room_id)
     # Find the room first, so that a caller without access to it learns nothing about agents.
-    room = rooms.find_room(session, request.principal, _path_room_id(request), ScopeAction.PUBLISH)
-    address = request.path["agent_id"]
-    agent_id = resolve_agent_id(session, request.principal.tenant_id, address)
-    with report_addresses_as_given({address: agent_id}):
-        updated = rooms.add_member(session, request.principal, room.id, agent_id)
+    room = rooms.find_room(session, call.principal, raw_id, ScopeAction.PUBLISH)
+    member_id = resolve_agent_id(session, call.principal.tenant_id, agent_id)
+    with report_addresses_as_given({agent_id: member_id}):
+        updated = rooms.add_member(session, call.principal, room.id, member_id)
     return ApiResponse(serialize_room(session, updated))
 
 
-@Endpoint(
-    method="DELETE",
+@router.delete(
+    "/rooms/<room_id>/members/<agent_id>",
     access=WRITE_ACCESS,
-    tag=TAG,
     summary="Remove a room member",
     description="Removes an agent from a room. Any member can remove itself or another member. "
     "The agent gets no new posts, but keeps the events that it already received.",
-    response=Room,
     response_examples={"basic": {**ROOM_EXAMPLE, "members": [], "read": []}},
-).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
-def remove_room_member(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def remove_room_member(
+    session: Session, call: ApiRequest, room_id: str, agent_id: str
+) -> ApiResponse[Room]:
     """Remove an agent from a room."""
-    agent_id = resolve_agent_id(session, request.principal.tenant_id, request.path["agent_id"])
-    room = rooms.remove_member(session, request.principal, _path_room_id(request), agent_id)
+    member_id = resolve_agent_id(session, call.principal.tenant_id, agent_id)
+    room = rooms.remove_member(session, call.principal, decode_id(Prefix.ROOM, room_id), member_id)
     return ApiResponse(serialize_room(session, room))
-
-
-def _path_room_id(request: ApiRequest) -> bytes | None:
-    """Return the room id from the path, or None if it is malformed."""
-    return decode_id(Prefix.ROOM, request.path["room_id"])
 
 
 def serialize_room(session: Session, room: rooms.Room) -> dict[str, Any]:
     """Serialize a room, loading its members."""
-    members = [
-        {
-            "agent_id": encode_id(Prefix.AGENT, member.agent_id),
-            "joined_at": format_timestamp(member.joined_at),
-            "read_number": member.read_number,
-        }
-        for member in rooms.list_room_members(session, room.id)
-    ]
-    return {
-        **_serialize_summary(room),
-        "members": [m["agent_id"] for m in members],
-        "read": members,
-    }
-
-
-def _serialize_summary(room: rooms.Room) -> dict[str, Any]:
-    return {
-        "room_id": encode_id(Prefix.ROOM, room.id),
-        "project": room.project.slug,
-        "name": room.name,
-        "created_by": room.created_by,
-        "created_at": format_timestamp(room.created_at),
-        "last_number": room.last_number,
-    }
+    read = [RoomMember.of(member).to_dict() for member in rooms.list_room_members(session, room.id)]
+    members = [member["agent_id"] for member in read]
+    return {**RoomSummary.of(room).to_dict(), "members": members, "read": read}
 
 
 def _check_content(content: RawJson) -> RawJson:
@@ -317,7 +277,7 @@ class RoomPost(ResponseModel):
         "operator who wrote it in the console."
     )
     content: str | dict[str, Any]
-    created_at: TimestampText
+    created_at: UtcTimestamp
 
 
 class RoomPostList(ResponseModel):
@@ -335,16 +295,11 @@ class PostsQuery(QueryModel):
         description="Return the posts after this number, and mark the posts up to it as read. It "
         "must not exceed the room's `last_number`.",
     )
-    limit: Annotated[
-        int,
-        Field(
-            ge=1,
-            le=1000,
-            description="The maximum number of posts to return. The server returns fewer if "
-            "their content exceeds 4 MiB.",
-        ),
-        BeforeValidator(parse_query_int),
-    ] = 10
+    limit: QueryLimit = Field(
+        default=10,
+        description="The maximum number of posts to return. The server returns fewer if "
+        "their content exceeds 4 MiB.",
+    )
 
 
 POST_EXAMPLE: dict[str, Any] = {
@@ -356,68 +311,60 @@ POST_EXAMPLE: dict[str, Any] = {
 }
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/rooms/<room_id>/posts",
     access=WRITE_ACCESS,
-    tag=TAG,
     summary="Post to a room",
     description="Creates a post. In the same transaction, every member except the author gets a "
     "`meeting_room_post` event with the payload `{type, room_id, post_id, author, content}`. "
     "Members that no longer have a grant in the project are skipped.",
-    body=CreatePostRequest,
     examples={
         "text": {"content": POST_EXAMPLE["content"]},
         "object": {"content": {"build": "green"}},
     },
-    response=RoomPost,
     response_examples={"created": POST_EXAMPLE},
     status=201,
-    problems=(IdempotencyKeyReused, IdempotencyInFlight, InboxFull, PayloadTooLarge),
+    problems=(*IDEMPOTENCY_PROBLEMS, InboxFull, PayloadTooLarge),
     idempotent=True,
     body_limit=BodyLimit.PAYLOAD,
-).route(coordination, "/rooms/<room_id>/posts", changes=Affects.ROOMS)
-def create_room_post(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def create_room_post(
+    session: Session, call: ApiRequest, room_id: str, body: CreatePostRequest
+) -> ApiResponse[RoomPost]:
     """Post to a room."""
-    room_id, max_bytes = _path_room_id(request), app_state().settings.payload_limit_bytes
+    raw_id, max_bytes = decode_id(Prefix.ROOM, room_id), app_state().settings.payload_limit_bytes
 
     def create() -> int:
-        body: CreatePostRequest = request.body
         return posts.add_post(
             session,
-            request.principal,
-            room_id,
+            call.principal,
+            raw_id,
             body.content.text,
             max_bytes=max_bytes,
             causation_id=body.causation_id,
         )
 
-    def render(number: int) -> dict[str, Any]:
-        return _serialize_post(posts.read_post(session, room_id or b"", number))
-
-    return idempotent(session, request, create, render=render, ignored_field="causation_id")
+    number = run_once(session, call, create, ignored_field="causation_id")
+    return ApiResponse(_serialize_post(posts.read_post(session, raw_id or b"", number)), 201)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/rooms/<room_id>/posts",
     access=READ_ACCESS,
-    tag=TAG,
     summary="List a room's posts",
     description="Returns the posts after a given number, oldest first. For a member, `after` "
     "also advances its `read_number`, which other members can see.\n\n"
     "Posts are kept for the event retention period, and their numbers are never reused. If the "
     "first number is greater than `after` + 1, the posts in between have been deleted.",
-    query=PostsQuery,
-    response=RoomPostList,
     response_examples={"basic": {"posts": [POST_EXAMPLE], "has_more": False}},
-).route(coordination, "/rooms/<room_id>/posts")
-def list_room_posts(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def list_room_posts(
+    session: Session, call: ApiRequest, room_id: str, query: PostsQuery
+) -> ApiResponse[RoomPostList]:
     """List a room's posts after a given number."""
+    raw_id = decode_id(Prefix.ROOM, room_id)
     page, has_more = posts.list_posts(
-        session,
-        request.principal,
-        _path_room_id(request),
-        after=request.query.after,
-        limit=request.query.limit,
+        session, call.principal, raw_id, after=query.after, limit=query.limit
     )
     return ApiResponse({"posts": list(map(_serialize_post, page)), "has_more": has_more})
 

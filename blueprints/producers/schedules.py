@@ -14,37 +14,26 @@ from pydantic_core import PydanticCustomError
 from blueprints.api import schemas
 from blueprints.api.auth import any_of
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse, build_audit_context
-from blueprints.api.endpoint import Endpoint, idempotent
-from blueprints.api.fields import (
-    ListQuery,
-    NextPageToken,
-    PrintableText,
-    RequestModel,
-    ResponseModel,
-)
-from blueprints.api.schemas import TimestampText
+from blueprints.api.call import ApiRequest, ApiResponse
+from blueprints.api.endpoint import Router
+from blueprints.api.fields import ListQuery, PrintableText, RequestModel
+from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
-from restante.errors import (
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
-    PageTokenInvalid,
-    PayloadTooLarge,
-    RecipientRefused,
-    ValidationFailed,
-)
+from restante.errors import PayloadTooLarge, RecipientRefused, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.schedules import manage
 from restante.schedules.cron import MAX_EXPRESSION_CHARACTERS
-from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
-TAG = "Schedules"
+router = Router(coordination, tag="Schedules")
+
+
 READ_ACCESS = any_of(
     ScopeAction.PUBLISH, ScopeAction.READ, TenantScope.EVENTS_PUBLISH, TenantScope.EVENTS_READ
 )
@@ -109,36 +98,36 @@ class UpdateScheduleRequest(RequestModel):
 class CreatedSchedule(ResponseModel):
     """A new schedule."""
 
-    schedule_id: str
-    next_at: TimestampText = Field(description="The time of the first occurrence.")
+    schedule_id: PublicId
+    next_at: UtcTimestamp = Field(description="The time of the first occurrence.")
 
 
 class ScheduleSummary(ResponseModel):
     """A schedule without its event."""
 
-    schedule_id: str
+    schedule_id: PublicId
     name: str
     cron: str
     timezone: str
     coalesce: bool
     project: str
-    type: str = Field(description="The type of the events.")
+    type: str = Field(description="The type of the events.", validation_alias="event_type")
     paused: bool
     paused_reason: str | None = Field(
         description="Why the schedule paused itself. Null if it is running or a caller paused it."
     )
-    next_at: TimestampText | None = Field(
+    next_at: UtcTimestamp | None = Field(
         description="The next occurrence. It is in the past while the occurrence is delayed, and "
         "null while the schedule is paused."
     )
     delayed_reason: str | None = Field(
         description="Why the occurrence at `next_at` is not published yet, such as a full inbox."
     )
-    last_published_at: TimestampText | None = Field(
+    last_published_at: UtcTimestamp | None = Field(
         description="When the last occurrence was published."
     )
     created_by: str = Field(description="The ID of the agent or service that created the schedule.")
-    created_at: TimestampText
+    created_at: UtcTimestamp
 
 
 class Schedule(ScheduleSummary):
@@ -153,14 +142,14 @@ class Schedule(ScheduleSummary):
 class ScheduleList(ResponseModel):
     """A page of schedules, oldest first."""
 
-    schedules: list[ScheduleSummary]
+    schedules: PageItems[ScheduleSummary]
     next_page_token: NextPageToken
 
 
 class DeletedSchedule(ResponseModel):
     """A schedule that no longer exists."""
 
-    schedule_id: str
+    schedule_id: PublicId
     deleted: Literal[True]
 
 
@@ -190,29 +179,27 @@ SUMMARY_EXAMPLE: dict[str, Any] = {
 SCHEDULE_EXAMPLE = {**SUMMARY_EXAMPLE, "event": EVENT_EXAMPLE}
 
 
-@Endpoint(
-    method="POST",
+@router.post(
+    "/schedules",
     access=WRITE_ACCESS,
-    tag=TAG,
     summary="Create a schedule",
     description="Publishes `event` at the times that `cron` gives, with you as its producer. You "
     "need the right to publish the event now and at every occurrence. If you lose it, the "
     "schedule pauses. A full inbox only delays an occurrence.\n\n"
     "Each occurrence is published exactly once. After downtime, one occurrence is published for "
     "all that were missed.",
-    body=CreateScheduleRequest,
     body_limit=BodyLimit.PAYLOAD,
     examples={"weekdays": {**TIMING_EXAMPLE, "event": EVENT_EXAMPLE}},
-    response=CreatedSchedule,
     response_examples={"created": {"schedule_id": SCHEDULE_ID, "next_at": NEXT_AT}},
     status=201,
-    problems=(RecipientRefused, PayloadTooLarge, IdempotencyKeyReused, IdempotencyInFlight),
+    problems=(RecipientRefused, PayloadTooLarge, *IDEMPOTENCY_PROBLEMS),
     idempotent=True,
-).route(coordination, "/schedules")
-def create_schedule(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def create_schedule(
+    session: Session, call: ApiRequest, body: CreateScheduleRequest
+) -> ApiResponse[CreatedSchedule]:
     """Create a schedule."""
-    body: CreateScheduleRequest = request.body
-    creator = request.principal
+    creator = call.principal
 
     def create() -> dict[str, Any]:
         addresses = list_addresses([body.event], None)
@@ -224,89 +211,76 @@ def create_schedule(session: Session, request: ApiRequest) -> ApiResponse:
             schedule_id = manage.create_schedule(
                 session,
                 creator,
-                build_audit_context(request.http_request, creator),
+                call.audit,
                 publication,
                 name=body.name,
                 cron=body.cron,
                 timezone=body.timezone,
                 coalesce=body.coalesce,
             )
-        created = manage.get_schedule(session, creator, schedule_id)
-        return {"schedule_id": created.public_id, "next_at": format_timestamp(created.next_at)}
+        return CreatedSchedule.of(manage.get_schedule(session, creator, schedule_id)).to_dict()
 
-    return idempotent(session, request, create, render=dict)
+    return ApiResponse(run_once(session, call, create), 201)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/schedules",
     access=READ_ACCESS,
-    tag=TAG,
     summary="List schedules",
     description="Returns the schedules that you created in the projects that your token covers.",
-    query=ListQuery,
-    response=ScheduleList,
     response_examples={"basic": {"schedules": [SUMMARY_EXAMPLE], "next_page_token": None}},
-    problems=(PageTokenInvalid,),
-).route(coordination, "/schedules")
-def list_schedules(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def list_schedules(session: Session, call: ApiRequest, query: ListQuery) -> ScheduleList:
     """List the caller's schedules."""
-    page, token = manage.list_schedules(
-        session, request.principal, limit=request.query.limit, token=request.query.page_token
-    )
-    return ApiResponse({"schedules": list(map(_serialize_summary, page)), "next_page_token": token})
+    page = manage.list_schedules(session, call.principal, limit=query.limit, token=query.page_token)
+    return ScheduleList.of(page)
 
 
-@Endpoint(
-    method="GET",
+@router.get(
+    "/schedules/<schedule_id>",
     access=READ_ACCESS,
-    tag=TAG,
     summary="Get a schedule",
     description="Returns a schedule that you created, with its event.",
-    response=Schedule,
     response_examples={"basic": SCHEDULE_EXAMPLE},
-).route(coordination, "/schedules/<schedule_id>")
-def get_schedule(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def get_schedule(session: Session, call: ApiRequest, schedule_id: str) -> ApiResponse[Schedule]:
     """Return one schedule."""
-    found = manage.get_schedule(session, request.principal, _get_schedule_id(request))
+    found = manage.get_schedule(session, call.principal, decode_id(Prefix.SCHEDULE, schedule_id))
     return ApiResponse(_serialize_schedule(session, found))
 
 
-@Endpoint(
-    method="PATCH",
+@router.patch(
+    "/schedules/<schedule_id>",
     access=WRITE_ACCESS,
-    tag=TAG,
     summary="Pause or resume a schedule",
     description="A paused schedule publishes nothing. Resuming clears `paused_reason` and "
     "continues with the next occurrence in the future. To change anything else, create a new "
     "schedule and delete this one.",
-    body=UpdateScheduleRequest,
     examples={"pause": {"paused": True}},
-    response=Schedule,
     response_examples={"paused": {**SCHEDULE_EXAMPLE, "paused": True, "next_at": None}},
-).route(coordination, "/schedules/<schedule_id>")
-def update_schedule(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def update_schedule(
+    session: Session, call: ApiRequest, schedule_id: str, body: UpdateScheduleRequest
+) -> ApiResponse[Schedule]:
     """Pause or resume a schedule."""
-    change = manage.pause_schedule if request.body.paused else manage.resume_schedule
-    audit = build_audit_context(request.http_request, request.principal)
-    changed = change(session, request.principal, audit, _get_schedule_id(request))
+    change = manage.pause_schedule if body.paused else manage.resume_schedule
+    changed = change(session, call.principal, call.audit, decode_id(Prefix.SCHEDULE, schedule_id))
     return ApiResponse(_serialize_schedule(session, changed))
 
 
-@Endpoint(
-    method="DELETE",
+@router.delete(
+    "/schedules/<schedule_id>",
     access=READ_ACCESS,
-    tag=TAG,
     summary="Delete a schedule",
     description="Deletes a schedule that you created. Its events stay in their inboxes. Your "
     "token needs the publish scope of the schedule's project, unless you have lost that grant.",
-    response=DeletedSchedule,
     response_examples={"deleted": {"schedule_id": SCHEDULE_ID, "deleted": True}},
-).route(coordination, "/schedules/<schedule_id>")
-def delete_schedule(session: Session, request: ApiRequest) -> ApiResponse:
+)
+def delete_schedule(session: Session, call: ApiRequest, schedule_id: str) -> DeletedSchedule:
     """Delete a schedule."""
-    audit = build_audit_context(request.http_request, request.principal)
-    deleted = manage.delete_schedule(session, request.principal, audit, _get_schedule_id(request))
-    return ApiResponse({"schedule_id": deleted.public_id, "deleted": True})
+    raw_id = decode_id(Prefix.SCHEDULE, schedule_id)
+    deleted = manage.delete_schedule(session, call.principal, call.audit, raw_id)
+    return DeletedSchedule.of(deleted, deleted=True)
 
 
 @contextmanager
@@ -326,32 +300,9 @@ def _point_into_event() -> Iterator[None]:
         raise
 
 
-def _get_schedule_id(request: ApiRequest) -> bytes | None:
-    return decode_id(Prefix.SCHEDULE, request.path["schedule_id"])
-
-
-def _serialize_summary(found: manage.Schedule) -> dict[str, Any]:
-    return {
-        "schedule_id": found.public_id,
-        "name": found.name,
-        "cron": found.cron,
-        "timezone": found.timezone,
-        "coalesce": found.coalesce,
-        "project": found.project,
-        "type": found.event_type,
-        "paused": found.paused,
-        "paused_reason": found.paused_reason,
-        "next_at": format_timestamp(found.next_at),
-        "delayed_reason": found.delayed_reason,
-        "last_published_at": format_timestamp(found.last_published_at),
-        "created_by": found.created_by,
-        "created_at": format_timestamp(found.created_at),
-    }
-
-
 def _serialize_schedule(session: Session, found: manage.Schedule) -> dict[str, Any]:
     event = _serialize_publication(manage.load_publication(session, found))
-    return {**_serialize_summary(found), "event": event}
+    return {**ScheduleSummary.of(found).to_dict(), "event": event}
 
 
 def _serialize_publication(event: Publication) -> dict[str, Any]:

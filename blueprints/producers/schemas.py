@@ -8,7 +8,6 @@ from itertools import accumulate, chain
 from typing import Annotated, Any, Literal
 
 from pydantic import (
-    BeforeValidator,
     Field,
     RootModel,
     ValidationError,
@@ -19,6 +18,7 @@ from pydantic import (
 from pydantic_core import PydanticCustomError
 
 from blueprints.api.fields import (
+    JSON_INT,
     AgentAddress,
     Backoff,
     IdText,
@@ -30,7 +30,6 @@ from blueprints.api.fields import (
     Seconds,
     Slug,
     Timestamp,
-    coerce_whole_float,
 )
 from blueprints.api.raw_json import RawJson
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
@@ -116,7 +115,7 @@ class AgentPublication(RequestModel):
         description="A JSON object, which is delivered byte for byte. The default size limit is "
         "256 KiB."
     )
-    priority: Annotated[int, Field(ge=-100, le=100), BeforeValidator(coerce_whole_float)] = Field(
+    priority: Annotated[int, Field(ge=-100, le=100), JSON_INT] = Field(
         default=0, description="Higher priorities are claimed first."
     )
     correlation_id: ShortText | None = Field(
@@ -153,9 +152,7 @@ class AgentPublication(RequestModel):
         description="The event expires if it is still waiting this many seconds after it becomes "
         "available. Cannot be combined with `expires_at`.",
     )
-    max_attempts: (
-        Annotated[int, Field(ge=1, le=100), BeforeValidator(coerce_whole_float)] | None
-    ) = Field(
+    max_attempts: Annotated[int, Field(ge=1, le=100), JSON_INT] | None = Field(
         None,
         description="The number of failed attempts after which the event moves to quarantine. "
         "The default is 5, unless the server is configured otherwise.",
@@ -285,8 +282,17 @@ class PublishToAgentRequest(RootModel[AgentPublication | AgentPublicationBatch])
         return AgentPublicationBatch if "events" in value else AgentPublication
 
 
+PublishBody = Annotated[AddressedPublication | AddressedPublicationBatch, PublishRequest]
+PublishToAgentBody = Annotated[AgentPublication | AgentPublicationBatch, PublishToAgentRequest]
+
+
+def list_messages(body: PublishBody | PublishToAgentBody) -> Sequence[AgentPublication]:
+    """Return the messages of a batch, or the only message of any other body."""
+    return [body] if isinstance(body, AgentPublication) else body.events
+
+
 def build_publications(
-    body: AgentPublication | AgentPublicationBatch | AddressedPublicationBatch,
+    body: PublishBody | PublishToAgentBody,
     settings: Settings,
     agent_ids: Mapping[str, bytes],
     *,
@@ -299,9 +305,7 @@ def build_publications(
     if the path names one. Raises PayloadTooLarge and ValidationFailed.
     """
     is_batch = not isinstance(body, AgentPublication)
-    messages: Sequence[AgentPublication] = (
-        [body] if isinstance(body, AgentPublication) else body.events
-    )
+    messages = list_messages(body)
     recipient_lists = [
         [path_agent_id] if path_agent_id is not None else message.named_recipients()
         for message in messages

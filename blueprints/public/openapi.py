@@ -15,7 +15,7 @@ from typing import Any
 from flask import Blueprint, Flask, Response, current_app
 from orjson import OPT_INDENT_2, dumps, loads
 from pydantic import BaseModel
-from pydantic.json_schema import models_json_schema
+from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
 from blueprints.api.auth import public, requires
 from blueprints.api.cloud_events import (
@@ -35,7 +35,15 @@ from blueprints.api.problems import (
     UnsupportedMediaType,
     problem_example,
 )
-from blueprints.api.schemas import CALLBACK_ID, KEY_ID, SOURCE_ID, Problem
+from blueprints.api.schemas import (
+    AGENT_ID,
+    CALLBACK_ID,
+    EVENT_ID,
+    KEY_ID,
+    SERVICE_ID,
+    SOURCE_ID,
+    Problem,
+)
 from restante import __version__, errors
 from restante.auth.signatures import errors as signature_errors
 from restante.auth.signatures.verify import accept_signature
@@ -110,7 +118,7 @@ def build_responses(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, An
     other_examples = {name for _, *names in endpoint.other_statuses.values() for name in names}
     responses: dict[str, Any] = {
         str(endpoint.status): {
-            "description": endpoint.response.__doc__ or "",
+            "description": endpoint.handler.response.__doc__ or "",
             "headers": header_refs(
                 *(["ETag"] if endpoint.supports_etag or endpoint.conditional else []),
                 *(["Idempotency-Replayed"] if endpoint.idempotent else []),
@@ -130,7 +138,9 @@ def build_responses(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, An
             "headers": header_refs("ETag"),
         }
     body_errors = BODY_ERRORS if endpoint.body is not None else ()
-    return responses | problem_responses((*body_errors, *endpoint.problems))
+    is_paged = "page_token" in endpoint.handler.query.model_fields
+    page_errors = (errors.PageTokenInvalid,) if is_paged else ()
+    return responses | problem_responses((*body_errors, *page_errors, *endpoint.problems))
 
 
 def problem_responses(
@@ -335,22 +345,14 @@ def list_endpoints(app: Flask) -> list[tuple[str, str, Endpoint]]:
 
 def _build_document(app: Flask) -> dict[str, Any]:
     entries = list_endpoints(app)
-    models: dict[type[BaseModel], None] = {Problem: None}
+    models: list[tuple[type[BaseModel], JsonSchemaMode]] = [(Problem, "serialization")]
+    models += [(CloudEvent, "validation"), (CloudEventBatch, "validation")]
     for _, _, endpoint in entries:
-        models.update(
-            {
-                model: None
-                for model in (
-                    endpoint.response,
-                    endpoint.body,
-                    *(parser.schema for parser in endpoint.body_parsers.values()),
-                    *((CloudEvent, CloudEventBatch) if endpoint.cloud_events else ()),
-                )
-                if model is not None
-            }
-        )
+        bodies = (endpoint.body, *(parser.schema for parser in endpoint.body_parsers.values()))
+        models += [(body, "validation") for body in bodies if body is not None]
+        models.append((endpoint.handler.response, "serialization"))
     references, schemas = models_json_schema(
-        [(model, "validation") for model in models], ref_template=SCHEMA_REF_TEMPLATE
+        list(dict.fromkeys(models)), ref_template=SCHEMA_REF_TEMPLATE
     )
     by_model: dict[Any, Any] = {model: reference for (model, _), reference in references.items()}
     paths: dict[str, dict[str, Any]] = defaultdict(dict)
@@ -506,47 +508,29 @@ def _build_operation(
         "security": [{"token": [scope]} for scope in endpoint.access.scope_names()],
         "parameters": [
             *_path_parameters(path),
-            *_query_parameters(endpoint.query),
+            *_query_parameters(endpoint.handler.query),
             *_header_parameters(endpoint),
         ],
     }
+
+    def describe(model: type[BaseModel], examples: dict[str, Any]) -> dict[str, Any]:
+        return {"schema": by_model[model], "examples": _examples(examples)}
+
     if endpoint.body is not None:
-        operation["requestBody"] = {
-            "required": not endpoint.body_optional,
-            "content": {
-                "application/json": {
-                    "schema": by_model[endpoint.body],
-                    "examples": _examples(endpoint.examples),
-                },
-                **{
-                    media: {
-                        "schema": by_model[parser.schema],
-                        "examples": _examples(parser.examples),
-                    }
-                    for media, parser in endpoint.body_parsers.items()
-                },
-            },
-        }
-    operation["responses"] = build_responses(
-        endpoint,
-        {"schema": by_model[endpoint.response], "examples": _examples(endpoint.response_examples)},
-    )
+        content = {"application/json": describe(endpoint.body, endpoint.examples)}
+        for media_type, parser in endpoint.body_parsers.items():
+            content[media_type] = describe(parser.schema, parser.examples)
+        operation["requestBody"] = {"required": not endpoint.body_optional, "content": content}
+    model = endpoint.handler.response
+    operation["responses"] = build_responses(endpoint, describe(model, endpoint.response_examples))
     if endpoint.cloud_events:
-        operation["responses"]["200"]["content"] |= (
-            {
-                BATCH_MEDIA_TYPE: {
-                    "schema": by_model[CloudEventBatch],
-                    "examples": _examples({"CloudEvents": [RESPONSE_EXAMPLE]}),
-                }
-            }
-            if "events" in endpoint.response.model_fields
-            else {
-                CLOUD_EVENT_MEDIA_TYPE: {
-                    "schema": by_model[CloudEvent],
-                    "examples": _examples({"CloudEvent": RESPONSE_EXAMPLE}),
-                }
-            }
-        )
+        content = operation["responses"]["200"]["content"]
+        if "events" in model.model_fields:
+            content[BATCH_MEDIA_TYPE] = describe(
+                CloudEventBatch, {"CloudEvents": [RESPONSE_EXAMPLE]}
+            )
+        else:
+            content[CLOUD_EVENT_MEDIA_TYPE] = describe(CloudEvent, {"CloudEvent": RESPONSE_EXAMPLE})
     return operation
 
 
@@ -557,12 +541,9 @@ def _examples(values: dict[str, Any]) -> dict[str, Any]:
 
 
 _PATH_PARAMETERS = {
-    "agent_id": (
-        "The agent's ID, or `me` for the calling agent.",
-        "agt_0198c5a1f3de7c51a0b2c4d6e8f01234",
-    ),
+    "agent_id": ("The agent's ID, or `me` for the calling agent.", AGENT_ID),
     "key_id": ("The signing key's ID.", KEY_ID),
-    "event_id": ("The event's ID.", "evt_0198c5b27c3d7e408f1a2b3c4d5e6f70"),
+    "event_id": ("The event's ID.", EVENT_ID),
     "project": ("The project's slug.", "main"),
     "key": ("The memory key, percent-encoded. Slashes do not need encoding.", "repositories/acme"),
     "slug": ("The project's slug.", "main"),
@@ -573,7 +554,7 @@ _PATH_PARAMETERS = {
     "callback_id": ("The webhook's ID.", CALLBACK_ID),
     "source_id": ("The source's ID.", SOURCE_ID),
     "job_id": ("The job's ID.", "job_0198c5b27c3d7e408f1a2b3c4d5e6f71"),
-    "service_id": ("The service's ID.", "svc_0198c5a1f3e47a1392a4b6c8dae1f356"),
+    "service_id": ("The service's ID.", SERVICE_ID),
 }
 
 
@@ -594,9 +575,7 @@ def _path_parameters(path: str) -> list[dict[str, Any]]:
 
 def _query_parameters(query: type[BaseModel]) -> list[dict[str, Any]]:
     parameters = []
-    for name, schema in (
-        query.model_json_schema()["properties"].items() if query.model_fields else ()
-    ):
+    for name, schema in query.model_json_schema()["properties"].items():
         # A query parameter can be omitted but cannot be null.
         choices = [choice for choice in schema.pop("anyOf", ()) if choice != {"type": "null"}]
         schema.pop("title", None)
@@ -609,63 +588,39 @@ def _query_parameters(query: type[BaseModel]) -> list[dict[str, Any]]:
     return parameters
 
 
-def _header_parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
-    parameters: list[tuple[str, str, int | None]] = []
+def _header_parameters(endpoint: Endpoint) -> Iterator[dict[str, Any]]:
     if endpoint.idempotent:
-        parameters.append(
-            (
-                "Idempotency-Key",
-                (
-                    "A unique key for this request. A retry with the same key and body returns the "
-                    "original result."
-                ),
-                128,
-            )
+        yield _describe_header(
+            "Idempotency-Key",
+            "A unique key for this request. A retry with the same key and body returns the "
+            "original result.",
+            minLength=1,
+            maxLength=128,
+            pattern=r"^[!-~]([ -~]*[!-~])?$",
         )
     if endpoint.traced:
-        parameters.append(
-            (
-                "traceparent",
-                "A W3C Trace Context header. The server stores it with the events.",
-                None,
-            )
+        yield _describe_header(
+            "traceparent", "A W3C Trace Context header. The server stores it with the events."
         )
     if endpoint.supports_etag:
-        parameters.append(
-            (
-                "If-None-Match",
-                "The ETag of an earlier response. The server returns 304 if nothing has changed.",
-                None,
-            )
+        yield _describe_header(
+            "If-None-Match",
+            "The ETag of an earlier response. The server returns 304 if nothing has changed.",
         )
     if endpoint.conditional:
-        parameters.append(
-            (
-                "If-Match",
-                (
-                    "Write only if the key has this version, given in quotes. Use `*` to write "
-                    "only if the key exists."
-                ),
-                None,
-            )
+        yield _describe_header(
+            "If-Match",
+            "Write only if the key has this version, given in quotes. Use `*` to write only if "
+            "the key exists.",
         )
-        parameters.append(
-            ("If-None-Match", "Use `*` to write only if the key does not exist.", None)
-        )
-    return [
-        {
-            "name": name,
-            "in": "header",
-            "required": False,
-            "description": description,
-            "schema": {"type": "string"}
-            if max_length is None
-            else {
-                "type": "string",
-                "minLength": 1,
-                "maxLength": max_length,
-                "pattern": r"^[!-~]([ -~]*[!-~])?$",
-            },
-        }
-        for name, description, max_length in parameters
-    ]
+        yield _describe_header("If-None-Match", "Use `*` to write only if the key does not exist.")
+
+
+def _describe_header(name: str, description: str, **constraints: Any) -> dict[str, Any]:
+    return {
+        "name": name,
+        "in": "header",
+        "required": False,
+        "description": description,
+        "schema": {"type": "string", **constraints},
+    }

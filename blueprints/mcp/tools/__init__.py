@@ -80,7 +80,7 @@ def list_tools() -> list[dict[str, Any]]:
     return [tool.define() for tool in TOOLS.values()]
 
 
-def call_tool(req: ApiRequest, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
+def call_tool(call: ApiRequest, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
     """Run a tool and return an MCP `CallToolResult`.
 
     Raises:
@@ -91,7 +91,7 @@ def call_tool(req: ApiRequest, name: str, arguments: dict[str, Any]) -> dict[str
         raise InvalidParams(
             f"There is no tool named {name[:100]!r}. Use one of: {', '.join(TOOLS)}."
         )
-    context = ToolContext(req)
+    context = ToolContext(call)
     fields = fit(_run(context, TOOLS[name], arguments))
     leases = {
         "held": [handle for handle, is_held in context.leases.items() if is_held],
@@ -113,6 +113,6 @@ def _run(context: ToolContext, tool: Tool, arguments: dict[str, Any]) -> Result:
     except RestanteError as error:
         if (explained := to_tool_failure(error)) is None:
             raise
-        audit_denial(error, context.req.http_request)
+        audit_denial(error, context.request.http_request)
         count_refusal(error)
         return explained.to_result()

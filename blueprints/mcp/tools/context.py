@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Any, TypeVar
 
 from orjson import Fragment
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
 from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.fields import Consumer, QueryModel, Slug, parse_query_int
+from blueprints.api.fields import QUERY_INT, Consumer, QueryModel, Slug
 from blueprints.api.internal import call_endpoint
 from blueprints.api.parsing import read_query
 from blueprints.api.raw_json import RawJson
@@ -33,8 +33,8 @@ class Options(QueryModel):
 
     project: Annotated[list[Slug], Field(max_length=50)] = []
     consumer: Consumer | None = None
-    lease_seconds: Annotated[int, Field(ge=1, le=43_200), BeforeValidator(parse_query_int)] = 900
-    max_held: Annotated[int | None, Field(ge=1), BeforeValidator(parse_query_int)] = None
+    lease_seconds: Annotated[int, Field(ge=1, le=43_200), QUERY_INT] = 900
+    max_held: Annotated[int | None, Field(ge=1), QUERY_INT] = None
 
 
 class ToolContext:
@@ -44,20 +44,20 @@ class ToolContext:
         leases: For each lease that the call has touched, whether the caller still holds it.
     """
 
-    def __init__(self, req: ApiRequest) -> None:
+    def __init__(self, call: ApiRequest) -> None:
         """Read the options. Raises ValidationFailed."""
-        self.req = req
-        self.options = read_query(req.http_request, Options, repeatable=("project",))
+        self.request = call
+        self.options = read_query(call.http_request, Options, repeatable=("project",))
         self.leases: dict[str, bool] = {}
 
     @property
     def principal(self) -> Principal:
-        return self.req.principal
+        return self.request.principal
 
     @property
     def consumer(self) -> str:
         """The name under which leases are held. By default, each login has its own."""
-        login = encode_id(Prefix.KEY, self.req.claims.credential_id)
+        login = encode_id(Prefix.KEY, self.request.claims.credential_id)
         return self.options.consumer or f"mcp:{login}"
 
     def call(
@@ -68,7 +68,7 @@ class ToolContext:
         query: Mapping[str, Any] | None = None,
         body: Mapping[str, Any] | None = None,
         headers: Mapping[str, str] | None = None,
-    ) -> ApiResponse:
+    ) -> ApiResponse[Any]:
         """Call an API endpoint by its Flask name. See `call_endpoint`.
 
         An endpoint of the `agents` blueprint acts on the caller's own inbox. None values are left
@@ -79,7 +79,7 @@ class ToolContext:
             self.require_inbox()
             path["agent_id"] = self.principal.public_id
         return call_endpoint(
-            self.req,
+            self.request,
             endpoint,
             path=path,
             query=_prepare(query or {}),
@@ -89,7 +89,7 @@ class ToolContext:
 
     def run(self, operation: Callable[[Session, Principal], T]) -> T:
         """Run an engine operation that has no endpoint, with the caller's current permissions."""
-        state, claims = app_state(), self.req.claims
+        state, claims = app_state(), self.request.claims
         return state.database.run(
             lambda session: operation(session, state.authenticator.load_principal(session, claims))
         )

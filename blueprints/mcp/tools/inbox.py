@@ -11,7 +11,7 @@ from pydantic import Field
 
 from blueprints.api.auth import own_agent
 from blueprints.api.call import ApiResponse
-from blueprints.api.endpoint import LATENCY_START_KEY, long_poll
+from blueprints.api.long_polling import long_poll
 from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, JsonObject, LeaseHandle, Seconds
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
@@ -44,12 +44,13 @@ _NOTHING_CLAIMED = {
 def wait(context: ToolContext, seconds: Seconds = DEFAULT_WAIT_SECONDS) -> Result:
     """Wait until an event can be claimed. This claims nothing, so call claim afterwards."""
 
-    def attempt() -> ApiResponse:
+    def attempt() -> ApiResponse[Any]:
         claimable = count_claimable(context)
         return ApiResponse(claimable, empty=not claimable)
 
-    context.req.http_request.environ.pop(LATENCY_START_KEY, None)
-    claimable = long_poll(context.req, attempt, seconds, access=own_agent(ScopeAction.READ)).content
+    claimable = long_poll(
+        context.request, attempt, seconds, access=own_agent(ScopeAction.READ)
+    ).content
     return {
         "claimable": claimable,
         "next": "Call claim." if claimable else "Nothing has arrived. Call wait again, or stop.",

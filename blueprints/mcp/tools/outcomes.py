@@ -16,7 +16,7 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from blueprints.api.call import Affects, ApiResponse
-from blueprints.api.endpoint import LATENCY_START_KEY, wait_for_outcome
+from blueprints.api.long_polling import wait_for_outcome
 from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, Id, Seconds
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import explain_not_found
@@ -73,31 +73,30 @@ class Wait:
         self._context, self._seconds, self._started_at = context, seconds, time.monotonic()
         self._claimable = _count_own_work(context) if seconds > DEFAULT_WAIT_SECONDS else 0
 
-    def run(self, load: Callable[[], ApiResponse], subject_id: bytes | None) -> Any:
+    def run(self, load: Callable[[], ApiResponse[Any]], subject_id: bytes | None) -> Any:
         """Call the endpoint `load` until it has an outcome or the wait ends. Return its content."""
-        req = self._context.req
+        call = self._context.request
 
-        def load_unless_interrupted() -> ApiResponse:
-            if req.may_wait and _count_own_work(self._context) > self._claimable:
-                req.may_wait = False
+        def load_unless_interrupted() -> ApiResponse[Any]:
+            if call.may_wait and _count_own_work(self._context) > self._claimable:
+                call.may_wait = False
             return load()
 
         if not self._seconds or subject_id is None:
             return load().content
-        req.http_request.environ.pop(LATENCY_START_KEY, None)
         try:
-            response = wait_for_outcome(req, load, self._left(DEFAULT_WAIT_SECONDS), subject_id)
-            if not req.may_wait and self._seconds > DEFAULT_WAIT_SECONDS:
-                projects = req.principal.allowed_projects(ScopeAction.READ)
+            response = wait_for_outcome(call, load, self._left(DEFAULT_WAIT_SECONDS), subject_id)
+            if not call.may_wait and self._seconds > DEFAULT_WAIT_SECONDS:
+                projects = call.principal.allowed_projects(ScopeAction.READ)
                 response = wait_for_outcome(
-                    req,
+                    call,
                     load_unless_interrupted,
                     self._left(self._seconds),
                     subject_id,
                     inbox_project_ids=[project.id for project in projects],
                 )
         finally:
-            req.may_wait = False
+            call.may_wait = False
         return response.content
 
     def _left(self, seconds: int) -> float:
@@ -208,7 +207,7 @@ def _count_own_work(context: ToolContext) -> int:
 
 def _dismiss_report(context: ToolContext, project: str, event_id: str, status: str) -> None:
     """Complete the report of an outcome, unless the client has gone and cannot get the result."""
-    if context.req.is_client_gone():
+    if context.request.is_client_gone():
         return
     # The result must be returned even if this fails.
     with suppress(InsufficientScope, Overloaded, OutcomeUnknown):

@@ -6,8 +6,8 @@ from typing import Annotated
 
 from pydantic import Field, WithJsonSchema
 
-from blueprints.api.endpoint import REPLAY_HEADERS
 from blueprints.api.fields import MAX_INT64, RawValue
+from blueprints.api.idempotency import REPLAY_HEADERS
 from blueprints.mcp.tools.arguments import CauseLease, Id, IdempotencyKey, PageToken
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import explain_not_found

@@ -14,7 +14,7 @@ from sqlalchemy import update
 from sqlalchemy.pool import QueuePool
 from werkzeug.test import TestResponse
 
-from blueprints.api import endpoint
+from blueprints.api import long_polling
 from restante.inbox import read
 from restante.inbox.leasing import claim
 from restante.notifications.hub import Subscription
@@ -38,7 +38,7 @@ def threads() -> Iterator[ThreadPoolExecutor]:
 @pytest.fixture
 def still(monkeypatch: pytest.MonkeyPatch) -> None:
     """Freeze the clock so that long polls never time out."""
-    monkeypatch.setattr(endpoint, "time", SimpleNamespace(monotonic=lambda: 0.0))
+    monkeypatch.setattr(long_polling, "time", SimpleNamespace(monotonic=lambda: 0.0))
 
 
 @pytest.fixture
@@ -121,7 +121,7 @@ def test_long_poll_ends_at_its_timeout(
     alice: Caller, waits: list[float | None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = SimpleNamespace(monotonic=lambda: sum(filter(None, waits)))
-    monkeypatch.setattr(endpoint, "time", clock)
+    monkeypatch.setattr(long_polling, "time", clock)
     response = alice.post("A/inbox/claim", {"wait_seconds": 1})
     assert (response.status_code, response.json["events"]) == (200, [])
     assert sum(filter(None, waits)) == pytest.approx(1)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from sqlalchemy.pool import QueuePool
 
-from blueprints.api import endpoint
+from blueprints.api import long_polling
 from restante.notifications.hub import Subscription
 from tests.blueprints.support.world import Caller, World
 
@@ -42,7 +42,7 @@ class Waits:
 def replace_waits(world: World, monkeypatch: pytest.MonkeyPatch) -> Waits:
     """Make every wait of the application run the next step."""
     made = Waits(world)
-    monkeypatch.setattr(endpoint, "time", SimpleNamespace(monotonic=lambda: made.now))
+    monkeypatch.setattr(long_polling, "time", SimpleNamespace(monotonic=lambda: made.now))
 
     def wait(subscription: Subscription, seconds: float) -> None:
         made.wait(subscription, seconds)
