@@ -15,7 +15,7 @@ from flask import Blueprint, Response, request
 
 from blueprints.a2a.call import A2ACall, serialize_error
 from blueprints.a2a.methods import METHODS
-from blueprints.api.auth import any_of, requires
+from blueprints.api.auth import PUBLISH_ACCESS, requires
 from blueprints.api.call import LATENCY_START_KEY
 from blueprints.api.json_rpc import (
     ForeignOrigin,
@@ -34,7 +34,6 @@ from blueprints.api.quotas import count_request
 from restante.a2a.agents import find_agent, open_channel
 from restante.a2a.errors import A2AError, ContentTypeNotSupported, VersionNotSupported
 from restante.permissions.protocols import AgentProtocol
-from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("a2a", __name__)
@@ -47,7 +46,7 @@ _RAW_FIELDS = frozenset({"message", "metadata"})
 
 # Clients that treat the card's URL as a base URL add a trailing slash.
 @blueprint.post("/a2a/<agent_id>", strict_slashes=False)
-@requires(any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH))
+@requires(PUBLISH_ACCESS)
 def serve_a2a(agent_id: str) -> Response:
     """Respond to one JSON-RPC request, with JSON or with an SSE stream."""
     request.environ[LATENCY_START_KEY] = perf_counter()

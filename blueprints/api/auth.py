@@ -126,6 +126,10 @@ def any_of(*scopes: ScopeAction | TenantScope) -> Access:
     return Access(scopes=scopes)
 
 
+PUBLISH_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
+"""Allows any agent or service that may publish in some project."""
+
+
 def public(reason: str) -> Access:
     """Allow anyone. `reason` explains why the route needs no token."""
     return Access(public_reason=reason)

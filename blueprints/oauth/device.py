@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import urlencode
 
-from authlib.oauth2.rfc6749 import InvalidClientError, InvalidScopeError, JsonResponse
+from authlib.oauth2.rfc6749 import InvalidClientError, JsonResponse
 from authlib.oauth2.rfc8628 import DeviceAuthorizationEndpoint
 from flask import Blueprint, Response, request
 
@@ -27,7 +27,6 @@ from blueprints.oauth.server import (
 from restante.auth.audiences import Audience, check_login_audience
 from restante.auth.denials import count_device_login
 from restante.auth.oauth.device_flow import start_device_login
-from restante.permissions.token_scopes import InvalidScope
 from restante_server.extensions import app_state
 
 PATH = "/oauth/device_authorization"
@@ -53,17 +52,14 @@ def _start_login(client: OAuthClient) -> dict[str, Any]:
         from_web_page="Origin" in request.headers,
     )
     check_login_audience(read_resource(), Audience.API)
-    try:
-        login = start_device_login(
-            session,
-            client.name,
-            requested_scope=request.form.get("scope"),
-            host=request.form.get("host"),
-            user_agent=request.headers.get("User-Agent"),
-            address=attempt.audit.address,
-        )
-    except InvalidScope as error:
-        raise InvalidScopeError(error.detail) from None
+    login = start_device_login(
+        session,
+        client.name,
+        requested_scope=request.form.get("scope"),
+        host=request.form.get("host"),
+        user_agent=request.headers.get("User-Agent"),
+        address=attempt.audit.address,
+    )
     if login is None:
         raise InvalidClientError(
             "Client authentication failed. Check the client ID and credentials.", status_code=401

@@ -14,6 +14,7 @@ from authlib.integrations.flask_oauth2 import AuthorizationServer
 from authlib.oauth2 import OAuth2Error
 from authlib.oauth2.rfc6749 import (
     InvalidClientError,
+    InvalidScopeError,
     OAuth2Request,
     UnsupportedGrantTypeError,
 )
@@ -40,6 +41,7 @@ from restante.auth.denials import (
     record_token_denial,
 )
 from restante.errors import RateLimited, TenantSuspended
+from restante.permissions.token_scopes import InvalidScope
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
@@ -163,6 +165,8 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
         g.session = session
         try:
             return work()
+        except InvalidScope as error:
+            return _handle_oauth_error(InvalidScopeError(error.detail))
         except InvalidTarget as error:
             return _handle_oauth_error(InvalidTargetError(error.detail))
         except RateLimited as error:

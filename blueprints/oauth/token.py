@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from authlib.oauth2 import OAuth2Error
-from authlib.oauth2.rfc6749 import AccessDeniedError, InvalidGrantError, InvalidScopeError
+from authlib.oauth2.rfc6749 import AccessDeniedError, InvalidGrantError
 from authlib.oauth2.rfc6749.grants import ClientCredentialsGrant, RefreshTokenGrant
 from authlib.oauth2.rfc8628 import (
     AuthorizationPendingError,
@@ -48,7 +48,6 @@ from restante.auth.oauth.refresh_tokens import LoginGrant, rotate_refresh_token
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
 from restante.permissions.token_scopes import (
-    InvalidScope,
     list_publish_scopes,
     replace_granted,
     scopes_for_token,
@@ -158,14 +157,11 @@ class _ClientCredentialsGrant(IssueTokenMixin, ClientCredentialsGrant[OAuthClien
                 "This tenant requires agents to sign requests. Omit the resource parameter and "
                 "sign your requests, or log in through /oauth/authorize."
             )
-        try:
-            requested = replace_granted(self.request.payload.scope, grants=grants, slugs=slugs)
-            if not requested and audience is Audience.A2A and client.kind is PrincipalKind.AGENT:
-                # An agent's usual default, read and claim, would allow no A2A method.
-                requested = list_publish_scopes(grants=grants, slugs=slugs)
-            scopes = scopes_for_token(requested, client.kind, grants=grants, slugs=slugs)
-        except InvalidScope as error:
-            raise InvalidScopeError(error.detail) from None
+        requested = replace_granted(self.request.payload.scope, grants=grants, slugs=slugs)
+        if not requested and audience is Audience.A2A and client.kind is PrincipalKind.AGENT:
+            # An agent's usual default, read and claim, would allow no A2A method.
+            requested = list_publish_scopes(grants=grants, slugs=slugs)
+        scopes = scopes_for_token(requested, client.kind, grants=grants, slugs=slugs)
         self.granted = _TokenGrant(client, scopes, self.request.client.name, audience)
 
     def resolve_scope(self, scope: str | None) -> str:
@@ -178,18 +174,15 @@ class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[OAuthClient, _TokenGrant,
     INCLUDE_NEW_REFRESH_TOKEN = True
 
     def authenticate_refresh_token(self, refresh_token: str) -> _TokenGrant:
-        try:
-            result = rotate_refresh_token(
-                current_session(),
-                refresh_token,
-                client=self.request.client.name,
-                requested_scope=self.request.payload.scope,
-                requested_audience=read_resource(),
-                tokens=app_state().refresh_tokens,
-                audit=self.request.client.audit_context(build_attempt(request)),
-            )
-        except InvalidScope as error:
-            raise InvalidScopeError(error.detail) from None
+        result = rotate_refresh_token(
+            current_session(),
+            refresh_token,
+            client=self.request.client.name,
+            requested_scope=self.request.payload.scope,
+            requested_audience=read_resource(),
+            tokens=app_state().refresh_tokens,
+            audit=self.request.client.audit_context(build_attempt(request)),
+        )
         if result is None:
             raise InvalidGrantError(_INVALID_GRANT_MESSAGE)
         return self.grant_login(result)
@@ -208,11 +201,8 @@ class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[OAuthClient, _TokenGrant
     TOKEN_ENDPOINT_AUTH_METHODS = ALL_AUTH_METHODS
 
     def query_device_credential(self, device_code: str) -> _TokenGrant:
-        try:
-            # The approval fixed the scopes, but a malformed parameter is still an error.
-            split_scopes(self.request.payload.scope)
-        except InvalidScope as error:
-            raise InvalidScopeError(error.detail) from None
+        # The approval fixed the scopes, but a malformed parameter is still an error.
+        split_scopes(self.request.payload.scope)
         check_login_audience(read_resource(), Audience.API)
         result = poll_device_login(
             current_session(),

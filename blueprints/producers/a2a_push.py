@@ -14,7 +14,7 @@ from flask import Blueprint, Response, request
 from pydantic import Field
 
 from blueprints.api import schemas
-from blueprints.api.auth import any_of, authenticate_claims, public, requires
+from blueprints.api.auth import PUBLISH_ACCESS, authenticate_claims, public, requires
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
@@ -41,7 +41,7 @@ from restante.inbox.provenance import check_type
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients, report_addresses_as_given
-from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import from_unix_time
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
@@ -83,7 +83,7 @@ class CreatePushTokenResponse(ResponseModel):
 
 @router.post(
     "/receivers",
-    access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
+    access=PUBLISH_ACCESS,
     summary="Create an A2A push token",
     description="Returns a `url` and a `token` for an A2A server's push notification "
     "configuration. Each notification becomes an event in the recipient's inbox, with the type "

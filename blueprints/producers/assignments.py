@@ -8,7 +8,7 @@ from orjson import Fragment
 from pydantic import Field, model_validator
 
 from blueprints.api import schemas
-from blueprints.api.auth import any_of
+from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
@@ -29,7 +29,6 @@ from blueprints.api.parsing import check_payload_size
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.api.schemas import StoredResult
 from blueprints.producers.blueprint import coordination
-from blueprints.producers.rooms import WRITE_ACCESS
 from blueprints.producers.schemas import CausationId
 from restante.coordination import assignments
 from restante.coordination.routing import MAX_CANDIDATES, RoutingPolicy, list_decisions
@@ -242,7 +241,7 @@ class CancelAssignmentRequest(RequestModel):
 
 @router.post(
     "/assignments",
-    access=WRITE_ACCESS,
+    access=PUBLISH_ACCESS,
     summary="Create an assignment",
     description="Chooses an agent and sends it a `work_assignment` event. The assignment is "
     "completed when the agent acknowledges the event.\n\n"

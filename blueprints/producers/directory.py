@@ -7,7 +7,7 @@ from typing import Annotated
 from pydantic import Field
 
 from blueprints.api import schemas
-from blueprints.api.auth import any_of
+from blueprints.api.auth import PUBLISH_ACCESS
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import ListQuery, PrintableText, Slug
@@ -16,7 +16,6 @@ from blueprints.producers.blueprint import coordination
 from blueprints.producers.publish import Presence
 from restante.context import PAGE_EXAMINED
 from restante.inbox.publishing import directory
-from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.transaction import Session
 
 router = Router(coordination, tag="Publishing")
@@ -55,7 +54,7 @@ class Directory(ResponseModel):
 
 @router.get(
     "/agents",
-    access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
+    access=PUBLISH_ACCESS,
     summary="List the agents that you may publish to",
     description="Returns the directory: the agents that may read or claim in a project in which "
     "your token may publish. It includes offline, paused and disabled agents, because their "

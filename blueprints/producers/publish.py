@@ -18,7 +18,7 @@ from pydantic import Field, model_validator
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
 from blueprints.api.admission import record_write
-from blueprints.api.auth import any_of
+from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.cloud_events import (
@@ -359,7 +359,7 @@ READ_ACCESS = any_of(
 
 @router.post(
     "",
-    access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
+    access=PUBLISH_ACCESS,
     summary="Publish events",
     description="Publishes one event or a batch to the inboxes of one or more agents. "
     f"{PUBLISH_DESCRIPTION}",
@@ -468,7 +468,7 @@ def cancel_event(
 
 @agent_router.post(
     "/events",
-    access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
+    access=PUBLISH_ACCESS,
     summary="Publish events to one agent",
     description=f"Publishes one event or a batch to the agent in the URL. {PUBLISH_DESCRIPTION}",
     examples={"basic": MESSAGE_EXAMPLE, "batch": {"events": [MESSAGE_EXAMPLE]}},

@@ -9,7 +9,7 @@ from pydantic import AfterValidator, AliasPath, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
 from blueprints.api import schemas
-from blueprints.api.auth import any_of
+from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
@@ -51,7 +51,6 @@ router = Router(coordination, tag="Rooms", changes=Affects.ROOMS)
 
 
 READ_ACCESS = any_of(ScopeAction.READ, TenantScope.EVENTS_READ)
-WRITE_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
 
 
 class CreateRoomRequest(RequestModel):
@@ -128,7 +127,7 @@ ROOM_EXAMPLE: dict[str, Any] = {
 
 @router.post(
     "/rooms",
-    access=WRITE_ACCESS,
+    access=PUBLISH_ACCESS,
     summary="Create a room",
     description="Creates a room. Its posts are delivered to the members' inboxes, in the same "
     "order for every member.",
@@ -191,7 +190,7 @@ def get_room(session: Session, call: ApiRequest, room_id: str) -> ApiResponse[Ro
 
 @router.put(
     "/rooms/<room_id>/members/<agent_id>",
-    access=WRITE_ACCESS,
+    access=PUBLISH_ACCESS,
     summary="Add a room member",
     description="Adds an agent to a room. Any member can add agents. Adding an existing member "
     "has no effect.",
@@ -213,7 +212,7 @@ def add_room_member(
 
 @router.delete(
     "/rooms/<room_id>/members/<agent_id>",
-    access=WRITE_ACCESS,
+    access=PUBLISH_ACCESS,
     summary="Remove a room member",
     description="Removes an agent from a room. Any member can remove itself or another member. "
     "The agent gets no new posts, but keeps the events that it already received.",
@@ -229,7 +228,7 @@ def remove_room_member(
 
 
 def serialize_room(session: Session, room: rooms.Room) -> dict[str, Any]:
-    """Serialize a room, loading its members."""
+    """Serialize a room, loading its members. They come last, unlike in the `Room` schema."""
     read = [RoomMember.of(member).to_dict() for member in rooms.list_room_members(session, room.id)]
     members = [member["agent_id"] for member in read]
     return {**RoomSummary.of(room).to_dict(), "members": members, "read": read}
@@ -313,7 +312,7 @@ POST_EXAMPLE: dict[str, Any] = {
 
 @router.post(
     "/rooms/<room_id>/posts",
-    access=WRITE_ACCESS,
+    access=PUBLISH_ACCESS,
     summary="Post to a room",
     description="Creates a post. In the same transaction, every member except the author gets a "
     "`meeting_room_post` event with the payload `{type, room_id, post_id, author, content}`. "

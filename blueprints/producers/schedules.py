@@ -12,7 +12,7 @@ from pydantic.json_schema import SkipJsonSchema
 from pydantic_core import PydanticCustomError
 
 from blueprints.api import schemas
-from blueprints.api.auth import any_of
+from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
@@ -37,7 +37,6 @@ router = Router(coordination, tag="Schedules")
 READ_ACCESS = any_of(
     ScopeAction.PUBLISH, ScopeAction.READ, TenantScope.EVENTS_PUBLISH, TenantScope.EVENTS_READ
 )
-WRITE_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
 
 
 def _forbid(reason: str) -> BeforeValidator:
@@ -181,7 +180,7 @@ SCHEDULE_EXAMPLE = {**SUMMARY_EXAMPLE, "event": EVENT_EXAMPLE}
 
 @router.post(
     "/schedules",
-    access=WRITE_ACCESS,
+    access=PUBLISH_ACCESS,
     summary="Create a schedule",
     description="Publishes `event` at the times that `cron` gives, with you as its producer. You "
     "need the right to publish the event now and at every occurrence. If you lose it, the "
@@ -251,7 +250,7 @@ def get_schedule(session: Session, call: ApiRequest, schedule_id: str) -> ApiRes
 
 @router.patch(
     "/schedules/<schedule_id>",
-    access=WRITE_ACCESS,
+    access=PUBLISH_ACCESS,
     summary="Pause or resume a schedule",
     description="A paused schedule publishes nothing. Resuming clears `paused_reason` and "
     "continues with the next occurrence in the future. To change anything else, create a new "
