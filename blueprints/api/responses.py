@@ -74,8 +74,13 @@ UtcTimestamp = Annotated[
     datetime,
     Strict(),
     PlainSerializer(format_timestamp, return_type=str),
-    WithJsonSchema({"type": "string", "pattern": r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z$"}),
-    Field(description="An RFC 3339 timestamp in UTC, with microseconds."),
+    WithJsonSchema(
+        {
+            "type": "string",
+            "pattern": r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z$",
+            "description": "An RFC 3339 timestamp in UTC, with microseconds.",
+        }
+    ),
 ]
 
 OptionalText = Annotated[str | None, Field(exclude_if=lambda text: not text)]
